@@ -1,6 +1,6 @@
 """The keeper node: what a peer sees, computes, decides, sends and settles.
 
-Rooms and who may import whom are drawn in docs/architecture.md.
+The packages and their import order are described in docs/architecture.md.
 """
 
 import sys

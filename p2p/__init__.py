@@ -1,5 +1,5 @@
 """Agreement among keepers: it agrees on bytes that an application proposed and checked."""
 
-from p2p.spared import spare
+from p2p.import_stubs import spare
 
 spare()

@@ -5,7 +5,7 @@
     request road     one question, one answer, caller's deadline     request, serve
     everything that arrives and passed size, rate and admission ──►  inbox ──► report(verdict)
 
-Two implementations from the first day, under one test suite: `p2p.host.Libp2pNetwork` and
+Two implementations from the first day, under one test suite: `p2p.transport.host.Libp2pNetwork` and
 `p2p.simulated.SimulatedNetwork`. A peer is the 38 bytes of its Ed25519 peer id (p2p.identity).
 """
 
@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from p2p.verdicts import PeerStanding, Verdict
+from p2p.scoring import PeerStanding, Verdict
 
 
 class Road(StrEnum):

@@ -19,8 +19,8 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import (
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import (
     Broadcast,
     Effect,
     Equivocated,
@@ -31,10 +31,11 @@ from p2p.agreement.effects import (
     Refused,
     Send,
 )
-from p2p.agreement.log import VoteLog, must_last
-from p2p.echoes import NEAR_S, Echoes
+from p2p.consensus.wal import VoteLog, must_last
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, Road, Topic
+from p2p.rebroadcast import NEAR_S, Echoes
+from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.types import (
     Certificate,
     History,
@@ -45,7 +46,6 @@ from p2p.types import (
     Sync,
     Vote,
 )
-from p2p.verdicts import ACCEPT, Ignore, Reject, Verdict
 from p2p.wire import decode, encode
 
 INNOCENT = frozenset(

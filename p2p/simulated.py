@@ -20,10 +20,10 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from p2p.gate import Gate, ScoreBook
+from p2p.gater import Gate, ScoreBook
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Handler, Limits, PeerView, Road, Role, Topic, check_size
-from p2p.verdicts import Reject, Verdict
+from p2p.scoring import Reject, Verdict
 
 
 @dataclass(frozen=True, slots=True)

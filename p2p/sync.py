@@ -15,16 +15,16 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from p2p.agreement.effects import Finalized
-from p2p.agreement.history import answer_need, answer_sync, finalized_of, verify_history
-from p2p.agreement.log import Final, VoteLog
-from p2p.agreement.signing import Ecdsa
-from p2p.agreement.voting import verify_certificate
+from p2p.consensus.effects import Finalized
+from p2p.consensus.history import answer_need, answer_sync, finalized_of, verify_history
+from p2p.consensus.signing import Ecdsa
+from p2p.consensus.voting import verify_certificate
+from p2p.consensus.wal import Final, VoteLog
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, Road, Role, Topic
+from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.service import Take
 from p2p.types import Certificate, Committee, History, Kind, Need, Sync
-from p2p.verdicts import ACCEPT, Ignore, Reject, Verdict
 from p2p.wire import decode, digest_of, encode
 
 PATIENCE_S = 5.0

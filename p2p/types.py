@@ -17,7 +17,7 @@ from enum import IntEnum
 from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak, type_hash
-from p2p.agreement.quorum import faults, quorum
+from p2p.consensus.quorum import faults, quorum
 
 NO_DIGEST = bytes(32)
 """What a nullify vote signs in place of a block."""

@@ -15,7 +15,7 @@ import msgpack
 
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.once import once
+from keeper.common.memoize import once
 from keeper.common.reasons import Reason
 from p2p.types import (
     VERSION,

@@ -9,8 +9,8 @@ docs/workbench.md shows the rest. What a policy itself imports is `policies.api`
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from policies.search import sweep
-    from policies.workbench import Results, run
+    from policies.backtest.notebook import Results, run
+    from policies.backtest.sweep import sweep
 
 __all__ = ["Results", "run", "sweep"]
 
@@ -22,5 +22,8 @@ def __getattr__(name: str) -> Any:
     from importlib import import_module
 
     return getattr(
-        import_module("policies.search" if name == "sweep" else "policies.workbench"), name
+        import_module(
+            "policies.backtest.sweep" if name == "sweep" else "policies.backtest.notebook"
+        ),
+        name,
     )

@@ -14,7 +14,6 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ppm_ceil, symbol_text
-from policies import sizing
 from policies.api import (
     PERP,
     Account,
@@ -29,7 +28,8 @@ from policies.api import (
     Wide,
     legs_of,
 )
-from policies.books import Books
+from policies.lib import sizing
+from policies.lib.view_index import Books
 
 
 class DeleverageConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -14,7 +14,6 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
-from policies import sizing
 from policies.api import (
     Act,
     Decision,
@@ -27,6 +26,7 @@ from policies.api import (
     Skip,
     Wide,
 )
+from policies.lib import sizing
 
 DAY_MS = 86_400_000
 STOP = 2

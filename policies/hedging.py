@@ -15,7 +15,6 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from keeper.common.units import PPM, ceil_div, symbol_text
-from policies import sizing
 from policies.api import (
     DEBT,
     PERP,
@@ -31,7 +30,8 @@ from policies.api import (
     Wide,
     legs_of,
 )
-from policies.books import INCREASE, REDUCE, Books
+from policies.lib import sizing
+from policies.lib.view_index import INCREASE, REDUCE, Books
 
 USD = 10**6
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000

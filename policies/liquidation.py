@@ -17,8 +17,8 @@ import msgspec
 
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, Decision, Kind, Manifest, MarketView, Skip, Task, Wide
-from policies.books import Books, is_lending
-from policies.offers import Limits, Offer, best_offer
+from policies.lib.offers import Limits, Offer, best_offer
+from policies.lib.view_index import Books, is_lending
 
 _LIVE = {"updatable": True}
 

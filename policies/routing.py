@@ -30,7 +30,7 @@ from policies.api import (
     decoder,
     encoder,
 )
-from policies.forecast import Demand, Levels, Stock, levels, order, spare
+from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, spare
 
 Key = tuple[int, bytes]
 _MOST = (1 << 126) - 1

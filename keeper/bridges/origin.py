@@ -4,7 +4,7 @@
     peers' frames ─▶ receive ─▶ enough of them ─▶ ready: deliveries and whose turn they are
     waiting: signed and not known to have arrived ─▶ arrived(id) ─▶ forgotten
 
-Who reads chains, keeps time and sends is the courier (`courier.py`).
+Who reads chains, keeps time and sends is the courier (`relayer.py`).
 """
 
 from collections.abc import Sequence

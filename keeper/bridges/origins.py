@@ -7,7 +7,7 @@ tokens ──────▶ Signer a chain, committee and on-ramp     frames of
 from collections.abc import Sequence
 
 from keeper.bridges.ccip.committee import CCIP_FRAME, MessageSigner
-from keeper.bridges.ccip.facts import Attesters
+from keeper.bridges.ccip.config_checks import Attesters
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.hyperlane.lane import Hyperlane
 from keeper.bridges.hyperlane.multisig import FRAME

@@ -25,7 +25,7 @@ What is written here is what a quote finds, or the lane is cursed.
 from collections.abc import Mapping
 from typing import Any
 
-from keeper.bridges.ccip.facts import Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.settings_fields import (
     address,

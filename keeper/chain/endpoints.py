@@ -10,8 +10,8 @@ Rank is the moving average of answer times (EWMA). After some failures in a row 
 the endpoint is asked last until a pause has passed. Two endpoints that contradict each other are
 no quorum, and nothing is returned.
 
-Whoever refuses for reasons of its own (`refusals.py`) has no vote and told no lie. One whose rate,
-quota or key is at its end is left alone for as long as it asks, or ever longer.
+Whoever refuses for reasons of its own (`provider_limits.py`) has no vote and told no lie. One whose
+rate, quota or key is at its end is left alone for as long as it asks, or ever longer.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -20,8 +20,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from keeper.chain.fitted import Fitted
-from keeper.chain.refusals import RESTS, EndpointRefusal
+from keeper.chain.batching import Fitted
+from keeper.chain.provider_limits import RESTS, EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason

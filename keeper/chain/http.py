@@ -18,7 +18,7 @@ from typing import Any
 import h11
 import trio
 
-from keeper.chain import address, rpc
+from keeper.chain import endpoint_url, rpc
 from keeper.chain.rpc import Request
 
 _JSON = "application/json"
@@ -50,7 +50,8 @@ class HttpRpc:
         """Remember where to connect; nothing is opened yet.
 
         Args:
-            url: http or https; what a provider wants to know of us may stand in it (`address.py`).
+            url: http or https; what a provider wants to know of us may stand in it
+                (`endpoint_url.py`).
             tls: trusted certificates; the system's by default.
 
         Raises:
@@ -58,7 +59,7 @@ class HttpRpc:
         """
         self.seal: Seal | None = None
         """Signs every body, where the server asks for that."""
-        self._at = address.parse(url, ("http", "https"))
+        self._at = endpoint_url.parse(url, ("http", "https"))
         self._tls = None
         if self._at.scheme == "https":
             self._tls = tls or ssl.create_default_context()
@@ -178,7 +179,7 @@ class HttpRpc:
                 raise trio.BrokenResourceError("connection closed")
 
 
-async def dial(at: address.Address, tls: ssl.SSLContext | None) -> trio.abc.Stream:
+async def dial(at: endpoint_url.Address, tls: ssl.SSLContext | None) -> trio.abc.Stream:
     """Return an open connection to an address.
 
     Raises:

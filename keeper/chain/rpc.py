@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from keeper.chain.refusals import EndpointRefusal, refusal_of
+from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 

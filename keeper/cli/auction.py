@@ -11,10 +11,10 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.output import Home, JsonFlag, moment, print_json, print_rows, print_table
+from keeper.cli.common.output import Home, JsonFlag, moment, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol_text
-from keeper.flows.certified import open_archive
+from keeper.flows.certified_state import open_archive
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.state import AwardState, Flying, OpenAward, decode
 from keeper.snapshot.competition.task import Task

@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import Home, JsonFlag, print_value
-from keeper.node.operator.backup import restore as make_home
-from keeper.node.operator.backup import save
+from keeper.cli.common.output import Home, JsonFlag, print_value
+from keeper.node.backup import restore as make_home
+from keeper.node.backup import save
 
 app = typer.Typer(no_args_is_help=True, help="A keeper in one file, and a home made of it.")
 

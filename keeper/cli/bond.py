@@ -13,8 +13,8 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.onchain import ask, read_secret, send
-from keeper.cli.output import Home, JsonFlag, address_of, print_json, print_rows
+from keeper.cli.common.onchain import ask, read_secret, send
+from keeper.cli.common.output import Home, JsonFlag, address_of, print_json, print_rows
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.contracts import encode_call
@@ -22,8 +22,8 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.competition.rest import Rest, rest_of
-from keeper.transactions.wallet import Send
+from keeper.snapshot.competition.cooldown import Rest, rest_of
+from keeper.transactions.batch_sender import Send
 
 app = typer.Typer(no_args_is_help=True, help="Bonds on the hub chain.")
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import JsonFlag, print_json, print_table
+from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.cli.risk import reported
 from keeper.common.units import PPM
 from keeper.margin import dump

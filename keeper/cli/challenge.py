@@ -11,17 +11,17 @@ from typing import Annotated, Any
 import trio
 import typer
 
-from keeper.chain.evm.visit import over
-from keeper.cli.onchain import read_secret, send
-from keeper.cli.output import Home, JsonFlag, print_json, print_rows
+from keeper.chain.evm.connect import over
+from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
-from keeper.common.typed import read_bytes
-from keeper.flows.certified import open_archive
+from keeper.common.hex_input import read_bytes
+from keeper.flows.certified_state import open_archive
 from keeper.settings import config
 from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.seals import leaves_of, seal_tuple
-from keeper.transactions.wallet import Send
+from keeper.transactions.batch_sender import Send
 
 app = typer.Typer()
 GAS = 500_000

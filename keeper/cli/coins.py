@@ -18,20 +18,20 @@ from coincurve import PrivateKey
 from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.chain.bitcoin.exit import WayOut, leave, read_line
-from keeper.chain.bitcoin.hub import EXIT_KEY_TOKEN
+from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import is_key
 from keeper.chain.http import HttpRpc
-from keeper.cli.onchain import read_secret, send
-from keeper.cli.output import Home, Index, JsonFlag, print_value
+from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.output import Home, Index, JsonFlag, print_value
 from keeper.common.errors import ConfigError
 from keeper.contracts import encode_call
-from keeper.flows.certified import account_id, load_state
+from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.deposits import deposit_of
 from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.wallet import Send
+from keeper.transactions.batch_sender import Send
 
 app = typer.Typer(no_args_is_help=True, help="Coins of the Bitcoin family as collateral.")
 

@@ -19,10 +19,10 @@ import trio
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.output import Home, JsonFlag, console, print_json, print_rows, print_value
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.common.errors import ConfigError, LocalError
-from keeper.node import committee_files as committee
-from keeper.node.committee_files import Card, CeremonyPlan
+from keeper.node.epoch import committee_files
+from keeper.node.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import config, keys, network
 from keeper.settings.network import RULE_SETS
 from p2p.frost import keyfile
@@ -31,9 +31,9 @@ from p2p.frost.ceremony_service import run_ceremony
 from p2p.frost.keys import GroupKey, KeyShare
 from p2p.frost.secret import Secret
 from p2p.frost.transcript import CeremonyTerms, Recovery
-from p2p.host import Libp2pNetwork
 from p2p.identity import peer_id_text
-from p2p.places import endpoint
+from p2p.transport.host import Libp2pNetwork
+from p2p.transport.multiaddrs import endpoint
 
 app = typer.Typer(no_args_is_help=True, help="Make and look after the committee's shared key.")
 
@@ -117,7 +117,7 @@ def accept(
 ) -> None:
     """Sign the config hash and take part in the key generation; keep the sealed share."""
     settings, opened, plan = _agreed(home, plan_file, config_hash)
-    files = committee.Files(settings.keys, plan.epoch)
+    files = committee_files.Files(settings.keys, plan.epoch)
     files.check_free()
     outcome = _run(plan, opened, settings.p2p.listen, CeremonyTiming(join_s=wait, linger_s=linger))
     work = keyfile.QUICK if quick_keys else keyfile.SAFE
@@ -148,7 +148,7 @@ def reshare(
     all members are done, or the reshare protects nothing.
     """
     settings, opened, plan = _agreed(home, plan_file, config_hash)
-    files = committee.Files(settings.keys, plan.epoch)
+    files = committee_files.Files(settings.keys, plan.epoch)
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
     old = share.group if share is not None else _group_of(group_file)
@@ -224,7 +224,7 @@ def _run(
 
 
 def _print_made(
-    title: str, plan: CeremonyPlan, files: committee.Files, share: KeyShare, as_json: bool
+    title: str, plan: CeremonyPlan, files: committee_files.Files, share: KeyShare, as_json: bool
 ) -> None:
     value = {
         "epoch": plan.epoch,
@@ -241,7 +241,7 @@ def _print_made(
 def _agree(plan: CeremonyPlan, config_hash: str, where: Path) -> None:
     """Have the operator confirm the hash, by option or by hand."""
     if config_hash:
-        if committee.digest_of(config_hash, "--config") != plan.config:
+        if committee_files.digest_of(config_hash, "--config") != plan.config:
             raise ConfigError(
                 f"the committee file has config 0x{plan.config.hex()}",
                 where=str(where),
@@ -276,7 +276,7 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
     """Show the shares this home holds, and check each against its public record."""
     settings, opened = _opened(home)
     rows = []
-    for files in committee.Files.all(settings.keys):
+    for files in committee_files.Files.all(settings.keys):
         share = keyfile.load_key_share(files.share, settings.password().encode())
         rows.append(_row(files, share, opened))
     if as_json:
@@ -288,7 +288,7 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
         print_rows(f"Epoch {row['epoch']}", row.items())
 
 
-def _row(files: committee.Files, share: KeyShare, opened: keys.Keys) -> dict[str, object]:
+def _row(files: committee_files.Files, share: KeyShare, opened: keys.Keys) -> dict[str, object]:
     group: GroupKey = share.group
     sound = "absent: keeper committee recover, with recovery-E.bin of another member"
     if files.record.exists():
@@ -323,7 +323,7 @@ def recover(
             where=str(record),
             remedy="give recovery-E.bin of a ceremony that this home took part in",
         ) from error
-    files = committee.Files(settings.keys, held.terms.epoch)
+    files = committee_files.Files(settings.keys, held.terms.epoch)
     files.restore(share, held, settings.password().encode())
     typer.echo(f"{files.share}: share {share.identifier} of 0x{share.group.x_only.hex()}")
 

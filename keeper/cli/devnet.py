@@ -12,7 +12,14 @@ from typing import Annotated, Any
 import trio
 import typer
 
-from keeper.cli.output import JsonFlag, console, print_json, print_rows, print_table, print_value
+from keeper.cli.common.output import (
+    JsonFlag,
+    console,
+    print_json,
+    print_rows,
+    print_table,
+    print_value,
+)
 from keeper.cli.status import fetch, page_of
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.units import PPM
@@ -20,10 +27,10 @@ from keeper.devnet import control
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY
 from keeper.devnet.feeds import Feeds, markets_of, read_series
+from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.progress import Progress
 from keeper.devnet.scenarios import flows, guard, liquidation, neutral, quorum, upgrade
-from keeper.devnet.weather.profile import WEATHERS, Profile, forecast
 
 app = typer.Typer(no_args_is_help=True, help="Start and drive a local network on real chains.")
 
@@ -252,9 +259,9 @@ async def _play(
         case "upgrade":
             return await upgrade.run(cluster, options, progress.say)
         case "bitcoin":
-            from keeper.devnet.scenarios import coins  # others need not load it
+            from keeper.devnet.scenarios import bitcoin
 
-            return await coins.run(cluster, progress.say)
+            return await bitcoin.run(cluster, progress.say)
         case "neutral":
             return await neutral.run(cluster, progress.say)
         case "idle":

@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import trio
 import typer
 
-from keeper.chain.address import shown
+from keeper.chain.endpoint_url import shown
 from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Rpc
-from keeper.cli.output import JsonFlag, console, print_json
+from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.status import fetch
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.reasons import Reason

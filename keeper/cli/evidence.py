@@ -12,19 +12,19 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.onchain import send
-from keeper.cli.output import Home, JsonFlag, print_json, print_table, print_value
+from keeper.cli.common.onchain import send
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_table, print_value
 from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
+from keeper.common.hex_input import read_bytes
 from keeper.common.store import Store
-from keeper.common.typed import read_bytes
 from keeper.contracts import encode_call
 from keeper.settings import config, keys, network
-from keeper.transactions.wallet import Send
-from p2p.agreement.journal import Journal
-from p2p.agreement.log import StoreLog
-from p2p.agreement.signing import Ecdsa, recover, vote_hash
-from p2p.agreement.voting import Evidence, slash_arguments, verify_evidence
+from keeper.transactions.batch_sender import Send
+from p2p.consensus.journal import Journal
+from p2p.consensus.signing import Ecdsa, recover, vote_hash
+from p2p.consensus.voting import Evidence, slash_arguments, verify_evidence
+from p2p.consensus.wal import StoreLog
 from p2p.types import Committee, Kind, Vote
 
 app = typer.Typer(no_args_is_help=True, help="Proof that a member said two things.")

@@ -11,13 +11,13 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import Home, JsonFlag, console, print_json, print_table
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.settings import config
-from p2p.agreement.journal import Journal, JournalEntry
-from p2p.agreement.log import StoreLog
-from p2p.agreement.voting import leader_of
+from p2p.consensus.journal import Journal, JournalEntry
+from p2p.consensus.voting import leader_of
+from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Committee, Kind
 
 app = typer.Typer()

@@ -9,21 +9,29 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.account_trade import Chain, Key, number
-from keeper.cli.onchain import read_secret, send
-from keeper.cli.output import Home, Index, JsonFlag, moment, print_json, print_table, print_value
+from keeper.cli.account.trade import Chain, Key, number
+from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.output import (
+    Home,
+    Index,
+    JsonFlag,
+    moment,
+    print_json,
+    print_table,
+    print_value,
+)
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, QUOTE_DECIMALS, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps
-from keeper.contracts.records.book import LEDGER_STATE, accounts, house_account
 from keeper.contracts.records.house import Lender, Shares
 from keeper.contracts.records.ledger import decode
-from keeper.flows.certified import account_id, load_state
-from keeper.margin.live import Live
+from keeper.contracts.records.positions import LEDGER_STATE, accounts, house_account
+from keeper.flows.certified_state import account_id, load_state
+from keeper.margin.incremental import Live
 from keeper.settings import config, network
-from keeper.snapshot.clearing.worth import Worth, books, worth
-from keeper.transactions.wallet import Send
+from keeper.snapshot.clearing.pool_value import Worth, books, worth
+from keeper.transactions.batch_sender import Send
 
 app = typer.Typer(no_args_is_help=True, help="Lend to the house of a venue, and get out again.")
 

@@ -7,14 +7,14 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.onchain import read_secret
-from keeper.cli.output import JsonFlag, print_json, print_rows
+from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
 from keeper.settings import home as home_folder
 from keeper.settings.config import password_given
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
 from p2p.frost.keyfile import QUICK, SAFE
 from p2p.identity import peer_id_text

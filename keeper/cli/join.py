@@ -13,21 +13,21 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
 from keeper.cli.bond import BOND, has_bond, join_bond
+from keeper.cli.common.output import console, print_rows
 from keeper.cli.init import parse_endpoints
-from keeper.cli.output import console, print_rows
 from keeper.cli.run import run
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control
 from keeper.devnet.chains import free_port, mnemonic_key
-from keeper.devnet.coins import CHAIN
 from keeper.devnet.launch import KEEPER_FUNDS_WEI, LANE_FUNDS_WEI, PASSWORD
+from keeper.devnet.litecoind import CHAIN
 from keeper.settings import home as home_folder
 from keeper.settings import network
 from keeper.settings.keys import Keys, load
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
-from keeper.transactions.wallet import Send, Wallet
 from p2p.frost.keyfile import QUICK
 
 app = typer.Typer()

@@ -14,15 +14,15 @@ from urllib.parse import urlencode
 
 import typer
 
-from keeper.cli.output import Home
+from keeper.cli.common.output import Home
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
-from keeper.node.operator import past
+from keeper.node.dashboard import liquidation_history
 from keeper.settings import config
 from keeper.settings.config import Config
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.show import summary
+from keeper.snapshot.summary import summary
 
 if TYPE_CHECKING:
     from mcp.server import MCPServer
@@ -114,7 +114,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         was the newest then. Where its list `proof` is empty, nothing was decided in that view.
         """
         end_ms = int(moment(at, datetime.now().astimezone()).timestamp() * 1000)
-        found = past.liquidations_at(settings.home / "records", end_ms)
+        found = liquidation_history.liquidations_at(settings.home / "records", end_ms)
         happened = ask("/history", until=end_ms)["rows"]
         return found | {"happened_until_then": happened, "proof": ask("/proof", at=end_ms)}
 

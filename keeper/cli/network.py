@@ -20,17 +20,17 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.visit import over
+from keeper.chain.evm.connect import over
 from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND
 from keeper.chain.port import Call
-from keeper.cli.onchain import read_secret
-from keeper.cli.output import JsonFlag, print_json, print_rows
+from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import artifact
-from keeper.devnet import founding
+from keeper.devnet import network_plan
 from keeper.devnet.deploy import (
     Begun,
     Delays,
@@ -40,11 +40,11 @@ from keeper.devnet.deploy import (
     deploy_chain,
     install_committee,
 )
-from keeper.devnet.founding import ChainPace, ChainPlan, NetworkPlan
+from keeper.devnet.network_plan import ChainPace, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.transactions.wallet import Wallet
+from keeper.transactions.batch_sender import Wallet
 
 app = typer.Typer(no_args_is_help=True, help="Put a network of your own on real chains.")
 
@@ -70,7 +70,7 @@ def new(
         chains = []
     if not chains or not all(url for _, url in chains):
         raise ConfigError("--chain is ID=URL", remedy="for instance --chain 1=https://rpc.example")
-    text = founding.template(path.stem, hub or chains[0][0], chains)
+    text = network_plan.template(path.stem, hub or chains[0][0], chains)
     try:
         with open(path, "x", opener=partial(os.open, mode=0o600)) as file:
             file.write(text)  # endpoints may hold keys of providers
@@ -83,7 +83,7 @@ async def _paces(plan: NetworkPlan) -> dict[ChainId, ChainPace]:
     paces = {}
     for chain in plan.chains:
         feeds = [*(one.feed for one in chain.tokens), *(one.feed for one in chain.markets)]
-        measure = partial(founding.measure, feeds=feeds)
+        measure = partial(network_plan.measure, feeds=feeds)
         paces[chain.id] = await over(chain.rpc, chain.id, measure)
     return paces
 
@@ -95,8 +95,8 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, ChainPace], Parameters]:
         ConfigError: something cannot work there.
     """
     paces = trio.run(_paces, plan)
-    numbers = founding.parameters(plan, paces)
-    wrong = list(founding.faults(plan, paces, numbers))
+    numbers = network_plan.parameters(plan, paces)
+    wrong = list(network_plan.faults(plan, paces, numbers))
     if wrong:
         raise ConfigError("; ".join(wrong), remedy="change the set, or leave the chain out")
     return paces, numbers
@@ -105,7 +105,7 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, ChainPace], Parameters]:
 @app.command()
 def verify(path: File, as_json: JsonFlag = False) -> None:
     """Measure the chains and check that the network can work there; status 1 if it cannot."""
-    plan = founding.read(path)
+    plan = network_plan.read(path)
     paces, _ = _checked(plan)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {pace.block_ms / 1000:g} s, final after {pace.final_s} s"
@@ -167,7 +167,7 @@ def deploy(path: File, key: Key) -> None:
 
     The deployer is the breaker's governor and pays for it all; it keeps no other right.
     """
-    plan, made = founding.read(path), _descriptor(path)
+    plan, made = network_plan.read(path), _descriptor(path)
     if made.exists():
         raise ConfigError("it is deployed", where=str(made), remedy="keeper network verify")
     paces, numbers = _checked(plan)
@@ -293,7 +293,7 @@ def found(
     host, _, port = http.removeprefix("http://").rstrip("/").rpartition(":")
     if not port.isdecimal():
         raise ConfigError(f"{http!r} is no address", where="--http", remedy="like 127.0.0.1:9640")
-    plan, spec = founding.read(path), descriptor.load(_descriptor(path))
+    plan, spec = network_plan.read(path), descriptor.load(_descriptor(path))
     made = fetch(host, int(port)).get("generated")
     if not made:
         raise LocalError("that keeper has generated no key yet", where=http, remedy="keeper status")

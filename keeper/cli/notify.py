@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import JsonFlag, print_json, print_table
+from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.node.operator import messages
-from keeper.node.operator.troubles import KINDS, Urgency
+from keeper.node.monitoring import notifier
+from keeper.node.monitoring.alerts import KINDS, Urgency
 from keeper.settings import config
 
 app = typer.Typer(no_args_is_help=True, help="Messages to you: what is told, and a test.")
@@ -28,7 +28,7 @@ def try_out(
             remedy='add [notify] with urls = ["tgram://TOKEN/CHAT"] or another address of apprise',
         )
     title, body = "Flowkeeper: a test", "Your keeper reaches you. There is nothing to do."
-    taken = [messages.send([url], title, body) for url in settings.notify.urls]
+    taken = [notifier.send([url], title, body) for url in settings.notify.urls]
     names = [url.partition("://")[0] for url in settings.notify.urls]
     if as_json:
         print_json([{"receiver": n, "taken": t} for n, t in zip(names, taken, strict=True)])

@@ -6,28 +6,28 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.onchain import read_secret, send
-from keeper.cli.output import Home, JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.files import any_figure, json_of, read_text
 from keeper.contracts import encode_call
-from keeper.flows.certified import CertifiedState, load_state
+from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.settings import config
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.steps import refused_change, wait_s
-from keeper.settings.parameters.text import differences, parse, plain
-from keeper.snapshot import governed
-from keeper.transactions.wallet import Send
+from keeper.settings.parameters.change_limits import refused_change, wait_s
+from keeper.settings.parameters.json_format import differences, parse, plain
+from keeper.snapshot import governance
+from keeper.transactions.batch_sender import Send
 
 app = typer.Typer(no_args_is_help=True, help="The numbers that all keepers share.")
 
 
 def waiting(state: CertifiedState) -> dict[str, Any] | None:
     """Return what is proposed and not judged yet, or None."""
-    found = governed.proposal(state.spec, state.tables)
-    known = governed.decode(state.book.rules.get(governed.STATE, b""))
-    if found is None or not found[1] or governed.digest_of_proposal(*found) == known.settled:
+    found = governance.proposal(state.spec, state.tables)
+    known = governance.decode(state.book.rules.get(governance.STATE, b""))
+    if found is None or not found[1] or governance.digest_of_proposal(*found) == known.settled:
         return None
     at, raw = found
     now = (state.spec.genesis_time_ms + state.view.header.tick * state.spec.tick_ms) // 1000
@@ -55,7 +55,7 @@ def show(
     With --json the whole set is under "set": edit it and give it to `propose`.
     """
     state = load_state(home)
-    known = governed.decode(state.book.rules.get(governed.STATE, b""))
+    known = governance.decode(state.book.rules.get(governance.STATE, b""))
     open_ = waiting(state)
     if as_json:
         print_json(
@@ -145,7 +145,7 @@ def announce(
         raise ConfigError(f"this release has rules {known}, not {rules}", remedy=remedy)
     state = load_state(home)
     due = int(date.replace(tzinfo=UTC).timestamp())
-    (sent,) = _propose(home, state.spec, key, governed.announcement(rules, due))
+    (sent,) = _propose(home, state.spec, key, governance.announcement(rules, due))
     if as_json:
         print_json({"rules": rules, "from": due, "sent": [sent]})
     else:

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.output import JsonFlag, console, print_json, print_table
+from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.cli.status import fetch
 from keeper.common.reasons import TEXTS, Reason
 from keeper.settings import config

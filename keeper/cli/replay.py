@@ -9,10 +9,10 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.output import JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
-from p2p.agreement.effects import Effect, Equivocated, Finalized, Noted, Refused
-from p2p.agreement.replay import ReplayMismatch, replay
+from p2p.consensus.effects import Effect, Equivocated, Finalized, Noted, Refused
+from p2p.consensus.replay import ReplayMismatch, replay
 
 app = typer.Typer()
 

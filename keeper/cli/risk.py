@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.output import JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM
 from keeper.margin import dump

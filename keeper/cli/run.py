@@ -16,11 +16,11 @@ import typer
 from msgspec.structs import replace
 
 from keeper.common.errors import ConfigError
-from keeper.node import life
-from keeper.node.alone import Alone
-from keeper.node.log_lines import LogLines
+from keeper.node import supervisor
+from keeper.node.dashboard.formatting import short
+from keeper.node.log_writer import LogLines
 from keeper.node.node import Node
-from keeper.node.operator.words import short
+from keeper.node.standalone import Alone
 from keeper.settings import config, keys, network
 from p2p.frost.keyfile import QUICK, SAFE
 
@@ -94,7 +94,7 @@ def run(
         opened = keys.of(settings)
         spec = None if settings.alone else network.load(settings.network_file)
         work = QUICK if quick_keys else SAFE
-        stack.enter_context(life.locked(settings.home))
+        stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else Records(record, stack).open
 
         def make() -> Node | Alone:
@@ -138,7 +138,7 @@ class Records:
 async def _run(settings: config.Config, make: Callable[[], Node | Alone], name: str) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
-        await life.live(settings, make, name)
+        await supervisor.live(settings, make, name)
 
 
 async def _stop_on_signal(scope: trio.CancelScope) -> None:

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import Home, JsonFlag, print_value
+from keeper.cli.common.output import Home, JsonFlag, print_value
 from keeper.common.errors import ConfigError
-from keeper.node.operator.unit import render
+from keeper.node.systemd import render
 from keeper.settings import config
 
 app = typer.Typer(no_args_is_help=True, help="A keeper that systemd starts, restarts, shuts in.")

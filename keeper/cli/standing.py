@@ -12,14 +12,14 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.output import Home, JsonFlag, console, print_value
+from keeper.cli.common.output import Home, JsonFlag, console, print_value
+from keeper.cli.common.wallet import sign_in_browser
 from keeper.cli.status import fetch
-from keeper.cli.wallet import sign_in_browser
 from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
 from keeper.common.hashing import keccak
 from keeper.flows.standing import file as files
-from keeper.flows.standing.sheet import MOST_BYTES, read_sheet
+from keeper.flows.standing.margin_table import MOST_BYTES, read_sheet
 from keeper.flows.standing.statement import Statement, typed_data
 from keeper.settings import config
 

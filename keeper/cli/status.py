@@ -9,9 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.output import JsonFlag, print_json, print_rows
+from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.errors import UnreachableError
-from keeper.node.operator.sums import rows
+from keeper.node.dashboard.status_text import rows
 from keeper.settings import config
 
 app = typer.Typer()

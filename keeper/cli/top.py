@@ -13,10 +13,10 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from keeper.cli.output import JsonFlag, console, print_json, print_out
+from keeper.cli.common.output import JsonFlag, console, print_json, print_out
 from keeper.cli.status import fetch
 from keeper.common.errors import UnreachableError
-from keeper.node.operator.words import dollars, health
+from keeper.node.dashboard.formatting import dollars, health
 from keeper.settings import config
 from keeper.settings.config import Config
 

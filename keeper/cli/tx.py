@@ -14,7 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.output import Home, JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import long, short
 from keeper.common.store import Store

@@ -19,11 +19,10 @@ import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.visit import over
+from keeper.chain.evm.connect import over
 from keeper.chain.port import Call
-from keeper.cli.network import WAIT_S, same_code
-from keeper.cli.onchain import ask, read_secret, send
-from keeper.cli.output import (
+from keeper.cli.common.onchain import ask, read_secret, send
+from keeper.cli.common.output import (
     Home,
     JsonFlag,
     address_of,
@@ -32,6 +31,7 @@ from keeper.cli.output import (
     print_sent,
     print_table,
 )
+from keeper.cli.network import WAIT_S, same_code
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import artifact, decode_result, encode_call
@@ -40,7 +40,7 @@ from keeper.contracts.records.vault import BALANCE
 from keeper.devnet.deploy import VaultRules, deploy_vault
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions.batch_sender import Send, Wallet
 
 app = typer.Typer(no_args_is_help=True, help="A chain's vault, and how another one takes over.")
 

@@ -15,9 +15,9 @@ import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.visit import over
-from keeper.cli.onchain import send
-from keeper.cli.output import (
+from keeper.chain.evm.connect import over
+from keeper.cli.common.onchain import send
+from keeper.cli.common.output import (
     Home,
     JsonFlag,
     console,
@@ -33,9 +33,9 @@ from keeper.settings import config, keys
 from keeper.settings.home import write_settings
 from keeper.settings.template import value_text
 from keeper.transactions.accounts import sender_of_lane
+from keeper.transactions.batch_sender import Send
 from keeper.transactions.request import Lane
-from keeper.transactions.wallet import Send
-from keeper.venues import closing, places, scaffold
+from keeper.venues import close_contract, deployments, scaffold
 from keeper.venues.kinds import kind_of, names
 from keeper.venues.port import outputs
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
@@ -50,14 +50,14 @@ app = typer.Typer(
 @app.command(name="list")
 def list_venues(as_json: JsonFlag = False) -> None:
     """List kinds of venues, and deployments that `add` knows."""
-    known = places.known()
+    known = deployments.known()
     about = {name: _about(name) for name in names()}
     if as_json:
-        print_json({"as_of": places.table()["as_of"], "kinds": about, "places": known})
+        print_json({"as_of": deployments.table()["as_of"], "kinds": about, "places": known})
         return
     print_table(("kind", "what"), list(about.items()))
     rows = [(name, row["chain"]) for name, row in known.items()]
-    print_table(("place", "chain"), rows, f"known on {places.table()['as_of']}")
+    print_table(("place", "chain"), rows, f"known on {deployments.table()['as_of']}")
     console().print("next: keeper venue add KIND@PLACE --home HOME")
 
 
@@ -83,12 +83,12 @@ def add(
     """Write a known deployment into keeper.toml, once its contracts have answered."""
     settings = config.load(home.resolve())
     file = settings.home / "keeper.toml"
-    changed = places.section_of(place) | _changes(setting or ())
+    changed = deployments.section_of(place) | _changes(setting or ())
     row = {key: value for key, value in changed.items() if value != ""}
     if not name:
         name = place.partition("@")[2]
         there = settings.venues.get(name, {}).get("kind", row["kind"])
-        name = name if there == row["kind"] else places.other_name(place)
+        name = name if there == row["kind"] else deployments.other_name(place)
     if not name.replace("_", "").replace("-", "").isalnum() or not name.isascii():
         raise ConfigError(
             f"{name!r} cannot name a section", where="--name", remedy="letters, digits, - and _"
@@ -116,7 +116,7 @@ def add(
         return
     print_rows(f"wrote [venues.{name}] into {file}", row.items())
     if not helper and settings.node.mode == "live":
-        console().print(closing.MISSING)
+        console().print(close_contract.MISSING)
     console().print(f"next: keeper run --home {home}", markup=False)
 
 
@@ -155,7 +155,7 @@ def _answers(settings: config.Config, spec: VenueSpec, place: str) -> bool:
                 where=f"{place} on chain {spec.chain}",
                 remedy="look the address up in the venue's own documentation and give it by --set",
             ) from error
-        (version,) = await outputs(chain, [closing.helper_read()], (await chain.head()).ref)
+        (version,) = await outputs(chain, [close_contract.helper_read()], (await chain.head()).ref)
         return bool(version)
 
     there: bool = _over(settings, spec.chain, ask)
@@ -195,19 +195,19 @@ def deploy_helper(
             where=str(settings.home / "keeper.toml"),
             remedy=f"one of {', '.join(map(str, settings.endpoints))}",
         )
-    address = "0x" + closing.helper_address().hex()
+    address = "0x" + close_contract.helper_address().hex()
     state = _over(settings, where, _helper_state)
     sent: list[str] = []
     if not state["there"]:
         if not state["deployer"]:
             raise ConfigError(
                 f"chain {chain} lacks the deployer through which contracts get one address",
-                where="0x" + closing.DEPLOYER.hex(),
+                where="0x" + close_contract.DEPLOYER.hex(),
                 remedy="github.com/Arachnid/deterministic-deployment-proxy says how to create it",
             )
         payer = sender_of_lane(keys.of(settings), Lane.URGENT)
-        call = closing.deploy(where)
-        order = Send(call.to, call.data, gas=closing.DEPLOY_GAS)
+        call = close_contract.deploy(where)
+        order = Send(call.to, call.data, gas=close_contract.DEPLOY_GAS)
         sent = send(settings, where, payer, [order])
     if as_json:
         print_json({"helper": address, "chain": chain, "transactions": sent})
@@ -222,7 +222,10 @@ async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
     """Return whether the helper, and what creates it, are on a chain."""
     ask = partial(chain.endpoints.call, "eth_getCode")
     found = {}
-    for name, address in (("there", closing.helper_address()), ("deployer", closing.DEPLOYER)):
+    for name, address in (
+        ("there", close_contract.helper_address()),
+        ("deployer", close_contract.DEPLOYER),
+    ):
         found[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
     return found
 

@@ -109,7 +109,7 @@ def bring_by_votes(decision: Sealed, votes: Sequence[object], proof: Sequence[by
 
     Args:
         decision: of a kind in `BY_VOTES`.
-        votes: what `p2p.agreement.voting.finality_arguments` returns for its view.
+        votes: what `p2p.consensus.voting.finality_arguments` returns for its view.
         proof: its Merkle proof.
     """
     name, types = BY_VOTES[decision.kind]

@@ -17,8 +17,8 @@ from typing import Any
 from eth_abi.abi import encode
 from eth_utils.address import to_checksum_address
 
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, Workshop, linked
 from keeper.devnet.packages import compiled, package
-from keeper.devnet.workshop import MOST, ZERO, Contract, Workshop, linked
 
 SOLC = "solc@0.8.27"
 SETTINGS = {

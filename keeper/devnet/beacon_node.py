@@ -33,7 +33,7 @@ from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.devnet.beacon import FORK_VERSION, SimulatedBeacon
 from keeper.devnet.chains import free_port
-from keeper.devnet.warden import Guard
+from keeper.devnet.reaper import Guard
 from keeper.settings.sections import LightClientConfig, Root, Version
 from keeper.web.client import get_json
 from keeper.web.server import Response, Route, Server

@@ -32,7 +32,7 @@ from keeper.chain.http import HttpRpc
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.packages import npm
-from keeper.devnet.warden import Guard
+from keeper.devnet.reaper import Guard
 
 ANVIL_VERSION = "1.7.1"
 _PINNED = {

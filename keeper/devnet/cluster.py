@@ -17,13 +17,13 @@ import trio
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil
-from keeper.devnet.coins import Litecoind
-from keeper.devnet.warden import Guard
+from keeper.devnet.litecoind import Litecoind
+from keeper.devnet.reaper import Guard
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import LightClientConfig
-from keeper.transactions.wallet import Wallet
+from keeper.transactions.batch_sender import Wallet
 from keeper.web.client import get_json
 
 STOP_S = 10.0

@@ -17,7 +17,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
-from keeper.transactions.wallet import Send, Wallet, created
+from keeper.transactions.batch_sender import Send, Wallet, created
 
 HOURLY = 10_000_000 * 10**6
 """µUSD of a token that may leave a vault, and that may move in it, in an hour without waiting."""

@@ -13,10 +13,10 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts import encode_call
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.coins import FIRST_PRICE
 from keeper.devnet.control import take_wishes
-from keeper.transactions.wallet import Send
-from policies.series import Reading, read
+from keeper.devnet.litecoind import FIRST_PRICE
+from keeper.transactions.batch_sender import Send
+from policies.data.series import Reading, read
 
 FRESH_S = 15.0
 """How often an unchanged price is published again; keepers take none older than two minutes."""

@@ -24,7 +24,10 @@ from keeper.contracts import deploy_data, encode_call
 from keeper.devnet.beacon_node import run_beacon
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.coins import (
+from keeper.devnet.deploy import HOURLY, NewMarket, account_id, deploy_chain, install_committee
+from keeper.devnet.flaky_rpc.profile import Profile
+from keeper.devnet.flaky_rpc.socket import provided
+from keeper.devnet.litecoind import (
     FIRST_PRICE,
     LTC,
     Litecoind,
@@ -32,18 +35,15 @@ from keeper.devnet.coins import (
     run_litecoind,
     with_coins,
 )
-from keeper.devnet.deploy import HOURLY, NewMarket, account_id, deploy_chain, install_committee
-from keeper.devnet.warden import run_warden
-from keeper.devnet.weather.profile import Profile
-from keeper.devnet.weather.socket import provided
+from keeper.devnet.reaper import run_warden
 from keeper.settings import home as home_folder
 from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.template import section_text
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.batch_sender import Send, Wallet, broadcast
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
-from keeper.transactions.wallet import Send, Wallet, broadcast
 from p2p.frost.keyfile import QUICK
 from p2p.identity import peer_id_text
 

@@ -10,8 +10,8 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
+from keeper.devnet.contract_harness import MOST, Contract, Workshop
 from keeper.devnet.packages import compiled, package
-from keeper.devnet.workshop import MOST, Contract, Workshop
 
 SETTINGS = {
     "optimizer": {"enabled": True, "runs": 200},

@@ -18,7 +18,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster, patient
 from keeper.settings.network import ChainSpec
-from keeper.transactions.wallet import Send, Sent, Wallet, broadcast
+from keeper.transactions.batch_sender import Send, Sent, Wallet, broadcast
 
 USD = 10**6
 FIRST_ACCOUNT = 10

@@ -10,8 +10,8 @@ from typing import Any
 
 from eth_utils.address import to_checksum_address
 
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, Workshop, linked
 from keeper.devnet.packages import artifact
-from keeper.devnet.workshop import MOST, ZERO, Contract, Workshop, linked
 
 CORE = "@uniswap/v3-core@1.0.1"
 PERIPHERY = "@uniswap/v3-periphery@1.4.4"

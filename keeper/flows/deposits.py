@@ -12,7 +12,7 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import home
 from keeper.chain.index.table import EMPTY
 from keeper.common.errors import ConfigError
-from keeper.flows.certified import CertifiedState
+from keeper.flows.certified_state import CertifiedState
 from keeper.settings.network import ChainSpec
 
 

@@ -12,14 +12,14 @@ import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.visit import over
+from keeper.chain.evm.connect import over
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import PREPARED, SETTLED
-from keeper.flows.certified import SPAN, CertifiedState
+from keeper.flows.certified_state import SPAN, CertifiedState
+from keeper.flows.lane_statistics import Block, deliveries, passages
 from keeper.flows.lanes import MakerOffer
-from keeper.flows.seen import Block, deliveries, passages
 from keeper.route.congestion import SeenDelivery
 from keeper.settings import config
 from keeper.settings.network import ChainSpec

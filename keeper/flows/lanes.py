@@ -2,7 +2,7 @@
 
     offers.json ─▶ Offer ─┬─ what the maker holds there, less what it owes flows ─▶ capacity
                           ├─ governance's limit per lane                          ─▶ capacity
-                          ├─ deliveries that chains show (seen.py)                ─▶ fee, time
+                          ├─ deliveries that chains show (lane_statistics.py)     ─▶ fee, time
                           └─ a breaker's stop for the maker, at either end        ─▶ cursed
 
 An offer is only a wish to be asked: nothing is owed before the maker places its own deposit, so a
@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from keeper.common.errors import ConfigError
-from keeper.common.typed import read_address
+from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, ChainId, symbol, symbol_text
 from keeper.contracts.port import Tables
 from keeper.contracts.records.escrow import PLEDGED, outcome, prepared

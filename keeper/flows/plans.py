@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from keeper.common.errors import ConfigError
-from keeper.common.typed import read_address, read_bytes
+from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import PPM
 from keeper.contracts.records.escrow import FlowLeg
 from keeper.flows.migration import legs_of

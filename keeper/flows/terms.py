@@ -12,7 +12,7 @@ from typing import Any
 
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError
-from keeper.common.typed import read_address
+from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.contracts.records.escrow import NOWHERE, SIDE_BITS, Flow, FlowLeg, FlowTerms
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec

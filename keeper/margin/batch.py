@@ -14,11 +14,11 @@ import numpy as np
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
-from keeper.margin import vector
-from keeper.margin.book import Positions
+from keeper.margin import numpy_engine
 from keeper.margin.columns import Margins, table
 from keeper.margin.engine import Engine, Row
 from keeper.margin.marks import Marks
+from keeper.margin.positions import Positions
 from keeper.settings.parameters import RiskGroup
 
 NUMBA, NUMPY, PYTHON = "numba", "numpy", "python"
@@ -68,11 +68,11 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
         return _exactly(book, marks, Margins.empty(len(book)), range(len(book)))
     if engine != NUMPY and engine not in available():  # to look for numba is to import it
         raise ValueError(f"engine {engine!r} is not one of {', '.join(available())}")
-    run: Callable[..., tuple[Margins, np.ndarray]] = vector.margins
+    run: Callable[..., tuple[Margins, np.ndarray]] = numpy_engine.margins
     if engine == NUMBA:
-        from keeper.margin import kernel
+        from keeper.margin import numba_engine
 
-        run = kernel.margins
+        run = numba_engine.margins
     found, left = run(book, table(book, marks))
     return _exactly(book, marks, found, [int(i) for i in np.flatnonzero(left)])
 

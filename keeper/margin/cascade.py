@@ -21,10 +21,10 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ceil_div
 from keeper.margin import stress
 from keeper.margin.batch import exposures
-from keeper.margin.book import Positions
 from keeper.margin.columns import Margins
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Row
 from keeper.margin.marks import Marks, RateKey
+from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
 from keeper.margin.stress import Curve
 from keeper.margin.tick import sum_by_key

@@ -16,9 +16,9 @@ import numpy.typing as npt
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
-from keeper.margin.book import Positions
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
 from keeper.margin.marks import Marks
+from keeper.margin.positions import Positions
 
 Ints = npt.NDArray[np.int64]
 

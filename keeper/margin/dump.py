@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from keeper.common.codec import Codec, Spread
 from keeper.common.errors import LocalError
-from keeper.common.packed import Codec, Spread
 from keeper.common.units import ChainId
-from keeper.margin import book as books
-from keeper.margin.book import Positions
+from keeper.margin import positions
 from keeper.margin.breaker import Board
 from keeper.margin.marks import Marks
+from keeper.margin.positions import Positions
 from keeper.settings.parameters import Parameters
 
 MAGIC = "flowkeeper-tick"
@@ -50,7 +50,7 @@ _CODEC = Codec[_File](_File)
 def dump(tick: TickFile) -> bytes:
     """Return the file's bytes."""
     marks = tick.marks
-    said = marks.prices, marks.funding, marks.ages, books.dump(tick.book), tick.board
+    said = marks.prices, marks.funding, marks.ages, positions.dump(tick.book), tick.board
     return _CODEC.encode(_File(MAGIC, VERSION, tick.parameters.encode(), *said))
 
 
@@ -68,7 +68,7 @@ def load(raw: bytes, where: str = "") -> TickFile:
             raise ValueError("a price or an age is below zero")
         parameters = Parameters.decode(file.parameters)
         marks = Marks(file.prices, file.funding, parameters.margin, file.ages)
-        return TickFile(parameters, marks, books.load(file.book), file.board)
+        return TickFile(parameters, marks, positions.load(file.book), file.board)
     except ValueError as error:
         raise LocalError(
             f"not a tick file: {error}",

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.once import once
+from keeper.common.memoize import once
 from keeper.common.units import PPM, ChainId
 from keeper.margin.latency import root_up
 from keeper.margin.marks import Marks, Rate

@@ -15,8 +15,8 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId
 from keeper.margin import cascade, stress
 from keeper.margin.batch import available, evaluate_book
-from keeper.margin.book import Positions
 from keeper.margin.marks import Marks
+from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
 from keeper.margin.stress import Curve, Floats
 from keeper.margin.tick import exposure

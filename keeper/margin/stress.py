@@ -22,7 +22,7 @@ from keeper.common.units import PPM
 from keeper.margin.columns import Ints, Margins
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.margin.marks import Marks
-from keeper.margin.vector import health
+from keeper.margin.numpy_engine import health
 
 Floats = npt.NDArray[np.float64]
 STEPS = 64

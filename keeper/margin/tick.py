@@ -22,7 +22,6 @@ import numpy as np
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ceil_div
 from keeper.margin.batch import PYTHON, evaluate_book
-from keeper.margin.book import Positions
 from keeper.margin.columns import LEGS_LIMIT, Ints, Margins
 from keeper.margin.engine import (
     CONCENTRATION_UNIT,
@@ -32,6 +31,7 @@ from keeper.margin.engine import (
     ratios,
 )
 from keeper.margin.marks import Marks, Rate
+from keeper.margin.positions import Positions
 from keeper.settings.parameters import MarginParameters
 
 ROUNDING = 4 * LEGS_LIMIT

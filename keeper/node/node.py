@@ -11,35 +11,35 @@ from typing import Any, BinaryIO
 import structlog
 import trio
 
+from keeper.chain.batching import count_calls
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.fitted import count_calls
-from keeper.chain.index.kept import KeptIndex
 from keeper.chain.index.observation import SeenHead
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.light_client.service import configured
 from keeper.chain.port import Chain
-from keeper.common.beat import rest
+from keeper.common.aligned_sleep import rest
 from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.flows.guard.setting import guard_of
+from keeper.guard.wiring import guard_of
+from keeper.node.api.margins import Margins
+from keeper.node.api.network_status import NetworkStatus
+from keeper.node.api.owner_keys import OwnerBook
+from keeper.node.api.status import StatusRoutes
+from keeper.node.components import Parts
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.guard import GuardOwner
+from keeper.node.dashboard.network import NetworkOwner
+from keeper.node.dashboard.overview import Overview
 from keeper.node.duties.slashing import Slasher
-from keeper.node.epochs import Epochs
-from keeper.node.held import HeldLoop
-from keeper.node.margins import Margins
-from keeper.node.network_status import NetworkStatus
-from keeper.node.operator.diary import Diary
-from keeper.node.operator.guarded import GuardOwner
-from keeper.node.operator.messages import Messenger
-from keeper.node.operator.network import NetworkOwner
-from keeper.node.operator.overview import Overview
-from keeper.node.owners import OwnerBook
-from keeper.node.parts import Parts
-from keeper.node.policies.desks import Floor
-from keeper.node.reach import reach
-from keeper.node.recorder import CompetitionRecorder
-from keeper.node.status import StatusRoutes
+from keeper.node.epoch.manager import Epochs
+from keeper.node.monitoring.loop_lag import HeldLoop
+from keeper.node.monitoring.notifier import Messenger
+from keeper.node.startup import reach
+from keeper.policy_runtime.recorder import CompetitionRecorder
+from keeper.policy_runtime.venue.manager import Floor
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -50,10 +50,10 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
 from keeper.web.server import Route, Server
-from p2p.agreement.voting import Evidence
+from p2p.consensus.voting import Evidence
 from p2p.frost.keyfile import SAFE, Work
-from p2p.host import Libp2pNetwork
-from p2p.scorebook import StoredScores
+from p2p.score_store import StoredScores
+from p2p.transport.host import Libp2pNetwork
 
 log = structlog.get_logger(__name__)
 
@@ -127,7 +127,7 @@ class Node:
         contracts = dict(self.chains)
         """Chains that take calls and have gas."""
         if network.has_coins:
-            from keeper.node.coins import coin_chains  # others need not load it
+            from keeper.node.bitcoin import coin_chains  # others need not load it
 
             hub = self.chains[network.hub]
             self.chains |= coin_chains(network, config.endpoints, self.store, hub)

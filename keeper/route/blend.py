@@ -13,7 +13,7 @@ import numpy as np
 from scipy import sparse
 from scipy.optimize import linprog
 
-from keeper.route.banks import Floats, Lanes, Places
+from keeper.route.best_response import Floats, Lanes, Places
 from keeper.route.cfmm import PoolMarket
 
 _TOLERANCE = 1e-10

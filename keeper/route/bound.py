@@ -14,7 +14,7 @@ from math import ceil, floor, isfinite
 
 import numpy as np
 
-from keeper.route.banks import Floats
+from keeper.route.best_response import Floats
 from keeper.route.cfmm import PoolMarket, Solution, market_of
 from keeper.route.pools import Problem
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from keeper.route.banks import Bank, Curves, Floats, Lanes, Places, Totals, banks_of
+from keeper.route.best_response import Bank, Curves, Floats, Lanes, Places, Totals, banks_of
 from keeper.route.pools import Problem
 
 GAP = 1e-7

@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import sparse
 
-from keeper.route.banks import Bank, Curves, Floats, Lanes, Means, Pairs, Places, Totals
+from keeper.route.best_response import Bank, Curves, Floats, Lanes, Means, Pairs, Places, Totals
 from keeper.route.cfmm import PoolMarket, Solution, judge
 
 REGULARISATIONS = (1e-10, 1e-12, 1e-8)

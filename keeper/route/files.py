@@ -14,7 +14,7 @@ from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.files import any_figure, json_of, read_text
-from keeper.common.typed import read_bytes
+from keeper.common.hex_input import read_bytes
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.route.graph import Graph, Lane, Place, Swap, TickSwap
 from keeper.route.ticks import TickBook

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from keeper.common.errors import ConfigError
-from keeper.common.typed import read_bytes
+from keeper.common.hex_input import read_bytes
 from keeper.route.amounts import Hop
 from keeper.route.bound import BoundProof
 from keeper.route.files import place_of, place_text

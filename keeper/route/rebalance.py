@@ -8,7 +8,7 @@
               Σ x over a verifier's lanes ≤ its limit    lanes of one validator set count together
               t + Σ pₛzₛ/(1 − α) ≤ CVaR limit            zₛ ≥ loss(scenario s) − t ≥ 0
 
-A mixed-integer programme (`keeper.route.programme`: HiGHS, one thread, a bounded number of nodes
+A mixed-integer programme (`keeper.route.milp`: HiGHS, one thread, a bounded number of nodes
 and no clock), then whole amounts within every limit (`keeper.route.moves`). If fixed fees and
 rounding do not fit where the programme filled everything, it is asked again for as much more.
 Source: Rockafellar and Uryasev, "Optimization of Conditional Value-at-Risk", 2000, for the CVaR.
@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 from keeper.common.units import PPM, ChainId
 from keeper.route.graph import Lane, edges_of, fault_of
+from keeper.route.milp import search
 from keeper.route.moves import (
     Move,
     Path,
@@ -29,7 +30,6 @@ from keeper.route.moves import (
     tighter,
     whole,
 )
-from keeper.route.programme import search
 from keeper.route.risk import failure_ppm
 
 __all__ = ["Move", "Rebalance", "Rebalancing", "cost_of", "exposure_of", "paths_of", "rebalance"]

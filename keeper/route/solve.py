@@ -7,7 +7,7 @@
 Every answer carries prices whose dual value bounds every other answer (`keeper.route.bound`).
 """
 
-from keeper.route.banks import Floats
+from keeper.route.best_response import Floats
 from keeper.route.cfmm import GAP, PoolMarket, Solution, judge, market_of, solve_dual
 from keeper.route.pools import Bridge, Problem, Total
 

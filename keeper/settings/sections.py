@@ -13,7 +13,7 @@ from typing import Annotated, Self
 
 import msgspec
 
-from keeper.common.typed import read_bytes
+from keeper.common.hex_input import read_bytes
 
 MODES = ("off", "shadow", "dry", "live")
 LANES = ("urgent", "settlement", "housekeeping")

@@ -22,7 +22,6 @@ from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
-from keeper.snapshot.book import book_from_bytes
 from keeper.snapshot.decisions import Decision, Observed
 from keeper.snapshot.derive import (
     Lacking,
@@ -35,7 +34,8 @@ from keeper.snapshot.derive import (
     payload_bytes,
 )
 from keeper.snapshot.header import PAYLOAD, Payload, SnapshotHeader
-from p2p.agreement.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
+from keeper.snapshot.state import book_from_bytes
+from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation
 
 STATES_KEPT = 64
@@ -64,7 +64,7 @@ Derived = tuple[Snapshot, dict[bytes, bytes]] | Lacking
 
 
 class Beside(Protocol):
-    """Derives while other work goes on; `keeper.node.apart.Apart` is one."""
+    """Derives while other work goes on; `keeper.node.epoch.derivation_thread.Apart` is one."""
 
     def ask(self, key: bytes, work: Callable[[], Derived]) -> Derived | None:
         """Return what this work gave, or None until it is done; then somebody asks again."""

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from keeper.common.store import Store
-from keeper.snapshot.book import Book, book_from_bytes
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.header import DECISIONS, HEADER, SnapshotHeader
+from keeper.snapshot.state import Book, book_from_bytes
 
 _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FROM snapshots"
 

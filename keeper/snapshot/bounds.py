@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TypeVar
 
 from keeper.common.hashing import keccak
-from keeper.snapshot.book import MAX_OUTSTANDING
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.state import MAX_OUTSTANDING
 
 IN_FLIGHT: Mapping[str, int] = {
     "Transfer": 1_024,  # a venue that clears everybody at once

@@ -5,12 +5,12 @@
     seconds ─────────────┴──────────▶ spell()   as long on this clock
 
 A decision may be forgotten once `shown` is past its expiry: the contract refuses it from then on,
-however far the chain lags. Where contracts count blocks, the present is reckoned (pace.py).
+however far the chain lags. Where contracts count blocks, the present is reckoned (block_rate.py).
 """
 
 from keeper.common.units import ChainId, ceil_div
 from keeper.settings.network import SECONDS
-from keeper.snapshot import pace
+from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Context
 
 LEAST_LIFE_S = 120
@@ -32,14 +32,14 @@ def present(context: Context, chain: ChainId) -> int:
     """Return what a chain's contracts would take for the time now."""
     if context.network.generation == SECONDS:
         return ceil_div(context.now_ms, 1000)
-    return pace.head(context, chain)
+    return block_rate.head(context, chain)
 
 
 def spell(context: Context, chain: ChainId, seconds: int) -> int:
     """Return a number of seconds on this clock, rounded up; 0 while nobody knows."""
     if context.network.generation == SECONDS:
         return seconds
-    return pace.blocks_in(context, chain, seconds)
+    return block_rate.blocks_in(context, chain, seconds)
 
 
 def until(context: Context, chain: ChainId, life: int) -> int:
@@ -58,5 +58,5 @@ def errand(context: Context, chain: ChainId, blocks: int) -> int:
 def turn(context: Context, chain: ChainId) -> int:
     """Return how long one keeper's turn lasts at least, on this clock."""
     if context.network.generation == SECONDS:
-        return max(TURN_S, pace.seconds_of(context, chain, TURN_BLOCKS))
+        return max(TURN_S, block_rate.seconds_of(context, chain, TURN_BLOCKS))
     return spell(context, chain, TURN_S)

@@ -13,13 +13,13 @@ from typing import Protocol
 
 from keeper.chain.index.observation import ObservationBody
 from keeper.chain.index.table import Table
+from keeper.common.codec import Wide
 from keeper.common.legs import Leg
-from keeper.common.packed import Wide
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import LeafKind
 from keeper.contracts.records.vault import vaults
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.live import Live
+from keeper.margin.incremental import Live
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.forgery import Forgery
@@ -92,8 +92,8 @@ class Context:
     Args:
         network: the descriptor.
         parameters: the set in force.
-        governed: state of `keeper.snapshot.governed` after this view.
-        pace: state of `keeper.snapshot.pace` after this view.
+        governed: state of `keeper.snapshot.governance` after this view.
+        pace: state of `keeper.snapshot.block_rate` after this view.
         epoch: committee epoch.
         rule_set: number of the rules in force; a rule that changed asks it (docs/epochs.md).
         view: the view being decided.

@@ -18,16 +18,15 @@ from keeper.common.legs import Leg
 from keeper.common.merkle import KeptTree, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import header_leaf
-from keeper.contracts.records.book import LEDGER_STATE
 from keeper.contracts.records.committee import last_moment
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.engine import AccountMargin
-from keeper.margin.live import Live
+from keeper.margin.incremental import Live
 from keeper.margin.tree import Tree, price_leaf, watch_leaf
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import SEAL_ALL
-from keeper.snapshot import forgery, governed, pace
-from keeper.snapshot.book import EMPTY_BOOK, MAX_OUTSTANDING, Book
+from keeper.snapshot import block_rate, forgery, governance
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import (
     AgreedPrice,
@@ -43,6 +42,7 @@ from keeper.snapshot.marks import engine_of
 from keeper.snapshot.outstanding import still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 from keeper.snapshot.registry import register, state_tree
+from keeper.snapshot.state import EMPTY_BOOK, MAX_OUTSTANDING, Book
 
 MAX_DECISIONS = 512
 """Decisions of one view: a proposal with them stays far below the largest frame."""
@@ -118,7 +118,7 @@ class Snapshot:
 
     def parameters(self, setting: Setting) -> Parameters:
         """Return the set that was in force."""
-        return governed.in_force(setting.parameters, self.book.rules.get(governed.STATE, b""))
+        return governance.in_force(setting.parameters, self.book.rules.get(governance.STATE, b""))
 
     @property
     def cut(self) -> dict[ChainId, CutBlock]:
@@ -140,7 +140,7 @@ class Lacking:
 
 def genesis(setting: Setting) -> Snapshot:
     """Return the state before the first view."""
-    rules = {rule.name: rule.initial() for rule in setting.rules} | {governed.STATE: b""}
+    rules = {rule.name: rule.initial() for rule in setting.rules} | {governance.STATE: b""}
     book = replace(EMPTY_BOOK, rules=rules)
     zero = bytes(32)
     header = SnapshotHeader(
@@ -204,7 +204,7 @@ def derive(
         return Lacking(bodies=absent)
     attachments = {digest: bodies[digest] for digest in sorted(wanted)}
     context = replace(context, attachments=attachments)
-    states = {governed.STATE: context.governed, pace.STATE: context.pace}
+    states = {governance.STATE: context.governed, block_rate.STATE: context.pace}
     if context.forgery.touched:
         states[forgery.STATE] = context.forgery.encode()
     made: list[Decision] = []
@@ -273,14 +273,14 @@ def _context(
     if lacking:
         return Lacking(blocks=tuple(lacking))
     now_ms = network.genesis_time_ms + tick * network.tick_ms
-    state = governed.advance(
-        parent.book.rules.get(governed.STATE, b""),
+    state = governance.advance(
+        parent.book.rules.get(governance.STATE, b""),
         network,
         held,
         now_ms // 1000,
         setting.parameters,
     )
-    parameters = governed.in_force(setting.parameters, state)
+    parameters = governance.in_force(setting.parameters, state)
     prices = agree_prices(
         longest_ages_ms(network, parameters.breakers.oracle_age_s),
         parent.book.prices,
@@ -295,7 +295,7 @@ def _context(
         network=network,
         parameters=parameters,
         governed=state,
-        pace=pace.advance(parent.book.rules.get(pace.STATE, b""), cut),
+        pace=block_rate.advance(parent.book.rules.get(block_rate.STATE, b""), cut),
         epoch=setting.epoch,
         rule_set=setting.rule_set,
         view=view,
@@ -349,7 +349,7 @@ def _assemble(
         context.view,
         context.tick,
         parent.header.hash(),
-        governed.digest_of(setting.digest, context.governed),
+        governance.digest_of(setting.digest, context.governed),
         tuple(context.cut[chain] for chain in sorted(context.cut)),
         merkle_root(price_leaves(context.prices)),
         tree.root,

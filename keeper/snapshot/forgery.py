@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from keeper.chain.index.table import Table
-from keeper.common.packed import Codec
+from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import GIVEN, WORD, address_at, unsigned
 

@@ -11,8 +11,8 @@ The hash is keccak of the abi encoding, so a contract can open a header too.
 from dataclasses import dataclass
 from typing import Annotated
 
+from keeper.common.codec import Codec, Spread, Together, Wide
 from keeper.common.hashing import abi_hash, keccak, type_hash
-from keeper.common.packed import Codec, Spread, Together, Wide
 from keeper.snapshot.decisions import CutBlock, Decision
 
 VERSION = 1

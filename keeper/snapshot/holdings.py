@@ -15,9 +15,9 @@ from keeper.chain.index.table import Table
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds, escrow, house, intents, perps, vault
-from keeper.contracts.records.book import LEDGER_STATE, accounts
-from keeper.contracts.records.endings import ENDINGS
 from keeper.contracts.records.ledger import Key, decode
+from keeper.contracts.records.positions import LEDGER_STATE, accounts
+from keeper.contracts.records.terminal_events import ENDINGS
 from keeper.settings.network import NetworkSpec
 
 Legs = Mapping[bytes, tuple[Leg, ...]]

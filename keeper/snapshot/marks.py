@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from keeper.chain.index.table import Table
 from keeper.common.units import ChainId, ceil_div
-from keeper.contracts.records.book import funding
+from keeper.contracts.records.positions import funding
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import NetworkSpec

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from keeper.common.legs import Leg, legs_hash
 from keeper.margin.tree import Tree, state_leaf
-from keeper.snapshot.book import Registered
+from keeper.snapshot.state import Registered
 
 Registry = Mapping[bytes, Registered]
 Legs = Mapping[bytes, tuple[Leg, ...]]

@@ -18,8 +18,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
+from keeper.common.codec import Codec, Later, Word
 from keeper.common.hashing import abi_hash
-from keeper.common.packed import Codec, Later, Word
 from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION
 from keeper.contracts.records.committee import (
     bonded,
@@ -30,11 +30,11 @@ from keeper.contracts.records.committee import (
     revoked,
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot import clock, governed
-from keeper.snapshot.book import Book
+from keeper.snapshot import clock, governance
 from keeper.snapshot.bounds import room
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from p2p.agreement.quorum import faults, quorum
+from keeper.snapshot.state import Book
+from p2p.consensus.quorum import faults, quorum
 from p2p.types import Committee, Member
 
 NAME = "committee"
@@ -195,7 +195,7 @@ def _revocations(context: Context, now: Rotation) -> tuple[Decision, ...]:
 
 def _ready(context: Context, now: Rotation) -> tuple[tuple[bytes, ...], bool]:
     """Return the members that have the announced rules, and whether these are due."""
-    news = governed.decode(context.governed)
+    news = governance.decode(context.governed)
     if not news.follows(context.rule_set):
         return (), False
     said = {

@@ -13,8 +13,8 @@ from keeper.contracts.leaves import header_leaf, seal_message
 from keeper.margin.proof import SealedFact
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.decisions import Decision
-from p2p.agreement.log import VoteLog
-from p2p.agreement.voting import FinalityArguments, finality_arguments
+from p2p.consensus.voting import FinalityArguments, finality_arguments
+from p2p.consensus.wal import VoteLog
 from p2p.frost.aggregate import Signature, verify_signature
 from p2p.frost.suite import TR
 from p2p.types import Kind

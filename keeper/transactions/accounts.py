@@ -5,10 +5,10 @@ from functools import cache, partial
 
 from keeper.common.units import ChainId
 from keeper.settings.keys import Keys
-from keeper.transactions.lane_keys import lane_address, lane_key
-from keeper.transactions.remote import RemoteSigner
+from keeper.transactions.key_derivation import lane_address, lane_key
 from keeper.transactions.request import Lane
 from keeper.transactions.signer import Sender, Signer
+from keeper.transactions.web3signer import RemoteSigner
 
 
 def account_of(keys: Keys, lane: Lane) -> bytes:

@@ -21,7 +21,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
 from keeper.transactions.fees import Schedule
-from keeper.transactions.journal import Journal
+from keeper.transactions.group_commit import Journal
 from keeper.transactions.ledger import LedgerTask, Planned, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, equip
 from keeper.transactions.request import Intent, Lane, Mode, Status, TaskOutcome, TaskState

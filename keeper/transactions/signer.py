@@ -3,7 +3,7 @@
     0x02 ‖ rlp([chain, nonce, tip, max fee, gas, to, value, data, access list]) ─▶ keccak ─▶ v, r, s
 
 Nothing here knows when to sign, only how. Libraries that do the same take a second of every start.
-The key is in memory (`Signer`), or with a service that signs (`remote.py`).
+The key is in memory (`Signer`), or with a service that signs (`web3signer.py`).
 """
 
 from dataclasses import dataclass

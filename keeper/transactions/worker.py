@@ -18,9 +18,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
-from keeper.transactions import fees, lanes
+from keeper.transactions import fees, lifecycle
 from keeper.transactions.fees import FeeOffer, Schedule
-from keeper.transactions.journal import Journal
+from keeper.transactions.group_commit import Journal
 from keeper.transactions.ledger import (
     Attempt,
     LedgerTask,
@@ -124,7 +124,7 @@ class LaneWorker:
         planned = [task for task in tasks if not task.attempts]
         if planned:
             waiting = sum(task.state is not TaskState.MINED for task in signed)
-            await self._start(planned, lanes.MAX_IN_FLIGHT - waiting, head)
+            await self._start(planned, lifecycle.MAX_IN_FLIGHT - waiting, head)
         self.seen = now
 
     # signed tasks ----------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class LaneWorker:
         taken = await self._taken(used, head, final)
         market = fees.cautious(await chain.fees(), head.base_fee)
         for task, receipt in zip(tasks, receipts, strict=True):
-            facts = lanes.Facts(
+            facts = lifecycle.Facts(
                 head.ref.number,
                 head.timestamp,
                 final.ref.number,
@@ -165,7 +165,7 @@ class LaneWorker:
                 self._block_ms(head),
                 task.attempts[-1].hash in self.accepted,
             )
-            await self._act(task, lanes.decide(task, facts, self.schedule), head)
+            await self._act(task, lifecycle.decide(task, facts, self.schedule), head)
 
     async def _taken(self, used: Sequence[bytes], head: Header, final: Header) -> set[bytes]:
         """Return the tasks whose nonce went to a stranger for good.
@@ -188,17 +188,17 @@ class LaneWorker:
         self.used |= dict.fromkeys(due.keys() - taken, head)  # a reorg has replaced that block
         return taken
 
-    async def _act(self, task: LedgerTask, action: lanes.Action, head: Header) -> None:
+    async def _act(self, task: LedgerTask, action: lifecycle.Action, head: Header) -> None:
         match action:
-            case lanes.Wait():
+            case lifecycle.Wait():
                 pass
-            case lanes.WriteDown(change):
+            case lifecycle.WriteDown(change):
                 await self._move(change)
-            case lanes.Resend(attempt):
+            case lifecycle.Resend(attempt):
                 await self._send(task.intent.key, attempt, fresh=task.state is TaskState.SIGNED)
-            case lanes.Replace(offer, gas):
+            case lifecycle.Replace(offer, gas):
                 await self._sign(task, offer, gas, head)
-            case lanes.Cancel(offer):
+            case lifecycle.Cancel(offer):
                 await self._sign(task, offer, await self._cancel_gas(), head, cancels=True)
 
     def _block_ms(self, head: Header) -> int:

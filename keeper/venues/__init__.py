@@ -1,5 +1,5 @@
 """Other people's markets, a folder each.
 
 Our own contracts are in keeper/contracts; the loop that runs a policy on a venue is in
-keeper/node/policies.
+keeper/policy_runtime.
 """

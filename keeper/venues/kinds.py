@@ -6,46 +6,20 @@ An installed package adds a kind without a change here. It runs inside the node 
 the node is; what it may ask for is still checked as every act is.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from importlib.metadata import entry_points
-from typing import Any
 
-from keeper.chain.port import Chain
-from keeper.common.typed import read_any_address
-from keeper.common.units import ChainId
-from keeper.venues.port import Venue
+from keeper.venues.aave_v3.section import KIND as AAVE_V3
+from keeper.venues.kind import Kind, Row, address_of
+from keeper.venues.morpho_blue.section import KIND as MORPHO_BLUE
+from keeper.venues.perpetual_v2.section import KIND as PERP_V2
+
+__all__ = ["GROUP", "Kind", "Row", "address_of", "built_in", "kind_of", "names"]
 
 GROUP = "keeper.venues"
-Row = Mapping[str, Any]
-
-
-@dataclass(frozen=True, slots=True)
-class Kind:
-    """One kind of venue.
-
-    Args:
-        about: one line for `keeper venue list`.
-        needed: keys of its section, besides `kind`, `chain` and `first_block`.
-        optional: keys it may have.
-        parse: (chain, section) → whatever `open` needs; `ValueError` says what is wrong.
-        open: (that, chain, keeper's address) → the venue; its contracts are asked whether they are
-            what the section says, and `ValueError` says which is not.
-    """
-
-    about: str
-    needed: frozenset[str]
-    optional: frozenset[str]
-    parse: Callable[[ChainId, Row], Any]
-    open: Callable[[Any, Chain, bytes], Awaitable[Venue]]
 
 
 def built_in() -> dict[str, Kind]:
     """Return the kinds that need no package, by name."""
-    from keeper.venues.aave_v3.section import KIND as AAVE_V3
-    from keeper.venues.morpho_blue.section import KIND as MORPHO_BLUE
-    from keeper.venues.perpetual_v2.section import KIND as PERP_V2
-
     return {"aave_v3": AAVE_V3, "morpho_blue": MORPHO_BLUE, "perp_v2": PERP_V2}
 
 
@@ -72,7 +46,3 @@ def kind_of(name: str) -> Kind:
             return made
         raise ValueError(f"{entry.value}, of kind {name!r}, is no Kind")
     raise ValueError(f"kind {name!r} is none of {', '.join(names())}")
-
-
-address_of = read_any_address
-"""What packages of venues import to read an address of their section."""

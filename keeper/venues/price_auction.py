@@ -16,12 +16,12 @@ from typing import Any
 
 import msgspec
 
-from keeper.chain import address
+from keeper.chain import endpoint_url
 from keeper.common.abi import address as plain
 from keeper.common.abi import answers
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, symbol
-from keeper.venues.kinds import Row, address_of
+from keeper.venues.kind import Row, address_of
 
 FORWARD = keccak(b"forward(address,bytes)")[:4]
 _TRANSMIT_TYPES = ("bytes32[3]", "bytes", "bytes32[]", "bytes32[]", "bytes32")
@@ -74,7 +74,7 @@ def parse(row: Row) -> Auction:
     if unknown:
         raise ValueError(f"auction has an unknown key {min(unknown)!r}")
     for name in ("stream", "relay"):
-        address.parse(row[name], ("http", "https"))
+        endpoint_url.parse(row[name], ("http", "https"))
     feeds = {symbol(name): address_of(text) for name, text in row["feeds"].items()}
     share = row.get("share_ppm", SHARE_PPM)
     if not feeds:

@@ -28,7 +28,7 @@ from p2p.frost.round1 import SigningCommitments, SigningNonces, generate_nonces
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.suite import Identifier
 from p2p.frost.tweak import tweaked_group, tweaked_share
-from p2p.verdicts import TokenBucket
+from p2p.scoring import TokenBucket
 
 MAX_DIGESTS: Final = 32
 """Digests of one job: the coins that one payment spends."""

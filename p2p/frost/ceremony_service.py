@@ -16,7 +16,7 @@ from keeper.common.units import Instant
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
 from p2p.frost.transcript import SignedWord
 from p2p.port import Network, Road
-from p2p.verdicts import ACCEPT, Reject
+from p2p.scoring import ACCEPT, Reject
 
 CHANNEL = 3
 """First byte of a ceremony's frame on the consensus road (`p2p.service.Channel.CEREMONY`)."""

@@ -49,7 +49,7 @@ from p2p.frost.roast import Coordinator, SigningAttempt
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
-from p2p.verdicts import TokenBucket
+from p2p.scoring import TokenBucket
 
 WINDOW = 64
 """Views remembered below the newest: more than a chain of seals that wait for a repair."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from keeper.chain.index.accounts import AccountIndex
-from keeper.chain.index.kept import KeptIndex
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.table import IndexedLog
 from keeper.chain.port import BlockRef, Receipt
 from keeper.chain.port import Log as ChainLog

@@ -8,8 +8,8 @@ import numpy as np
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, symbol
-from keeper.margin.book import Positions
 from keeper.margin.marks import Marks
+from keeper.margin.positions import Positions
 from keeper.settings.parameters import Parameters
 
 CHAINS = (ChainId(31337), ChainId(31338))

@@ -21,9 +21,9 @@ import structlog
 import trio
 from libp2p.network.swarm import Swarm
 
-from p2p.host import Libp2pNetwork
 from p2p.identity import peer_id_text
 from p2p.port import Inbound
+from p2p.transport.host import Libp2pNetwork
 from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 

@@ -14,9 +14,9 @@ import trio
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from p2p.agreement.application import Candidate, Proposed
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import (
+from p2p.consensus.application import Candidate, Proposed
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import (
     Broadcast,
     Effect,
     Finalized,
@@ -25,8 +25,8 @@ from p2p.agreement.effects import (
     Send,
     Timing,
 )
-from p2p.agreement.log import MemoryLog, OpenedLog, StoreLog
-from p2p.agreement.signing import EcdsaSigner, VoteSigner, recover, sign_observation
+from p2p.consensus.signing import EcdsaSigner, VoteSigner, recover, sign_observation
+from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
 from p2p.service import AgreementService
 from p2p.types import Committee, Member, Message, Proposal, SignedObservation
 from p2p.wire import decode, encode

@@ -19,21 +19,21 @@ import trio
 from keeper.chain.index import observation
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.node.policies.bidder import Bidder, Reserve, Wish
-from keeper.node.policies.hearing import COMMIT, REVEAL, Hearing
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
+from keeper.policy_runtime.auction.bidder import Bidder, Reserve, Wish
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import Effect, Finalized, Timing
-from p2p.agreement.log import OpenedLog, StoreLog
-from p2p.agreement.signing import EcdsaSigner, sign_observation
-from p2p.host import Libp2pNetwork
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import Effect, Finalized, Timing
+from p2p.consensus.signing import EcdsaSigner, sign_observation
+from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Topic
+from p2p.scoring import ACCEPT, Verdict
 from p2p.service import AgreementService, verdict_of
+from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
-from p2p.verdicts import ACCEPT, Verdict
 from scripts.benches._figure import at_most, figure
 from tests.support.clearing_world import (
     E8,

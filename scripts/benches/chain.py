@@ -27,14 +27,14 @@ from keeper.chain.http import HttpRpc
 from keeper.chain.index.accounts import AccountIndex
 from keeper.chain.index.table import EMPTY
 from keeper.chain.index.table import IndexedLog as Record
-from keeper.chain.mux import MuxRpc
 from keeper.chain.port import BlockRef
+from keeper.chain.socket_rpc import MuxRpc
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei, symbol
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, mnemonic_key, run_anvil
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.journal import Journal
+from keeper.transactions.group_commit import Journal
 from keeper.transactions.ledger import Planned, TransactionLedger
 from keeper.transactions.request import Intent, Lane
 from keeper.transactions.signer import Envelope, Signer

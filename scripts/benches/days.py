@@ -8,8 +8,8 @@ import sys
 import pytest
 
 import policies
-from policies.days import DAYS
-from policies.report import money, share
+from policies.backtest.report import money, share
+from policies.data.datasets import DAYS
 from scripts.benches._figure import figure
 from tests.support.shared import shared_path
 

@@ -17,9 +17,9 @@ from keeper.cli.devnet import CACHE
 from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import NOWHERE, Flow, FlowLeg, FlowTerms
+from keeper.devnet.flow_actors import Floor, Party
 from keeper.devnet.launch import run_cluster
-from keeper.devnet.ledgers import percentile, read_chains, read_store
-from keeper.devnet.parties import Floor, Party
+from keeper.devnet.results import percentile, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import times
 from keeper.devnet.scenarios.liquidation import all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT

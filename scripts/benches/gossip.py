@@ -17,8 +17,8 @@ from typing import Any
 import trio
 
 from keeper.common.hashing import keccak
-from p2p.agreement.quorum import quorum
-from p2p.agreement.signing import EcdsaSigner, recover
+from p2p.consensus.quorum import quorum
+from p2p.consensus.signing import EcdsaSigner, recover
 from p2p.identity import peer_id_text
 from p2p.port import Road, Role, Topic
 from scripts.benches._figure import at_least, at_most, figure

@@ -1,6 +1,7 @@
 """Hedging: time inside the band, and its cost against the cheapest that knows the future.
 
-Five invented days of `policies/scales.py`, a view in ten seconds, the built-in policy as it is set
+Five invented days of `policies/backtest/simulators/hedging.py`,
+a view in ten seconds, the built-in policy as it is set
 by default. The cheapest cost in hindsight is a mixed-integer programme over the whole day: it knows
 every coin that comes, every price and every rate of funding, and waits for no venue. It must be
 inside the band in one view of two minutes, so it can only be cheaper than who must be in every one.
@@ -17,12 +18,12 @@ from scipy.sparse import coo_matrix
 
 from keeper.common.units import PPM
 from policies.api import MarketView
-from policies.books import Books
+from policies.backtest.simulators.hedging import BAND, GAS_UNITS, ROOM, Scales
+from policies.backtest.trial import Settings, opened
+from policies.data.initial_state import ETH
+from policies.data.sources import Opening, as_record
 from policies.hedging import DAY_MS, Hedging
-from policies.opening import ETH
-from policies.scales import BAND, GAS_UNITS, ROOM, Scales
-from policies.sources import Opening, as_record
-from policies.trial import Settings, opened
+from policies.lib.view_index import Books
 from scripts.benches._figure import at_least, at_most, figure
 
 SEEDS, STEP_S, EVERY, LIMIT_S = 5, 10, 12, 20.0

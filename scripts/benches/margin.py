@@ -13,8 +13,7 @@ from collections.abc import Callable
 from functools import partial
 
 from keeper.common.hashing import BACKEND
-from keeper.margin import book as books
-from keeper.margin import stress
+from keeper.margin import positions, stress
 from keeper.margin.batch import NUMBA, NUMPY, PYTHON, available, evaluate_book
 from keeper.margin.tick import assess
 from scripts.benches import _books
@@ -40,7 +39,7 @@ def cpu(run: Callable[[], object], times: int = 6) -> float:
 
 def end_to_end(raw: bytes, engine: str) -> int:
     """Return the number of accounts below the watch line."""
-    return len(assess(books.load(raw), _books.marks(), engine).watched)
+    return len(assess(positions.load(raw), _books.marks(), engine).watched)
 
 
 def throughput() -> None:
@@ -51,7 +50,7 @@ def throughput() -> None:
             at_least(f"margin.end_to_end.{engine}", 0.0, "accounts/s", goals.get(engine, 0.0))
             continue
         book = _books.book(count)
-        raw = books.dump(book)
+        raw = positions.dump(book)
         first = end_to_end(raw, engine)
         assert first == end_to_end(raw, NUMPY if engine == PYTHON else PYTHON)
         whole = count / cpu(partial(end_to_end, raw, engine))

@@ -27,13 +27,13 @@ from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, markets_of
 from keeper.devnet.launch import PASSWORD, run_cluster
+from keeper.devnet.reaper import run_warden
 from keeper.devnet.scenarios.guard import ETHER, FIRST, GUARDED, START, USD, Town, command, town_of
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
-from keeper.devnet.warden import run_warden
-from keeper.node.operator.troubles import KINDS
+from keeper.node.monitoring.alerts import KINDS
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
 from keeper.web.client import get_json
 from p2p.frost.keyfile import QUICK

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.node.operator.overview import LOOK_S
+from keeper.node.dashboard.overview import LOOK_S
 from scripts.benches._figure import at_most, figure
 from tests.support.browser import Browser, chromium
 from tests.support.page import Shop, served

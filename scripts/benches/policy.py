@@ -25,11 +25,11 @@ import policies
 from keeper.common.units import symbol
 from policies import api
 from policies.api import Account, Gas, Leg, MarketView, Price, Task, Term, Wide
-from policies.backtest import Settings, count_ticks, run_policy
-from policies.convert import convert
-from policies.discover import spec_of
-from policies.host import PolicyHost, PolicySpec
-from policies.runs import cores
+from policies.backtest.parallel import cores
+from policies.backtest.runner import Settings, count_ticks, run_policy
+from policies.data.convert import convert
+from policies.sandbox.discovery import spec_of
+from policies.sandbox.host import PolicyHost, PolicySpec
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.policy_plugins import SINS
 from tests.support.policy_views import plugin

@@ -18,9 +18,9 @@ from eth_abi.abi import encode
 from keeper.chain.index.table import IndexedLog
 from keeper.common.hashing import BACKEND, keccak, type_hash
 from keeper.common.merkle import merkle_root, verify_proof
-from keeper.margin.book import Positions
+from keeper.margin.positions import Positions
 from keeper.margin.tree import STATE_TYPE, Tree
-from keeper.node.member import rules
+from keeper.node.epoch.member import rules
 from scripts.benches import _books
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_world import ETH, USD, A, B, World, address, trader

@@ -13,7 +13,7 @@ from keeper.common.ecdsa import sign, signer_of
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.flows.standing.file import fault, file_text, prove, read_file
-from keeper.flows.standing.sheet import read_sheet, sheet_text
+from keeper.flows.standing.margin_table import read_sheet, sheet_text
 from keeper.flows.standing.statement import Statement, typed_data
 from scripts.benches._figure import at_most, figure
 from tests.support.standing import EPOCH, GROUP_KEY, NETWORK, VIEW, sheet, trader

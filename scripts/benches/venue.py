@@ -16,7 +16,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.common.units import PPM
 from keeper.devnet.chains import ensure_anvil
-from keeper.node.policies.roster import FRESH
+from keeper.policy_runtime.venue.borrowers import FRESH
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.anvil import CACHE
 from tests.support.crowd import Crowd, user_of

@@ -1,8 +1,8 @@
 """What the agreement produces is what the contracts accept: evidence from a run, certificates."""
 
 from keeper.common.hashing import keccak
-from p2p.agreement.signing import EcdsaSigner, VoteSigner
-from p2p.agreement.voting import finality_arguments, slash_arguments
+from p2p.consensus.signing import EcdsaSigner, VoteSigner
+from p2p.consensus.voting import finality_arguments, slash_arguments
 from p2p.types import Committee, Kind, Member
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.agreement_cluster import Cluster, Keeper, Weather

@@ -16,7 +16,7 @@ from keeper.contracts import leaves
 from keeper.contracts.calls import BY_VOTES, bring, bring_by_votes, execute
 from keeper.contracts.port import Call
 from keeper.contracts.records.bonds import bonds
-from keeper.contracts.records.book import house_account
+from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.liquidation import bonus_ppm
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
@@ -24,15 +24,15 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
-from keeper.snapshot.clearing.stop import StopRule
 from keeper.snapshot.clearing.transfer import TransferRule
+from keeper.snapshot.clearing.veto import StopRule
 from keeper.snapshot.competition.award import REVEAL_VIEWS, AwardRule
 from keeper.snapshot.competition.bids import Bid, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import CutBlock, Decision, Observed
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
 from keeper.snapshot.rotation import CommitteeRule, of_book
-from keeper.transactions.wallet import created
+from keeper.transactions.batch_sender import created
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -5,8 +5,8 @@ from dataclasses import dataclass, replace
 import pytest
 
 from keeper.common.units import ChainId
-from keeper.contracts.records.book import SystemAccount, house_account, system_account
-from keeper.snapshot.clearing.stay import StayRule
+from keeper.contracts.records.positions import SystemAccount, house_account, system_account
+from keeper.snapshot.clearing.exit_challenge import StayRule
 from tests.contracts.test_clear_contracts import Net, fund
 from tests.support.contracts import (
     E8,

@@ -7,8 +7,8 @@ import pytest
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.snapshot.competition.heads import FalseHead, contradicted
-from p2p.agreement.signing import EcdsaSigner, sign_observation
+from keeper.snapshot.competition.false_heads import FalseHead, contradicted
+from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.support.contracts import EPOCH, NETWORK, World, members
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from keeper.contracts import leaves
-from keeper.margin.flow import NetOutflow, NotTaken, TokenBucket
+from keeper.margin.rate_limits import NetOutflow, NotTaken, TokenBucket
 from keeper.settings.parameters import Parameters
 from tests.support.contracts import (
     BREAKER_STEPS,

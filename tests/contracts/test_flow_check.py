@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli import flow_check
-from keeper.cli import flow_plan as cli_plan
+from keeper.cli.flow import check as flow_check
+from keeper.cli.flow import plan as cli_plan
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.flows import certified
+from keeper.flows import certified_state
 from keeper.snapshot.decisions import AgreedPrice
 from tests.contracts import test_flow_cli as verbs
 from tests.support.flow_net import FIRST, PURSE
@@ -102,7 +102,7 @@ def desk(home: Home, monkeypatch: pytest.MonkeyPatch) -> Desk:
 
     def state(folder: Path) -> Any:
         """What the node certified, where prices are agreed and vaults stand on every chain."""
-        found = certified.load_state(folder)
+        found = certified_state.load_state(folder)
         more = (("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))
         chains = tuple(
             replace(chain, contracts=tuple(sorted((*chain.contracts, *more))))

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli import account_trade as cli_trade
-from keeper.cli import bring as cli_bring
-from keeper.cli import flow as cli_flow
-from keeper.cli import flow_plan as cli_plan
-from keeper.cli import flow_reduce as cli_reduce
 from keeper.cli import house as cli_house
-from keeper.cli import intent as cli_intent
-from keeper.cli import intent_signed as cli_signed
+from keeper.cli.account import trade as cli_trade
+from keeper.cli.flow import app as cli_flow
+from keeper.cli.flow import plan as cli_plan
+from keeper.cli.flow import reduce as cli_reduce
+from keeper.cli.intent import app as cli_intent
+from keeper.cli.intent import gasless as cli_signed
 from keeper.cli.main import app
+from keeper.cli.snapshot import bring as cli_bring
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.store import Store
@@ -27,11 +27,11 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.house import Lender, Shares, wishes
 from keeper.contracts.records.ledger import LossLedger
-from keeper.flows import certified
+from keeper.flows import certified_state
 from keeper.flows.terms import read_flow
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.transactions.wallet import Send
+from keeper.transactions.batch_sender import Send
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -135,7 +135,7 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             assert to == made.net.worlds[chain - FIRST].at[name]
             return made.net.worlds[chain - FIRST].call(name, function, *args).values
 
-        monkeypatch.setattr(certified, "_tables", tables)
+        monkeypatch.setattr(certified_state, "_tables", tables)
         monkeypatch.setattr("keeper.settings.config.load", lambda _: made)
         for module in (cli_flow, cli_intent, cli_signed, cli_bring, cli_trade, cli_house):
             monkeypatch.setattr(module, "send", send)
@@ -296,7 +296,7 @@ def test_a_plan_is_the_best_way_now(home: Home, monkeypatch: pytest.MonkeyPatch)
 
     def state(folder: Path) -> Any:
         """What the node certified, where prices are agreed and vaults stand on every chain."""
-        made = certified.load_state(folder)
+        made = certified_state.load_state(folder)
         prices = {symbol("USDC"): AgreedPrice(symbol("USDC"), 10**8, False)}
         contracts = [
             tuple(sorted((*chain.contracts, ("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))))

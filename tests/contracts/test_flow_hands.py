@@ -7,19 +7,19 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli import flow as cli_flow
-from keeper.cli import intent as cli_intent
-from keeper.cli import intent_signed
+from keeper.cli.common.onchain import notes_of
+from keeper.cli.flow import app as cli_flow
+from keeper.cli.intent import app as cli_intent
+from keeper.cli.intent import gasless
 from keeper.cli.main import app
-from keeper.cli.onchain import notes_of
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import ChainId, Wei
 from keeper.contracts import encode_call
 from keeper.contracts.records.intents import orders
 from keeper.settings import config
+from keeper.transactions.batch_sender import Send
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Envelope, Signer
-from keeper.transactions.wallet import Send
 from tests.contracts.test_flow_cli import Home, deployed, hexed, home, prepare, stages
 from tests.support.contracts import Reverted
 from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE
@@ -158,8 +158,8 @@ def test_a_signed_order_is_opened_by_anybody(home: Home) -> None:
     signed.write_text(json.dumps(made))
     said = refused(home, "intent", "open-for", str(signed), "--key", bob)
     assert "lets the settler take 99 of the 100" in said
-    elsewhere, signature = intent_signed.signed_order(made, "signed.json")
-    assert intent_signed.plain(elsewhere, signature) == made
+    elsewhere, signature = gasless.signed_order(made, "signed.json")
+    assert gasless.plain(elsewhere, signature) == made
 
 
 def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(

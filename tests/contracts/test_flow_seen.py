@@ -25,9 +25,9 @@ from keeper.contracts.records.escrow import (
     FlowTerms,
 )
 from keeper.flows import lane_history as flow_seen
+from keeper.flows.lane_statistics import MOST_FLOWS, Passage, deliveries, passages
 from keeper.flows.lanes import Condition, MakerOffer, lane_of
 from keeper.flows.payments import payments
-from keeper.flows.seen import MOST_FLOWS, Passage, deliveries, passages
 from keeper.route.congestion import FEWEST, WINDOW, SeenDelivery
 from keeper.route.graph import edges_of, gives
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
@@ -288,7 +288,7 @@ def test_only_the_newest_count_and_every_lane_has_enough_of_them(
         commit(net, pair(net, 10, 10 - number % 2, number=number))
     whole = seen(net, lane(net))[0]
     assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # a unit of ten is no tenth
-    monkeypatch.setattr("keeper.flows.seen.MOST_FLOWS", 4)
+    monkeypatch.setattr("keeper.flows.lane_statistics.MOST_FLOWS", 4)
     assert seen(net, lane(net)) == [whole[1:]]
     assert MOST_FLOWS >= WINDOW
     # enough of them, and the lane is what it was seen to be, and never cheaper than asked

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
-from keeper.contracts.records.book import SystemAccount, house_account, system_account
+from keeper.contracts.records.positions import SystemAccount, house_account, system_account
 from tests.contracts.test_clear_contracts import Net, fund
 from tests.support.contracts import (
     E8,

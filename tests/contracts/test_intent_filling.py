@@ -15,8 +15,8 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.port import Call
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
-from keeper.node.policies.filler import TURN_MS, Filler
-from keeper.node.policies.orders import Deliverable, deliverable, needed_ms, orders_of
+from keeper.policy_runtime.filling.orders import Deliverable, deliverable, needed_ms, orders_of
+from keeper.policy_runtime.filling.runner import TURN_MS, Filler
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Snapshot
@@ -24,7 +24,7 @@ from keeper.transactions.request import Intent, Lane, Status, TaskOutcome
 from policies import api
 from policies.api import MarketView
 from policies.filling import Filling, FillingConfig
-from policies.host import Outcome as Decided
+from policies.sandbox.host import Outcome as Decided
 from tests.contracts.test_intent_settlement import bring_all, fill, opened, wanted
 from tests.support.contracts import World
 from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_world
@@ -85,7 +85,7 @@ def test_a_false_delivery_hides_nothing(net: Net) -> None:
 
 
 def test_those_that_give_most_are_shown_first(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("keeper.node.policies.orders.MAX_ORDERS", 2)
+    monkeypatch.setattr("keeper.policy_runtime.filling.orders.MAX_ORDERS", 2)
     for nonce, amount in enumerate((5, 7, 6)):
         opened(net, wanted(net, input_amount=amount * 10), nonce=nonce)
     found = {one.open.id: one for one in seen(net)}

@@ -11,10 +11,10 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves, topic
 from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel, chain_scope
-from keeper.margin.flow import NetOutflow, NotTaken, TokenBucket
+from keeper.margin.rate_limits import NetOutflow, NotTaken, TokenBucket
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import gates, governed
+from keeper.snapshot import breaker_levels, governance
 from tests.support.contracts import Receipt, World
 
 GRACE = 300
@@ -380,9 +380,9 @@ def test_parameters_are_proposed_by_the_governor(breaker: World) -> None:
 
 
 def test_keepers_read_what_the_contract_emits(breaker: World) -> None:
-    assert topic("Breaker", "Graded") == gates.GRADED
-    assert topic("Breaker", "PauseChanged") == gates.PAUSE_CHANGED
-    assert topic("Breaker", "ParametersProposed") == governed.PROPOSED
+    assert topic("Breaker", "Graded") == breaker_levels.GRADED
+    assert topic("Breaker", "PauseChanged") == breaker_levels.PAUSE_CHANGED
+    assert topic("Breaker", "ParametersProposed") == governance.PROPOSED
     raw = Parameters.devnet().encode()
     govern(breaker, "propose_parameters", raw)
     paused = govern(breaker, "pause", HERE)
@@ -392,8 +392,8 @@ def test_keepers_read_what_the_contract_emits(breaker: World) -> None:
     for receipt in (govern(breaker, "propose_parameters", raw), paused):
         logs = [IndexedLog(at, tuple(topics), data) for at, topics, data in receipt.logs]
         table = table.apply(logs)
-    assert governed.proposal(network, {ChainId(10): table}) == (breaker.now, raw)
-    data = table.get(breaker.at["Breaker"], gates.PAUSE_CHANGED, HERE)
+    assert governance.proposal(network, {ChainId(10): table}) == (breaker.now, raw)
+    data = table.get(breaker.at["Breaker"], breaker_levels.PAUSE_CHANGED, HERE)
     assert data is not None
     assert (unsigned(data, 0), unsigned(data, 1)) == (1, 0)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from eth_abi.abi import decode, encode
 
-from keeper.margin import book as books
+from keeper.margin import positions
 from keeper.margin.batch import available, evaluate_book, rows
 from keeper.margin.engine import Row
 from keeper.margin.marks import Marks
@@ -55,7 +55,7 @@ def cases(accounts: int) -> Iterator[tuple[str, bytes, set[tuple[int, ...]]]]:
     (text,) = ids["method_identifiers"].values()
     selector = bytes.fromhex(text[2:].zfill(8))
     for seed, extreme in ((21, 0.0), (22, 0.03), (23, 0.25)):
-        book = books.build(support.accounts(accounts, seed, extreme))
+        book = positions.build(support.accounts(accounts, seed, extreme))
         marks = support.marks(seed)
         margins = [evaluate_book(book, marks, name) for name in available()]
         fixed = encode((TERMS,), (terms(marks),))[32:]

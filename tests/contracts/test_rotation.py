@@ -18,7 +18,7 @@ from keeper.contracts.records.committee import (
 )
 from keeper.devnet.deploy import Delays
 from keeper.settings.parameters.devnet import ROTATION
-from keeper.snapshot import governed
+from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.rotation import CommitteeRule, Rotation, is_closed, of_book
 from keeper.snapshot.settlement.flow import FlowRule
@@ -72,8 +72,8 @@ class Hall(Net):
         contracts = dict(chains[0].contracts) | {"Breaker": BREAKER}
         chains[0] = replace(chains[0], contracts=tuple(sorted(contracts.items())))
         self.spec = replace(self.spec, chains=tuple(chains))
-        said = encode(("uint64", "bytes"), (self.now, governed.announcement(rule_set, due)))
-        self.tables[0] = self.tables[0].apply([IndexedLog(BREAKER, (governed.PROPOSED,), said)])
+        said = encode(("uint64", "bytes"), (self.now, governance.announcement(rule_set, due)))
+        self.tables[0] = self.tables[0].apply([IndexedLog(BREAKER, (governance.PROPOSED,), said)])
         self.settle_down()
 
     @property
@@ -293,8 +293,8 @@ def test_a_called_keeper_that_is_missing_is_barred(hall: Hall) -> None:
 
 def test_announced_rules_begin_with_an_epoch_of_those_whose_release_has_them(hall: Hall) -> None:
     hall.announce(2, due=hall.now)
-    notice = governed.NOTICE * hall.parameters.breakers.step_delay_s
-    news = governed.decode(hall.snapshot.book.rules[governed.STATE])
+    notice = governance.NOTICE * hall.parameters.breakers.step_delay_s
+    news = governance.decode(hall.snapshot.book.rules[governance.STATE])
     assert (news.rule_set, news.adopted, news.why) == (2, b"", "")
     assert notice - 10 < news.due - hall.now <= notice, "no earlier than operators can follow"
     hall.releases = dict.fromkeys(hall.members, 2)
@@ -322,7 +322,7 @@ def test_announced_rules_begin_with_an_epoch_of_those_whose_release_has_them(hal
 
 def test_a_keeper_without_the_rules_loses_its_seat_or_the_date_moves(hall: Hall) -> None:
     hall.announce(2, due=hall.now)
-    hall.tick += 2 * governed.NOTICE * hall.parameters.breakers.step_delay_s
+    hall.tick += 2 * governance.NOTICE * hall.parameters.breakers.step_delay_s
     old, *others = hall.members
     hall.releases = dict.fromkeys(others, 2)
     hall.settle_down()
@@ -346,7 +346,7 @@ def test_a_keeper_without_the_rules_loses_its_seat_or_the_date_moves(hall: Hall)
 
 def test_rules_that_skip_one_are_never_due(hall: Hall) -> None:
     hall.announce(3, due=hall.now)
-    hall.tick += 2 * governed.NOTICE * hall.parameters.breakers.step_delay_s
+    hall.tick += 2 * governance.NOTICE * hall.parameters.breakers.step_delay_s
     hall.releases = dict.fromkeys(hall.members, 3)
     hall.settle_down()
     hall.tick += ROTATION.settle_ticks

@@ -12,13 +12,13 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.calls import bring
 from keeper.contracts.leaves import LeafKind
-from keeper.node.duties.warrants import Warrants, call_of, needs_votes
+from keeper.node.duties.authorization import Warrants, call_of, needs_votes
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
 from keeper.transactions.request import Intent, Status, TaskOutcome
-from p2p.agreement.log import MemoryLog
+from p2p.consensus.wal import MemoryLog
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
 from tests.support.contracts import (

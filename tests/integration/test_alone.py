@@ -14,8 +14,8 @@ from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
-from keeper.node.alone import Alone
 from keeper.node.doctor.finding import Finding, Grade
+from keeper.node.standalone import Alone
 from keeper.settings import config, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters

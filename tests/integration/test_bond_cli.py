@@ -18,8 +18,8 @@ from keeper.devnet.deploy import UNBONDING_S, account_id, deploy_chain
 from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions import owner
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions import cli_sender
+from keeper.transactions.batch_sender import Send, Wallet
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import chain_of
 
@@ -118,7 +118,7 @@ async def test_what_is_not_mined_yet_is_not_sent_twice(
         admin = Wallet(anvil.rpc, HUB, anvil.key(4)).address
         await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
         await anvil.rpc.call("evm_setAutomine", [False])
-        monkeypatch.setattr(owner, "WAIT_S", 0.5)
+        monkeypatch.setattr(cli_sender, "WAIT_S", 0.5)
         for _ in range(2):
             said = await desk.refused("post", "--amount", "2")
             assert "not mined in" in said

@@ -20,7 +20,7 @@ from keeper.common.units import ChainId
 from keeper.node.duties.bridges import Couriers
 from keeper.transactions.request import Intent
 from p2p.port import Topic
-from p2p.verdicts import ACCEPT, Ignore
+from p2p.scoring import ACCEPT, Ignore
 from tests.support.anvil import anvil_binary
 from tests.support.bridge_couriers import running
 from tests.support.bridge_node import composed

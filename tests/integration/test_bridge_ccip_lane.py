@@ -12,7 +12,7 @@ import trio
 from eth_abi.abi import encode
 from typer.testing import CliRunner
 
-from keeper.bridges.ccip.facts import CcipEnd
+from keeper.bridges.ccip.config_checks import CcipEnd
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeCall, LaneTerms, Stage, Transfer, lane_of, step_sends
 from keeper.bridges.reader import read_lanes

@@ -16,7 +16,7 @@ from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
 from keeper.route.files import graph_of
-from p2p.verdicts import ACCEPT, Ignore, Reject
+from p2p.scoring import ACCEPT, Ignore, Reject
 from tests.support.anvil import anvil_binary
 from tests.support.bridge_node import couriers_of, home_of, keeper
 from tests.support.hyperlane_contracts import CHAINS, KEYS, VERIFIER, bridged

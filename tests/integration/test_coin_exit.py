@@ -12,7 +12,7 @@ import trio
 from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import home
-from keeper.devnet.coins import COIN, Litecoind, run_litecoind
+from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
 from tests.support.coins import install_litecoind
 from tests.support.frost import deal
 from tests.support.shared import ROOT

@@ -18,7 +18,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.contracts.records import vault
 from keeper.contracts.records.events import LEAF_USED
-from keeper.devnet.coins import COIN, Litecoind, run_litecoind
+from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
 from tests.support.coins import COINS, LTC, Hub, chain_of, install_litecoind, signed
 from tests.support.frost import deal
 

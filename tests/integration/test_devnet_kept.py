@@ -26,14 +26,14 @@ from keeper.devnet.cluster import patient
 from keeper.devnet.control import Control, read
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.traders import FIRST_ACCOUNT
-from keeper.flows.standing.sheet import LEAST
+from keeper.flows.standing.margin_table import LEAST
 from keeper.settings import keys, network
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions.batch_sender import Send, Wallet
 from keeper.web.client import get_json
-from p2p.agreement.signing import EcdsaSigner, vote_hash
-from p2p.host import Libp2pNetwork
+from p2p.consensus.signing import EcdsaSigner, vote_hash
 from p2p.identity import peer_id_from_text
 from p2p.service import Channel
+from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Kind, Member, Vote
 from p2p.wire import encode
 from tests.support.shared import ROOT

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from keeper.devnet.warden import watch
+from keeper.devnet.reaper import watch
 
 ROOT = Path(__file__).resolve().parents[2]
 PARENT = """
 import subprocess, sys, trio
-from keeper.devnet.warden import run_warden
+from keeper.devnet.reaper import run_warden
 
 async def main():
     async with run_warden() as guard:

@@ -17,13 +17,13 @@ import trio
 
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call, lacking
-from keeper.contracts.records.book import system_accounts
+from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import balances
 from keeper.devnet.chains import Anvil, free_port
-from keeper.devnet.ledgers import read_chain
+from keeper.devnet.results import read_chain
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions.batch_sender import Send, Wallet
 from tests.support.anvil import chain_of
 from tests.support.shared import shared_path
 from tests.support.waiting import fail_after

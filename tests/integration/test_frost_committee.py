@@ -14,8 +14,8 @@ from typer.testing import CliRunner
 
 from keeper.cli.committee import app
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.node import committee_files as committee
-from keeper.node.committee_files import Card, CeremonyPlan
+from keeper.node.epoch import committee_files
+from keeper.node.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import home, keys
 from p2p.frost import keyfile
 from p2p.frost.keys import KeyShare
@@ -199,9 +199,9 @@ def test_a_plan_is_what_its_hash_says(homes: list[Path], tmp_path: Path) -> None
 
 
 def test_a_key_of_an_epoch_is_not_made_twice(tmp_path: Path) -> None:
-    files = committee.Files(tmp_path, 7)
+    files = committee_files.Files(tmp_path, 7)
     files.check_free()
     files.share.write_bytes(b"there")
     with pytest.raises(KeyFileError, match="key of that epoch"):
         files.check_free()
-    assert list(committee.Files.all(tmp_path)) == [files]
+    assert list(committee_files.Files.all(tmp_path)) == [files]

@@ -12,11 +12,11 @@ from keeper.bridges.across.lane import Across, AcrossEnd
 from keeper.bridges.port import LaneTiming
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
-from keeper.devnet.workshop import Workshop
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import Way, Wish
-from keeper.flows.guard.order import permit_call
-from keeper.flows.guard.rescue import RescueState, Ward
+from keeper.devnet.contract_harness import Workshop
+from keeper.guard.decision import Way, Wish
+from keeper.guard.rescue import RescueState, Ward
+from keeper.guard.store import GuardBook
+from keeper.guard.unwind_order import permit_call
 from tests.support.across_contracts import fill, make, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_world import (

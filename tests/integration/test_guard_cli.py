@@ -14,12 +14,12 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.errors import LocalError
 from keeper.devnet.chains import free_port
-from keeper.node.alone import Alone
-from keeper.node.operator.backup import restore, save
+from keeper.node.backup import restore, save
+from keeper.node.standalone import Alone
 from keeper.settings import config, keys
 from keeper.settings import home as home_folder
 from keeper.settings.sections import Http
-from keeper.venues import closing
+from keeper.venues import close_contract
 from p2p.frost.keyfile import QUICK
 from tests.support.lending import ETHER, USD, Lending, lending
 from tests.support.waiting import fail_after
@@ -160,7 +160,7 @@ async def test_a_lone_keeper_decides_in_shadow(
         ill = world.shop.people[2]
         await world.aave.borrow(ill, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
         await world.fall(1_800)
-        helper = closing.deploy(world.shop.anvil.chain)
+        helper = close_contract.deploy(world.shop.anvil.chain)
         await world.shop.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
         home = made(world, tmp_path / "home")
         path = home / "keeper.toml"

@@ -7,11 +7,11 @@ import trio
 
 from keeper.common.store import Store
 from keeper.devnet.morpho import deploy_morpho
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import Way, Wish
-from keeper.flows.guard.morpho import MorphoMarket
-from keeper.flows.guard.rescue import RescueState, Ward
-from keeper.flows.guard.service import GuardedVenue
+from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.guard.decision import Way, Wish
+from keeper.guard.rescue import RescueState, Ward
+from keeper.guard.service import GuardedVenue
+from keeper.guard.store import GuardBook
 from keeper.venues import uniswap_v3
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.support.anvil import anvil_binary

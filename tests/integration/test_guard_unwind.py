@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from vyper import compile_code
 
-from keeper.devnet.workshop import Contract
-from keeper.flows.guard.order import SignedOrder, permit_call
+from keeper.devnet.contract_harness import Contract
+from keeper.guard.unwind_order import SignedOrder, permit_call
 from tests.support.guard_world import order_of, refusal, signed_by, undone
 from tests.support.lending import ETHER, USD, Lending, lending
 

@@ -17,9 +17,9 @@ from keeper.node.doctor.finding import Finding, Grade
 from keeper.settings import config, home, keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
-from keeper.transactions.wallet import Send, Wallet
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.p2p_ports import free_ports

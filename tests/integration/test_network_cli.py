@@ -15,7 +15,7 @@ from keeper.common.units import symbol
 from keeper.contracts import deploy_data
 from keeper.devnet.chains import Anvil
 from keeper.settings import network
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions.batch_sender import Send, Wallet
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil

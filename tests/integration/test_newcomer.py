@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from keeper.venues import closing
+from keeper.venues import close_contract
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
 from tests.support.newcomer import lines, newcomer
@@ -32,7 +32,7 @@ async def test_four_lines_lead_to_a_first_decision(anvil_binary: Path, tmp_path:
         desk = await somebody.decides()
         assert desk["acts"] == {"recorded": 1}, desk
         assert desk["predicted_uusd"] > 100 * USD
-        assert closing.MISSING in desk["notes"]
+        assert close_contract.MISSING in desk["notes"]
         await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
         deploy = "keeper venue deploy-helper --home ~/keeper --chain 8453"
         assert "already" not in await types(deploy)

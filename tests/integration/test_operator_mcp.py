@@ -14,10 +14,10 @@ from mcp import Client
 from keeper.cli.mcp import moment, server_of
 from keeper.devnet.chains import free_port
 from keeper.margin.proof import fault, loads
-from keeper.node.status import Health, StatusRoutes
+from keeper.node.api.status import Health, StatusRoutes
 from keeper.settings import config
 from keeper.web.server import Server
-from policies.record import RecordWriter, Sealed
+from policies.records.format import RecordWriter, Sealed
 from tests.support.page import Shop
 from tests.unit.test_operator_backup import FILE
 

@@ -8,8 +8,8 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.metrics import Metrics
-from keeper.node.operator.messages import Messenger
-from keeper.node.operator.overview import LOOK_S
+from keeper.node.dashboard.overview import LOOK_S
+from keeper.node.monitoring.notifier import Messenger
 from keeper.settings.sections import Notify
 from tests.support.clearing_world import A
 from tests.support.page import Shop

@@ -17,8 +17,8 @@ import yaml
 
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
-from keeper.node.operator import monitoring
-from keeper.node.status import Health, StatusRoutes
+from keeper.node.api.status import Health, StatusRoutes
+from keeper.node.monitoring import prometheus as monitoring
 from keeper.web.server import Server
 from tests.integration.test_alone import init
 from tests.support.anvil import chain_of

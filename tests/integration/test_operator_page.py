@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from keeper.node.operator.troubles import Urgency
-from keeper.node.operator.words import short
+from keeper.node.dashboard.formatting import short
+from keeper.node.monitoring.alerts import Urgency
 from tests.support.browser import Browser, chromium
 from tests.support.clearing_world import A
 from tests.support.page import Shop, served

@@ -35,14 +35,20 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no type
 
 from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
-from p2p.control import ENTRIES_MAX, TOPICS
-from p2p.gossip import DEGREE, IDONTWANT_BYTES, GuardedPubsub, LeanGossipSub
-from p2p.guards import HANDSHAKES_AT_ONCE, NETWORK_FAULTS, ConnectionWatch, HalfOpen, NoDialler
-from p2p.host import Libp2pNetwork, _close
 from p2p.identity import peer_id_text
-from p2p.muxer import STREAMS_INBOUND, Muxer
-from p2p.packets import Socket
 from p2p.port import Limits, Road, Topic
+from p2p.transport.gossip import DEGREE, IDONTWANT_BYTES, GuardedPubsub, LeanGossipSub
+from p2p.transport.gossip_control import ENTRIES_MAX, TOPICS
+from p2p.transport.hardening import (
+    HANDSHAKES_AT_ONCE,
+    NETWORK_FAULTS,
+    ConnectionWatch,
+    HalfOpen,
+    NoDialler,
+)
+from p2p.transport.host import Libp2pNetwork, _close
+from p2p.transport.noise_io import Socket
+from p2p.transport.yamux import STREAMS_INBOUND, Muxer
 from tests.support.p2p_attacker import MESHSUB, Attacker, prefixed, rpc
 from tests.support.p2p_contract import PATIENCE_S, eventually, gossiping, id_of, ids, seed_of, take
 from tests.support.p2p_ports import free_ports

@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from keeper.common.hashing import keccak
-from p2p.agreement.signing import Ecdsa, EcdsaSigner, vote_hash
-from p2p.agreement.voting import certificate_of, verify_certificate
-from p2p.host import Libp2pNetwork
+from p2p.consensus.signing import Ecdsa, EcdsaSigner, vote_hash
+from p2p.consensus.voting import certificate_of, verify_certificate
 from p2p.identity import peer_id_text
 from p2p.port import Topic
+from p2p.transport.host import Libp2pNetwork
 from p2p.types import Certificate, Committee, Kind, Member, Vote
 from p2p.wire import decode, encode
 from tests.support.p2p_contract import id_of, ids, seed_of, take

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from policies.api import Act, Answer, Kind, PlanStep, Wide
-from policies.check import _serve, check_policy, clocks_in, impossible
-from policies.discover import describe, installed
-from policies.host import PolicyHost, PolicySpec
-from policies.situations import crash
+from policies.authoring.check import _serve, check_policy, clocks_in, impossible
+from policies.authoring.sample_views import crash
+from policies.sandbox.discovery import describe, installed
+from policies.sandbox.host import PolicyHost, PolicySpec
 from tests.support.policy_views import market_view, plugin
 
 VIEWS = [market_view(number, accounts=4) for number in range(1, 13)]
@@ -32,7 +32,9 @@ NAMES = [
 async def test_each_impurity_is_named(
     name: str, cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("policies.check.clocks_in", lambda _text: [])  # one file holds all sins
+    monkeypatch.setattr(
+        "policies.authoring.check.clocks_in", lambda _text: []
+    )  # one file holds all sins
     spec = PolicySpec(name, plugin(name), budget_ms=40 if name == "Slow" else 1000)
     report = await check_policy(spec, VIEWS)
     assert not report.ok
@@ -51,7 +53,7 @@ async def test_each_impurity_is_named(
 )
 async def test_an_honest_policy_passes(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if target.startswith("/"):
-        monkeypatch.setattr("policies.check.clocks_in", lambda _text: [])
+        monkeypatch.setattr("policies.authoring.check.clocks_in", lambda _text: [])
     seen: list[str] = []
     report = await check_policy(
         PolicySpec("honest", target, budget_ms=1000),

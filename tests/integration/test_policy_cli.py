@@ -9,14 +9,13 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli.policy import app
+from keeper.cli.policy.app import app
 from keeper.common.units import ChainId
 from keeper.settings import config as configs
 from keeper.settings import template
 from policies.api import Act
-from policies.host import PolicySpec
 from policies.liquidation import Liquidation
-from policies.record import (
+from policies.records.format import (
     Awarded,
     Decided,
     Received,
@@ -27,6 +26,7 @@ from policies.record import (
     state_hash,
     view_hash,
 )
+from policies.sandbox.host import PolicySpec
 from tests.support.policy_views import market_view
 
 SERIES = "timestamp,openTick,lowestTick,highestTick,closeTick\n" + "".join(

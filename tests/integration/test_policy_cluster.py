@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import policies
-from policies import scaffold
 from policies.api import Kind
-from policies.sources import Opening
+from policies.authoring import scaffold
+from policies.data.sources import Opening
 
 
 def test_a_sweep_runs_unchanged_on_a_cluster(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import tomllib
 from collections import Counter
 from pathlib import Path
 
-from keeper.cli.policy import app
+from keeper.cli.policy.app import app
 from keeper.settings.config import KINDS
 from keeper.venues.settings import venues_of
 
@@ -53,8 +53,8 @@ def test_the_pages_commands_run(tmp_path: Path) -> None:
 
 
 def test_every_built_in_check_and_verb_is_on_the_page() -> None:
-    from policies.check import check_policy
-    from policies.discover import installed
+    from policies.authoring.check import check_policy
+    from policies.sandbox.discovery import installed
 
     for found in installed():
         assert f"`{found.name}`" in PAGE

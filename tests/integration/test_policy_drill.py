@@ -9,9 +9,9 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
-from keeper.devnet.drill.copies import copies_of, feed_code
-from keeper.devnet.drill.council import Council
+from keeper.devnet.drill.forks import copies_of, feed_code
 from keeper.devnet.drill.network import drill, newest_of
+from keeper.devnet.drill.solo_committee import Council
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -19,7 +19,7 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.derive import Setting, Snapshot, genesis
-from policies.child import PolicySpec
+from policies.sandbox.process import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_network import (
     HUB,

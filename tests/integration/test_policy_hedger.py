@@ -11,19 +11,19 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil
-from keeper.devnet.drill.copies import Copy, copies_of
-from keeper.devnet.drill.council import Council
-from keeper.node.policies.hedger import Hedger
-from keeper.node.policies.market import market_view
-from keeper.node.policies.seat import Seat
+from keeper.devnet.drill.forks import Copy, copies_of
+from keeper.devnet.drill.solo_committee import Council
+from keeper.policy_runtime.auction.market_view import market_view
+from keeper.policy_runtime.hedging import Hedger
+from keeper.policy_runtime.instance import Seat
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot, genesis
+from keeper.transactions.batch_sender import Send, Wallet
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
-from keeper.transactions.wallet import Send, Wallet
 from policies import api
-from policies.child import PolicySpec
+from policies.sandbox.process import PolicySpec
 from tests.integration.test_policy_own import WAIT_S, setting_of
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_network import (

@@ -17,9 +17,9 @@ import trio.testing
 
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.node.policies.seat import Seat
+from keeper.policy_runtime.instance import Seat
 from policies.api import Act, Skip
-from policies.host import Child, LatestView, PolicyFault, PolicyHost, PolicySpec
+from policies.sandbox.host import Child, LatestView, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import SINS
 from tests.support.policy_views import market_view, plugin
 from tests.support.waiting import fail_after
@@ -181,7 +181,7 @@ async def test_frames_split_anywhere_parse(monkeypatch: pytest.MonkeyPatch) -> N
         child = host.child
         assert child is not None
         read = os.read
-        monkeypatch.setattr("policies.child.os.read", lambda fd, _limit: read(fd, 1))
+        monkeypatch.setattr("policies.sandbox.process.os.read", lambda fd, _limit: read(fd, 1))
         outcome = await host.outcome(market_view(accounts=3))
         assert outcome.source == "Honest", outcome.fault
 

@@ -9,22 +9,22 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts import encode_call
-from keeper.devnet.drill.copies import Copy, copies_of
-from keeper.devnet.drill.council import Council
-from keeper.node.policies.market import market_view
-from keeper.node.policies.own import OwnWork
-from keeper.node.policies.seat import Seat
+from keeper.devnet.drill.forks import Copy, copies_of
+from keeper.devnet.drill.solo_committee import Council
+from keeper.policy_runtime.auction.market_view import market_view
+from keeper.policy_runtime.deleverage import OwnWork
+from keeper.policy_runtime.instance import Seat
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.derive import Setting, Snapshot, genesis
+from keeper.transactions.batch_sender import Send, Wallet
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
-from keeper.transactions.wallet import Send, Wallet
 from policies import api
-from policies.child import PolicySpec
-from policies.record import Decided, Entry
+from policies.records.format import Decided, Entry
+from policies.sandbox.process import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_network import (
     ETH,

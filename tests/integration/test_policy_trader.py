@@ -12,11 +12,11 @@ import trio
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.devnet.drill.copies import Copies, copies_of
-from keeper.devnet.drill.council import Council
-from keeper.node.parts import Parts
-from keeper.node.policies.bidding import Bidding
-from keeper.node.policies.hearing import COMMIT, REVEAL
+from keeper.devnet.drill.forks import Copies, copies_of
+from keeper.devnet.drill.solo_committee import Council
+from keeper.node.components import Parts
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
+from keeper.policy_runtime.auction.runner import Bidding
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
@@ -26,8 +26,8 @@ from keeper.snapshot.competition.state import AwardState
 from keeper.snapshot.derive import Setting, genesis
 from keeper.transactions.request import Mode
 from p2p.port import Topic
-from policies.child import PolicySpec
-from policies.record import Decided, Entry, Viewed
+from policies.records.format import Decided, Entry, Viewed
+from policies.sandbox.process import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_network import ETH, HUB, PRICE, VENUE, deploy, open_positions
 from tests.support.waiting import fail_after

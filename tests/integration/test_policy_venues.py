@@ -23,14 +23,14 @@ from keeper.devnet.chains import Anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.drill.aave import drill, target_of
 from keeper.devnet.launch import run_cluster
-from keeper.node.policies.desk import Desk, Tools
+from keeper.policy_runtime.venue.runner import Desk, Tools
 from keeper.transactions.executor import Executor
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
 from keeper.venues.settings import open_venue, venues_of
-from policies.host import PolicySpec
-from policies.record import Decided, Entry, Received, RecordReader, Sealed
+from policies.records.format import Decided, Entry, Received, RecordReader, Sealed
+from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_contracts import (
     LATER,

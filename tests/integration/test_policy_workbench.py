@@ -8,14 +8,14 @@ import pytest
 from typer.testing import CliRunner
 
 import policies
-from keeper.cli.policy import app
-from policies import search
+from keeper.cli.policy.app import app
 from policies.api import Kind
-from policies.days import DAYS, save_day, series_of
-from policies.search import Choice, choice_of, combinations
-from policies.series import read
-from policies.sources import Opening, as_record
-from policies.workbench import kind_of
+from policies.backtest import sweep
+from policies.backtest.notebook import kind_of
+from policies.backtest.sweep import Choice, choice_of, combinations
+from policies.data.datasets import DAYS, save_day, series_of
+from policies.data.series import read
+from policies.data.sources import Opening, as_record
 from tests.support.shared import shared_path
 
 SMALL = Opening(accounts=30, step_s=60)
@@ -65,7 +65,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
 
     whole = swept("whole.csv", 2)
     calls = 0
-    add = search._Kept.add
+    add = sweep._Kept.add
 
     def interrupted(self: Any, at: int, row: dict[str, Any]) -> None:
         nonlocal calls
@@ -74,7 +74,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
             raise KeyboardInterrupt
         add(self, at, row)
 
-    monkeypatch.setattr(search._Kept, "add", interrupted)
+    monkeypatch.setattr(sweep._Kept, "add", interrupted)
     with pytest.raises(BaseException):  # noqa: B017  alone, or in the group of its nursery
         swept("again.csv", 1)
     assert (tmp_path / "again.csv.part").exists()

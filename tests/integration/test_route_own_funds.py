@@ -16,19 +16,19 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.bridges.hyperlane.lane import DISPATCH
-from keeper.bridges.shipment_book import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentBook
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.main import app
-from keeper.cli.policy_modes import promote_home
+from keeper.cli.policy.promote import promote_home
 from keeper.common.errors import StoreError
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.settings.network import load
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane
 from keeper.transactions.request import TaskState as Task
-from policies.record import Decided, RecordReader
+from policies.records.format import Decided, RecordReader
 from tests.support.anvil import anvil_binary
 from tests.support.bridge_node import fund, home_of, keeper
 from tests.support.hyperlane_contracts import CHAINS, KEYS, Bridged, bridged

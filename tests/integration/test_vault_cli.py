@@ -18,8 +18,8 @@ from keeper.devnet.deploy import Delays, account_id, deploy_chain, install_commi
 from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions import owner
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions import cli_sender
+from keeper.transactions.batch_sender import Send, Wallet
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import chain_of
 
@@ -75,7 +75,7 @@ class Member:
 async def test_a_vault_hands_over_from_the_shell(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(owner, "POLL_S", 0.05)
+    monkeypatch.setattr(cli_sender, "POLL_S", 0.05)
     chain, key = ("--chain", str(HUB)), tmp_path / "key"
     async with chain_of(anvil_binary, HUB) as anvil:
         wallet = Wallet(anvil.rpc, HUB, anvil.key(0))

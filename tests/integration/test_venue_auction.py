@@ -11,8 +11,8 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import symbol
-from keeper.node.policies.desk import Desk
-from keeper.node.policies.desks import Floor
+from keeper.policy_runtime.venue.manager import Floor
+from keeper.policy_runtime.venue.runner import Desk
 from keeper.settings import config, template
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger

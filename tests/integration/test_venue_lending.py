@@ -14,7 +14,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM
 from keeper.devnet.morpho import deploy_morpho
 from keeper.transactions.request import Mode
-from keeper.venues import closing
+from keeper.venues import close_contract
 from policies.api import Act, Skip
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD
@@ -262,16 +262,16 @@ async def test_a_mode_that_sends_nothing_rehearses_with_a_helper_that_is_not_the
         for mode, ended in ((Mode.SHADOW, {"recorded": 1}), (Mode.DRY, {"rehearsed": 1})):
             keeper.chain.simulate = simulate
             acts, predicted, said = await told(mode)
-            assert (acts, said) == (ended, closing.MISSING)
+            assert (acts, said) == (ended, close_contract.MISSING)
             assert predicted > 100 * USD
             for endpoint in (ignores, refuses):
                 keeper.chain.simulate = endpoint
                 assert "cannot rehearse a contract that is not deployed" in (await told(mode))[2]
         keeper.chain.simulate = simulate
         await keeper.helper()
-        where = "0x" + closing.helper_address().hex()
+        where = "0x" + close_contract.helper_address().hex()
         code = await shop.anvil.rpc.call("eth_getCode", [where, "latest"])
-        assert code == "0x" + closing.helper_code().hex()
+        assert code == "0x" + close_contract.helper_code().hex()
         async with keeper.desk(keeper.section()) as desk:
             await keeper.mine_until(lambda: bool(desk.ended))
             assert within(desk.realised, shadow[1]), (desk.status(), shadow)

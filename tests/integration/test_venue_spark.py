@@ -17,13 +17,13 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import Depth
 from keeper.common.store import Store
+from keeper.devnet.contract_harness import Contract
+from keeper.devnet.contract_harness import Workshop as Plain
 from keeper.devnet.uniswap import deploy_uniswap
-from keeper.devnet.workshop import Contract
-from keeper.devnet.workshop import Workshop as Plain
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import Way, Wish
-from keeper.flows.guard.rescue import RescueState, Ward
-from keeper.venues.places import known
+from keeper.guard.decision import Way, Wish
+from keeper.guard.rescue import RescueState, Ward
+from keeper.guard.store import GuardBook
+from keeper.venues.deployments import known
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.guard_world import KEEPER, closed, guard_of, mine, order_of, signed_by, until
 from tests.support.lending import E8, ETHER, USD

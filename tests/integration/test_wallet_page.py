@@ -8,7 +8,7 @@ import pytest
 from eth_account import Account
 from eth_account.messages import encode_typed_data
 
-from keeper.cli import wallet
+from keeper.cli.common import wallet
 from keeper.devnet.chains import free_port
 from keeper.flows.standing.statement import typed_data
 from tests.support.browser import chromium

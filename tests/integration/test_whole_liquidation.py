@@ -16,10 +16,10 @@ from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.records.book import house_account
-from keeper.snapshot.competition.heads import contradicted
+from keeper.contracts.records.positions import house_account
+from keeper.snapshot.competition.false_heads import contradicted
 from keeper.snapshot.decisions import Decision
-from keeper.transactions.wallet import Send
+from keeper.transactions.batch_sender import Send
 from tests.support.two_chains import BOND, E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
 
 pytestmark = pytest.mark.anvil

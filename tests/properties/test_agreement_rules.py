@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 
 import pytest
 
-from p2p.agreement.quorum import quorum
-from p2p.agreement.voting import in_conflict, may_sign
+from p2p.consensus.quorum import quorum
+from p2p.consensus.voting import in_conflict, may_sign
 from p2p.types import NO_DIGEST, Kind
 
 BLOCKS = {1: (b"a", b"b"), 2: (b"x", b"y", b"g")}

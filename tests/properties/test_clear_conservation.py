@@ -18,8 +18,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
-from keeper.contracts.records.book import system_accounts
 from keeper.contracts.records.ledger import LossLedger, decode
+from keeper.contracts.records.positions import system_accounts
 from keeper.snapshot.clearing import credit, outstanding, release, transfer
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.decisions import Decision

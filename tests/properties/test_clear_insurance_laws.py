@@ -13,8 +13,8 @@ from random import Random
 import pytest
 
 from keeper.common.units import ChainId
-from keeper.contracts.records.book import house_account
 from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import house_account
 from keeper.snapshot.clearing.transfer import Clearing
 from keeper.snapshot.decisions import Decision
 from tests.properties.test_clear_conservation import HARMLESS, ROUNDING, attempt

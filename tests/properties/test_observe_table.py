@@ -5,8 +5,8 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.chain.index.kept import KeptIndex
 from keeper.chain.index.rows import PIECE, Rows
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.table import EMPTY, FOLDING, IndexedLog, Table
 from keeper.chain.port import BlockRef, Log
 from keeper.common.store import Store

@@ -9,7 +9,8 @@ from keeper.common.legs import LegKind, legs_hash
 from keeper.common.plan import StepKind
 from keeper.common.units import PPM, ChainId
 from keeper.margin.liquidation import close_to_target, repay_to_target
-from policies import api, sizing
+from policies import api
+from policies.lib import sizing
 
 MONEY = st.integers(0, 10**15)
 RATE = st.integers(1, 300_000)

@@ -13,13 +13,13 @@ from keeper.chain.index.table import EMPTY, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BOND, PEER
 from keeper.contracts.records.committee import FIRST_EPOCH, candidates, committee_of
-from keeper.node.ceremony import terms_of
+from keeper.node.epoch.ceremony import terms_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters.devnet import ROTATION
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
 from keeper.snapshot.rotation import CommitteeRule, Rotation, decode, next_members
-from p2p.agreement.quorum import faults, quorum
+from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_of
 from p2p.types import Member
 

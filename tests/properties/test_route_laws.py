@@ -13,7 +13,7 @@ from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.route.rebalance import Rebalancing, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
-from policies.forecast import Demand, Levels, Stock, levels, order, spare
+from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, spare
 from tests.support.route_markets import AWAY, END, HOME, START, lane, small_graph
 
 AMOUNT = 10**11

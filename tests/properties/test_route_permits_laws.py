@@ -7,12 +7,12 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from keeper.bridges import permits
+from keeper.bridges import limits as permits
 from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.permits import USD, Board, Permit, Price, Quoted, permit
+from keeper.bridges.limits import USD, Board, Permit, Price, Quoted, permit
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.shipments import NOTHING, Shipment, ShipmentState, stocks
-from keeper.bridges.traffic import lane_now, seen_of
+from keeper.bridges.statistics import lane_now, seen_of
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
 from keeper.settings.sections import RoutingLimits

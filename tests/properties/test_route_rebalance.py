@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keeper.common.units import PPM, ChainId
-from keeper.route import programme
+from keeper.route import milp
 from keeper.route.graph import Lane
 from keeper.route.rebalance import Rebalance, Rebalancing, exposure_of, rebalance
 from keeper.route.risk import cvar, failure_ppm, hazards_of, scenarios
@@ -137,6 +137,6 @@ def test_a_plan_called_optimal_is(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unscaled, HiGHS proves a bound that a cheaper plan refutes: its tolerances are absolute."""
     found = rebalance(*lanes(4, 4, seed=11))
     assert found.status == "optimal"
-    monkeypatch.setattr(programme, "_SCALE", 1.0)
+    monkeypatch.setattr(milp, "_SCALE", 1.0)
     unscaled = rebalance(*lanes(4, 4, seed=11))
     assert unscaled.bound > found.cost >= found.bound

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records import vault
-from keeper.contracts.records.book import accounts
+from keeper.contracts.records.positions import accounts
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import Decision
 from tests.properties import test_clear_conservation as laws

@@ -2,7 +2,7 @@
 
 import pytest
 
-from p2p.agreement.application import Candidate, NotYet, Proposed, Verdict
+from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
 from tests.support.agreement_cluster import Cluster, Keeper, ToyApplication, Weather
 
 

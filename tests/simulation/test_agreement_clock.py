@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import pytest
 
 from keeper.common.hashing import keccak
-from p2p.agreement.effects import Effect
-from p2p.agreement.signing import sign_observation
+from p2p.consensus.effects import Effect
+from p2p.consensus.signing import sign_observation
 from p2p.types import Message
 from tests.support.agreement_cluster import Cluster, Keeper, Weather
 

@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from p2p.agreement import core
-from p2p.agreement.core import Agreement
-from p2p.agreement.log import MemoryLog, OpenedLog, Record
-from p2p.agreement.voting import slash_arguments, verify_evidence
+from p2p.consensus import core
+from p2p.consensus.core import Agreement
+from p2p.consensus.voting import slash_arguments, verify_evidence
+from p2p.consensus.wal import MemoryLog, OpenedLog, Record
 from p2p.types import Committee, Kind, Message, Proposal
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.simulation.byzantine.twins import Twins

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from keeper.common.hashing import keccak
-from p2p.agreement.log import MemoryLog, OpenedLog
-from p2p.agreement.signing import sign_observation
+from p2p.consensus.signing import sign_observation
+from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.types import Message
 from tests.support.agreement_cluster import Cluster, Keeper, Shameless, Weather
 

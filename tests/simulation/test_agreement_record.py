@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from keeper.common.errors import StoreError
-from p2p.agreement import core
-from p2p.agreement.chain import Start
-from p2p.agreement.effects import Finalized
-from p2p.agreement.history import answer_sync
-from p2p.agreement.inputs import Close, Jump, Received, Retry, Shown, Started, Ticked
-from p2p.agreement.record import FlightRecorder, RecordedAgreement
-from p2p.agreement.replay import ReplayMismatch, replay
-from p2p.agreement.tape import entries, pack_entry
+from p2p.consensus import core
+from p2p.consensus.chain import Start
+from p2p.consensus.effects import Finalized
+from p2p.consensus.history import answer_sync
+from p2p.consensus.inputs import Close, Jump, Received, Retry, Shown, Started, Ticked
+from p2p.consensus.record_format import entries, pack_entry
+from p2p.consensus.recorder import FlightRecorder, RecordedAgreement
+from p2p.consensus.replay import ReplayMismatch, replay
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.agreement_cluster import CheapSigner, Cluster, Keeper, Weather
 

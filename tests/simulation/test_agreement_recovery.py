@@ -2,9 +2,9 @@
 
 import pytest
 
-from p2p.agreement.effects import Broadcast, Finalized, Jumped, Persist
-from p2p.agreement.history import answer_sync, finalized_since
-from p2p.agreement.log import MemoryLog, OpenedLog
+from p2p.consensus.effects import Broadcast, Finalized, Jumped, Persist
+from p2p.consensus.history import answer_sync, finalized_since
+from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.types import Certificate, Heartbeat, Kind, Need, Proposal, Vote
 from tests.simulation.byzantine.silent import Silent
 from tests.support.agreement_cluster import Cluster, Keeper, Weather

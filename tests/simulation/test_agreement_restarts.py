@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from p2p.agreement.effects import Effect, Noted
+from p2p.consensus.effects import Effect, Noted
 from tests.support.agreement_cluster import Cluster, Keeper, Weather
 from tests.support.agreement_restarts import LINKS, TIMING, Forgetting, goes_on
 

@@ -10,7 +10,7 @@ from keeper.chain.bitcoin import daemons
 from keeper.chain.bitcoin.client import CoinChain, table_at
 from keeper.chain.bitcoin.transactions import CoinOutput, Transaction
 from keeper.chain.bitcoin.vault import home
-from keeper.chain.index.kept import KeptIndex
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault

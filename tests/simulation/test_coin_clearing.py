@@ -19,16 +19,16 @@ from keeper.chain.bitcoin.vault import home
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.hashing import keccak
-from keeper.contracts.records.book import LEDGER_STATE
 from keeper.contracts.records.ledger import decode as decode_ledger
+from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import balance
-from keeper.devnet.coins import CHAIN, COIN, LEDGER, LTC, ledger_spec, with_coins
-from keeper.node.member import rules
+from keeper.devnet.litecoind import CHAIN, COIN, LEDGER, LTC, ledger_spec, with_coins
+from keeper.node.epoch.member import rules
 from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import clearing_sums
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.settlement.coins import NAME, payments_of
+from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from tests.support.clearing_world import (
     BOND,
     E8,

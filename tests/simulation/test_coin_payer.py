@@ -15,9 +15,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.duties.coins import Payer
-from keeper.snapshot.settlement.coins import NAME
-from keeper.transactions.coin_lock import Claim, CoinLock
+from keeper.node.duties.bitcoin_payments import Payer
+from keeper.snapshot.settlement.bitcoin import NAME
+from keeper.transactions.bitcoin_lock import Claim, CoinLock
 from p2p.service import Channel
 from p2p.types import Committee, Member
 from tests.support.coin_world import CHAIN, COIN, CoinWorld

@@ -14,7 +14,8 @@ from trio.testing import MockClock
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import Epoch
-from keeper.node.ceremony import (
+from keeper.node.epoch.catch_up import Chase
+from keeper.node.epoch.ceremony import (
     KeyCeremony,
     Made,
     ceremony_frame,
@@ -25,13 +26,12 @@ from keeper.node.ceremony import (
     terms_of,
     told,
 )
-from keeper.node.chase import Chase
 from keeper.settings.keys import Keys
-from p2p.agreement.chain import Start
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import Effect, Finalized, Timing
-from p2p.agreement.log import MemoryLog, OpenedLog
-from p2p.agreement.signing import EcdsaSigner, sign_observation
+from p2p.consensus.chain import Start
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import Effect, Finalized, Timing
+from p2p.consensus.signing import EcdsaSigner, sign_observation
+from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.frost.ceremony import Ceremony, Completed
 from p2p.frost.ceremony_service import run_ceremony
 from p2p.frost.keyfile import QUICK

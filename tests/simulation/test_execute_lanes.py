@@ -18,8 +18,8 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.executor import Executor
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.lanes import MAX_IN_FLIGHT
 from keeper.transactions.ledger import TransactionLedger
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Effect, Intent, Lane, Mode, Status, TaskState
 from keeper.transactions.signer import Envelope, Signer
 from tests.support.chains import ECHO, ETH, echo

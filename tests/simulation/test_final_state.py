@@ -10,13 +10,13 @@ from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.node.state import LOST_KEPT, FinalState
+from keeper.node.epoch.final_state import LOST_KEPT, FinalState
 from keeper.snapshot.application import STATES_KEPT, Missing, SnapshotApplication
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.book import Registered
 from keeper.snapshot.derive import Snapshot
-from p2p.agreement.application import Candidate
-from p2p.agreement.effects import Finalized
+from keeper.snapshot.state import Registered
+from p2p.consensus.application import Candidate
+from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.simulated import SimulatedNetwork, World
 from tests.support.snapshots import (

@@ -7,9 +7,9 @@ import trio
 
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import USD, Way
-from keeper.flows.guard.rescue import RescueState
+from keeper.guard.decision import USD, Way
+from keeper.guard.rescue import RescueState
+from keeper.guard.store import GuardBook
 from keeper.transactions.request import Mode
 from tests.support.guard_memory import AWAY, DEBT, HOME, WARD, World, live
 

@@ -13,10 +13,10 @@ from keeper.bridges.port import BACK_S, BridgeCall, Stage, Transfer
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.flows.guard import sending
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import USD
-from keeper.flows.guard.rescue import LIFE_S, Rescue, RescueState
+from keeper.guard import execution
+from keeper.guard.decision import USD
+from keeper.guard.rescue import LIFE_S, Rescue, RescueState
+from keeper.guard.store import GuardBook
 from keeper.transactions.request import Status, TaskState
 from tests.support import guard_memory
 from tests.support.guard_memory import AWAY, HOME, WARD, Lane, World, live
@@ -169,7 +169,7 @@ def test_what_left_for_a_silent_chain_keeps_no_other_account_waiting(
 
     monkeypatch.setattr(guard_memory, "LANE_BLOCKS", 2 * LIFE_S)
     run = Run(tmp_path)
-    monkeypatch.setattr(sending.RescueSending, "follow", silent)
+    monkeypatch.setattr(execution.RescueSending, "follow", silent)
     run.book.guard(replace(WARD, owner=b"\x14" * 20))
     run.book.guard(replace(WARD, owner=b"\x15" * 20))
     run.go(1)
@@ -229,7 +229,7 @@ def test_a_proof_that_has_run_out_is_asked_for_again(
         return await submit(self, intent, settled=settled)
 
     monkeypatch.setattr(guard_memory.Executor, "submit", refuse)
-    monkeypatch.setattr(sending, "fetched", lane.ask)
+    monkeypatch.setattr(execution, "fetched", lane.ask)
     run = Run(tmp_path, lane=lane)
     run.go(6)
     assert lane.asked[:3] == ["GET proof", "POST again", "GET proof"]
@@ -259,7 +259,7 @@ def test_a_proof_may_come_later_than_the_funds(
             told.set()
 
     monkeypatch.setattr(Issuer, "stage", Lane.stage)
-    monkeypatch.setattr(sending, "fetched", slow)
+    monkeypatch.setattr(execution, "fetched", slow)
     run = Run(tmp_path, lane=lane)
     trio.run(until_told)
     assert run.count(b"d") == 0
@@ -278,7 +278,7 @@ def test_a_delivery_is_tried_until_one_is_mined(
             self.tasks[intent.key] = replace(task, state=TaskState.DROPPED, outcome=lost)
 
     monkeypatch.setattr(World, "do", drop)
-    monkeypatch.setattr(sending, "fetched", lane.ask)
+    monkeypatch.setattr(execution, "fetched", lane.ask)
     run = Run(tmp_path, lane=lane)
     run.go(30)
     assert run.count(b"d") == 20

@@ -3,7 +3,7 @@
 import csv
 import lzma
 
-from keeper.flows.guard.pace import CRASH_PPM, TIMES, pace_of
+from keeper.guard.volatility import CRASH_PPM, TIMES, pace_of
 from tests.support.shared import shared_path
 
 

@@ -2,7 +2,7 @@
 
 import random
 
-from keeper.flows.guard.choice import USD, Way
+from keeper.guard.decision import USD, Way
 from tests.support.guard_paths import draw, play, shares
 from tests.support.guard_world import WISH
 

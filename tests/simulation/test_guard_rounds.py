@@ -10,7 +10,7 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.flows.guard.book import GuardBook
+from keeper.guard.store import GuardBook
 from tests.support import guard_memory
 from tests.support.guard_memory import HOME, WARD, World
 

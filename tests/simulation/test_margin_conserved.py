@@ -10,7 +10,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.node.conserved import Conservation
+from keeper.node.monitoring.invariants import Conservation
 from tests.support.clearing_world import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, World, trader
 
 ALICE = trader(1)

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from keeper.settings.parameters import Parameters
-from keeper.snapshot import governed
-from keeper.snapshot.book import book_from_bytes
+from keeper.snapshot import governance
+from keeper.snapshot.state import book_from_bytes
 from tests.support.clearing_world import GENESIS_MS, USD, A, B, World, trader
 
 DELAY, EXPIRY = 100, 50
@@ -55,8 +55,8 @@ def in_force(net: World) -> Parameters:
     return found
 
 
-def state(net: World) -> governed.Governed:
-    return governed.decode(net.snapshot.book.rules[governed.STATE])
+def state(net: World) -> governance.Governed:
+    return governance.decode(net.snapshot.book.rules[governance.STATE])
 
 
 def test_a_step_is_in_force_after_its_delay_for_every_computation() -> None:
@@ -109,7 +109,7 @@ def test_the_next_step_is_measured_from_the_set_in_force() -> None:
 def test_what_is_no_step_is_refused_with_its_reason(raw: bytes, why: str) -> None:
     net = world()
     propose(net, raw)
-    assert state(net) == governed.Governed()
+    assert state(net) == governance.Governed()
     wait(net, DELAY)
     assert in_force(net) == BASE
     assert why in state(net).why

@@ -9,7 +9,7 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin.engine import AccountMargin, Engine, Row
-from keeper.margin.live import Legs, Live
+from keeper.margin.incremental import Legs, Live
 from keeper.margin.marks import Marks
 from tests.support import margin_books as support
 

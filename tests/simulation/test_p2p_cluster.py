@@ -9,10 +9,10 @@ from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import Effect, Finalized, Timing
-from p2p.agreement.log import MemoryLog, OpenedLog
-from p2p.agreement.signing import EcdsaSigner, sign_observation
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import Effect, Finalized, Timing
+from p2p.consensus.signing import EcdsaSigner, sign_observation
+from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.port import Topic
 from p2p.service import AgreementService
 from p2p.simulated import SimulatedNetwork, Weather, World

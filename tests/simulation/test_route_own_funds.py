@@ -18,19 +18,19 @@ import trio.lowlevel
 from msgspec import structs
 from typer.testing import CliRunner
 
-from keeper.bridges.shipment_book import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentBook
 from keeper.bridges.shipments import Shipment, ShipmentState
-from keeper.bridges.traffic import LaneTraffic
+from keeper.bridges.statistics import LaneTraffic
 from keeper.chain.port import Chain
 from keeper.chain.simulated import Reverted
-from keeper.cli.route import app
+from keeper.cli.route.app import app
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.devnet.chains import mnemonic_key
-from keeper.node.policies.routing import RoutingWork
+from keeper.policy_runtime.routing.runner import RoutingWork
 from keeper.settings import template
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
@@ -40,8 +40,8 @@ from keeper.transactions.request import Lane, Mode
 from keeper.transactions.request import TaskState as Task
 from keeper.transactions.signer import Signer
 from policies import api
-from policies.host import Outcome
 from policies.routing import Routing, RoutingConfig
+from policies.sandbox.host import Outcome
 from tests.support.warp_world import AWAY, ENDS, HOME, USDC, WarpWorld
 
 SECRET = mnemonic_key(0)

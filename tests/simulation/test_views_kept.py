@@ -7,7 +7,7 @@ import pytest
 
 from keeper.margin.tree import Tree
 from keeper.snapshot.derive import Lacking, derive
-from tests.properties import test_clear_conservation as clearing
+from tests.properties import test_clear_conservation
 from tests.support import campaign, clearing_world
 
 
@@ -33,7 +33,7 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("still", [True, False])
 def test_a_history_of_the_model(seed: int, still: bool) -> None:
-    assert clearing.run(seed, still, 80)
+    assert test_clear_conservation.run(seed, still, 80)
 
 
 def test_a_history_of_the_contracts() -> None:
@@ -45,11 +45,15 @@ def test_accounts_with_a_single_unit_change_no_other(monkeypatch: pytest.MonkeyP
     for dust in (0, 300):
         world = clearing_world.World()
         for number in range(1, 20):
-            world.deposit(clearing_world.trader(number), clearing.A, 100 * clearing.USD + number)
+            world.deposit(
+                clearing_world.trader(number),
+                test_clear_conservation.A,
+                100 * test_clear_conservation.USD + number,
+            )
         for number in range(1_000, 1_000 + dust):
-            world.deposit(clearing_world.trader(number), clearing.A, 1 + number % 3)
+            world.deposit(clearing_world.trader(number), test_clear_conservation.A, 1 + number % 3)
         world.view()
-        world.prices[clearing.ETH] += 10**8
+        world.prices[test_clear_conservation.ETH] += 10**8
         views.append(world.view())
     few, many = views
     assert many.header.totals.accounts == few.header.totals.accounts + 300

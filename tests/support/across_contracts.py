@@ -7,8 +7,8 @@ import trio
 from eth_abi.abi import decode
 
 from keeper.bridges.across.lane import DEPOSITED
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, Workshop
 from keeper.devnet.packages import package
-from keeper.devnet.workshop import MOST, ZERO, Contract, Workshop
 from tests.support.lending import CACHE
 from tests.support.waiting import fail_after
 

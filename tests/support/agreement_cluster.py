@@ -18,9 +18,9 @@ from typing import ClassVar
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from p2p.agreement.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import (
+from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import (
     Broadcast,
     Effect,
     Equivocated,
@@ -32,10 +32,10 @@ from p2p.agreement.effects import (
     Send,
     Timing,
 )
-from p2p.agreement.history import finalized_since
-from p2p.agreement.log import MemoryLog, OpenedLog
-from p2p.agreement.signing import Scheme, VoteSigner, sign_observation, vote_hash
-from p2p.agreement.voting import Evidence, VoteTally, verify_evidence
+from p2p.consensus.history import finalized_since
+from p2p.consensus.signing import Scheme, VoteSigner, sign_observation, vote_hash
+from p2p.consensus.voting import Evidence, VoteTally, verify_evidence
+from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.types import (
     Certificate,
     Committee,

@@ -3,7 +3,7 @@
 agreed for a while ─▶ `count` members stop at the same moment ─▶ all are back ─▶ new final views?
 """
 
-from p2p.agreement.effects import Timing
+from p2p.consensus.effects import Timing
 from tests.support.agreement_cluster import Cluster, Keeper, ToyApplication, Weather
 
 LINKS = {

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from p2p.agreement.effects import Effect, Finalized, Noted, Timing
+from p2p.consensus.effects import Effect, Finalized, Noted, Timing
 from tests.support.agreement_cluster import Cluster, Keeper, Weather
 
 TIMING = Timing(0.0, tick_s=0.5, bound_s=0.1, grace_s=0.05, skip_s=1.5, heartbeat_s=0.5)

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from keeper.bridges.courier import Courier
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import Bridge, BridgeCall
+from keeper.bridges.relayer import Courier
 from keeper.common.units import ChainId
 from tests.support.hyperlane_contracts import Site
 

@@ -15,12 +15,12 @@ from keeper.node.duties.bridges import Couriers
 from keeper.settings.keys import Keys, address_of
 from keeper.settings.network import Token
 from keeper.transactions.executor import Executor
-from keeper.transactions.lane_keys import lane_address, lane_key
+from keeper.transactions.key_derivation import lane_address, lane_key
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
-from p2p.host import Libp2pNetwork
 from p2p.identity import peer_id_text
 from p2p.port import Limits, Topic
+from p2p.transport.host import Libp2pNetwork
 from tests.support.bridge_home import write_home
 from tests.support.hyperlane_contracts import KEYS, THRESHOLD, USDC, VERIFIER, Bridged, Site
 from tests.support.p2p_contract import id_of, seed_of

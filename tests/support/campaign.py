@@ -24,11 +24,11 @@ from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves
 from keeper.contracts.calls import BY_VOTES, SealTuple, bring, bring_by_votes
-from keeper.contracts.records.book import SystemAccount, house_account, system_account
 from keeper.contracts.records.events import leaf_used
+from keeper.contracts.records.positions import SystemAccount, house_account, system_account
 from keeper.contracts.records.vault import queued_leaves, withdraw_requests
-from keeper.devnet.founding import ChainPace, main_set
-from keeper.node.member import rules
+from keeper.devnet.network_plan import ChainPace, main_set
+from keeper.node.epoch.member import rules
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.breakers import decode
@@ -36,7 +36,7 @@ from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.decisions import CutBlock, Decision, Observed
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
 from keeper.snapshot.rotation import is_closed, of_book
-from keeper.transactions.wallet import created
+from keeper.transactions.batch_sender import created
 from tests.support.campaign_lenders import LENDERS, Lenders
 from tests.support.contracts import (
     BREAKER_STEPS,

@@ -6,10 +6,10 @@ withdrawals, or a chain stands still.
 
 from typing import TYPE_CHECKING
 
-from keeper.contracts.records.book import LEDGER_STATE, house_account
 from keeper.contracts.records.house import Lender, Shares
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
+from keeper.contracts.records.positions import LEDGER_STATE, house_account
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign

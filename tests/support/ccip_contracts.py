@@ -17,7 +17,7 @@ from typing import Any
 
 from eth_abi.abi import encode
 
-from keeper.bridges.ccip.facts import Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import LaneTerms, LaneTiming, Read, Transfer
 from keeper.chain.evm.client import EvmChain

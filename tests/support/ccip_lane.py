@@ -7,7 +7,7 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT
-from keeper.bridges.ccip.facts import Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
 from keeper.bridges.ccip.lane import FINAL, Ccip
 from keeper.bridges.message import CcipMessage, CcipTokens
 from keeper.bridges.port import LaneTiming

@@ -22,7 +22,12 @@ from keeper.chain.index.observation import ObservationBody, SeenCommitment, Seen
 from keeper.chain.index.table import EMPTY, IndexedLog, Table
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, ceil_div, symbol
-from keeper.contracts.records.book import SystemAccount, house_account, pot_account, system_account
+from keeper.contracts.records.positions import (
+    SystemAccount,
+    house_account,
+    pot_account,
+    system_account,
+)
 from keeper.settings import network
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters

@@ -23,7 +23,7 @@ from keeper.contracts.records.events import LEAF_USED
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.decisions import Context, CutBlock, Decision
-from keeper.snapshot.settlement.coins import CoinRule, payments_of
+from keeper.snapshot.settlement.bitcoin import CoinRule, payments_of
 from tests.support.coins import LTC
 from tests.support.frost import deal
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from keeper.chain.bitcoin.client import CoinChain
-from keeper.chain.bitcoin.hub import EXIT_KEY_TOKEN
+from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.bitcoin.payments import Spend
 from keeper.chain.bitcoin.transactions import Transaction
 from keeper.chain.port import BlockRef, Header, Level, Log
@@ -21,7 +21,7 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED
-from keeper.devnet.coins import find_litecoind
+from keeper.devnet.litecoind import find_litecoind
 from keeper.settings.network import ChainSpec, Token
 from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.keys import GroupKey, KeyShare

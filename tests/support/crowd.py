@@ -12,7 +12,7 @@ from keeper.chain.port import Call as Read
 from keeper.common.abi import calldata
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, Wei, symbol
-from keeper.node.policies.roster import Roster
+from keeper.policy_runtime.venue.borrowers import Roster
 from keeper.venues.aave_v3.calls import Market, Reserve
 from keeper.venues.aave_v3.venue import AaveVenue
 

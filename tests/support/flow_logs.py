@@ -9,8 +9,8 @@ from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import NOTHING, NOWHERE, Flow, FlowLeg, FlowTerms
+from keeper.flows.lane_statistics import Block
 from keeper.flows.payments import payments
-from keeper.flows.seen import Block
 from tests.support.contracts import EPOCH, NETWORK, Receipt
 from tests.support.flow_net import Net
 

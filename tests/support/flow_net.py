@@ -25,12 +25,12 @@ from keeper.contracts.port import Call
 from keeper.margin.breaker import Action, BreakerLevel, chain_scope
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.book import Book
+from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.decisions import CutBlock, Decision, DecisionRule, Observed
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
-from keeper.snapshot.gates import GRADED
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
+from keeper.snapshot.state import Book
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -19,12 +19,12 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import USD, Means, Way, Wish
-from keeper.flows.guard.position import Part, Position
-from keeper.flows.guard.purse import Ready
-from keeper.flows.guard.rescue import Ward
-from keeper.flows.guard.service import Guard, GuardedVenue
+from keeper.guard.decision import USD, Means, Way, Wish
+from keeper.guard.funding import Ready
+from keeper.guard.position import Part, Position
+from keeper.guard.rescue import Ward
+from keeper.guard.service import Guard, GuardedVenue
+from keeper.guard.store import GuardBook
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Intent, Mode, Status, TaskOutcome
 from keeper.transactions.request import TaskState as TaskState

@@ -4,9 +4,9 @@ import math
 import random
 from collections.abc import Iterable
 
-from keeper.flows.guard import backtest
-from keeper.flows.guard.backtest import Case, Found
-from keeper.flows.guard.choice import Wish
+from keeper.guard import backtest
+from keeper.guard.backtest import Case, Found
+from keeper.guard.decision import Wish
 
 SPAN_S = 2 * 3600
 Path = tuple[list[int], Case]

@@ -13,14 +13,14 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.chains import Anvil
-from keeper.devnet.workshop import Contract, Workshop
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import Wish
-from keeper.flows.guard.market import AaveMarket
-from keeper.flows.guard.order import SignedOrder, UnwindOrder, order_data, permit_data
-from keeper.flows.guard.purse import GuardPurse
-from keeper.flows.guard.rescue import Rescue, RescueState
-from keeper.flows.guard.service import Guard, GuardedVenue
+from keeper.devnet.contract_harness import Contract, Workshop
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.decision import Wish
+from keeper.guard.funding import GuardPurse
+from keeper.guard.rescue import Rescue, RescueState
+from keeper.guard.service import Guard, GuardedVenue
+from keeper.guard.store import GuardBook
+from keeper.guard.unwind_order import SignedOrder, UnwindOrder, order_data, permit_data
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode

@@ -10,8 +10,8 @@ import pytest
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet.aave import Aave, deploy_aave
+from keeper.devnet.contract_harness import Contract, Workshop
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
-from keeper.devnet.workshop import Contract, Workshop
 from tests.support.anvil import chain_of
 
 CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"

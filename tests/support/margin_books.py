@@ -6,8 +6,8 @@ from dataclasses import replace
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
-from keeper.margin.book import Positions
 from keeper.margin.marks import Marks
+from keeper.margin.positions import Positions
 from keeper.margin.tree import Tree, state_leaf
 from keeper.settings.parameters import (
     BridgeClass,

@@ -13,7 +13,7 @@ import trio
 
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
-from keeper.venues.places import section_of
+from keeper.venues.deployments import section_of
 from tests.support.lending import ETHER, USD, Lending, lending
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -21,8 +21,8 @@ import trio
 import trio.lowlevel
 
 from keeper.common.reasons import Reason
-from p2p.guards import NETWORK_FAULTS
 from p2p.port import Role
+from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_attacker import Attacker
 from tests.support.p2p_contract import PATIENCE_S, id_of, seed_of
 from tests.support.p2p_ports import free_ports

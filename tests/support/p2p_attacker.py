@@ -23,11 +23,11 @@ from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
-from p2p.gossip import signed_bytes
-from p2p.guards import NETWORK_FAULTS
 from p2p.identity import peer_id_of, sign
-from p2p.links import MESSAGE, PING, PONG, FrameReader, frame
 from p2p.port import Road
+from p2p.transport.gossip import signed_bytes
+from p2p.transport.hardening import NETWORK_FAULTS
+from p2p.transport.links import MESSAGE, PING, PONG, FrameReader, frame
 from tests.support.waiting import fail_after
 
 MESHSUB = "/meshsub/1.2.0"

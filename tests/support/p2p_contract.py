@@ -14,10 +14,10 @@ import trio
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.devnet.cluster import patient
-from p2p.gate import Gate
+from p2p.gater import Gate
 from p2p.identity import peer_id_of
 from p2p.port import Inbound, Limits, Network, Road, Role, Topic
-from p2p.verdicts import PeerStanding, Reject
+from p2p.scoring import PeerStanding, Reject
 from tests.support.waiting import fail_after
 
 POLL_S = 0.01

@@ -3,8 +3,8 @@
 from keeper.common.hashing import keccak
 from p2p.addresses import make_record, pack_records
 from p2p.identity import peer_id_of
-from p2p.links import MESSAGE, PING, frame
 from p2p.service import Channel
+from p2p.transport.links import MESSAGE, PING, frame
 from p2p.types import (
     Certificate,
     Heartbeat,

@@ -25,17 +25,17 @@ import trio
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import Effect, Finalized, Timing
-from p2p.agreement.history import finalized_since
-from p2p.agreement.log import MemoryLog, OpenedLog, StoreLog
-from p2p.agreement.signing import EcdsaSigner, sign_observation
-from p2p.host import Libp2pNetwork
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import Effect, Finalized, Timing
+from p2p.consensus.history import finalized_since
+from p2p.consensus.signing import EcdsaSigner, sign_observation
+from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
 from p2p.identity import peer_id_text
 from p2p.port import Limits
-from p2p.scorebook import StoredScores
+from p2p.score_store import StoredScores
 from p2p.service import AgreementService
 from p2p.sync import Follower, HistoryServer
+from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.agreement_cluster import ToyApplication
 from tests.support.p2p_contract import id_of, seed_of

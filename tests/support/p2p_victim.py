@@ -21,16 +21,16 @@ import trio.lowlevel
 
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from p2p.agreement.core import Agreement
-from p2p.agreement.effects import Timing
-from p2p.agreement.log import MemoryLog
-from p2p.agreement.signing import EcdsaSigner
-from p2p.host import Libp2pNetwork
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import Timing
+from p2p.consensus.signing import EcdsaSigner
+from p2p.consensus.wal import MemoryLog
 from p2p.identity import peer_id_text
 from p2p.port import Limits
+from p2p.scoring import ACCEPT, Verdict
 from p2p.service import AgreementService, Channel
+from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
-from p2p.verdicts import ACCEPT, Verdict
 from tests.support.agreement_cluster import ToyApplication
 from tests.support.p2p_contract import PATIENCE_S, id_of, seed_of
 from tests.support.waiting import fail_after

@@ -19,15 +19,15 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.margin import report
-from keeper.node.member import MemberWork
-from keeper.node.network_status import NetworkStatus
-from keeper.node.operator.diary import Diary
-from keeper.node.operator.network import NetworkOwner
-from keeper.node.operator.overview import Overview
-from keeper.node.operator.purse import Held
-from keeper.node.parts import Parts
-from keeper.node.risk import tick_of
-from keeper.node.shown import Shown
+from keeper.node.api.network_status import NetworkStatus
+from keeper.node.api.snapshots import Shown
+from keeper.node.components import Parts
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.network import NetworkOwner
+from keeper.node.dashboard.overview import Overview
+from keeper.node.epoch.member import MemberWork
+from keeper.node.monitoring.gas_balance import Held
+from keeper.node.monitoring.risk import tick_of
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, SignerSection
 from keeper.snapshot.archive import Archive
@@ -38,11 +38,11 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.task import Target
 from keeper.web.server import Server
-from p2p.agreement.log import StoreLog
+from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView, Role
+from p2p.scoring import PeerStanding
 from p2p.types import Certificate, Committee, Kind, Member
-from p2p.verdicts import PeerStanding
-from policies.record import Received
+from policies.records.format import Received
 from tests.support.clearing_world import (
     ETH,
     NETWORK,

@@ -10,7 +10,7 @@ import typer
 
 from keeper.cli.main import app
 from keeper.common.reasons import TEXTS
-from keeper.node.operator.troubles import KINDS, Urgency
+from keeper.node.monitoring.alerts import KINDS, Urgency
 
 EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion")
 """Options that the page's first lines explain."""

@@ -19,8 +19,8 @@ from web3 import Web3
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet import packages
-from keeper.devnet.workshop import MOST, ZERO, Contract, linked
-from keeper.devnet.workshop import Workshop as LocalWorkshop
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, linked
+from keeper.devnet.contract_harness import Workshop as LocalWorkshop
 
 __all__ = ["MOST", "ZERO", "Contract"]
 CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"

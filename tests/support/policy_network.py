@@ -10,10 +10,10 @@ from keeper.contracts import encode_call
 from keeper.contracts.leaves import CREDIT
 from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain
-from keeper.devnet.drill.copies import constant_code
+from keeper.devnet.drill.forks import constant_code
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.wallet import Send, Wallet, broadcast
+from keeper.transactions.batch_sender import Send, Wallet, broadcast
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
 NETWORK = keccak(b"drill test")

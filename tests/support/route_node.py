@@ -21,14 +21,14 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.node.duties.bridges import Couriers
-from keeper.node.policies.market import Costs
-from keeper.node.policies.routing import routing_of
+from keeper.policy_runtime.auction.market_view import Costs
+from keeper.policy_runtime.routing.runner import routing_of
 from keeper.settings import config, network
 from keeper.settings.keys import Keys
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Setting, genesis
-from policies.record_folder import RecordFolder
+from policies.records.folder import RecordFolder
 from tests.support.bridge_node import executor_of, network_of, serve
 from tests.support.hyperlane_contracts import KEYS
 

@@ -15,7 +15,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Context, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import Setting
-from p2p.agreement.application import Candidate, Proposed
+from p2p.consensus.application import Candidate, Proposed
 from p2p.types import SignedObservation
 
 CHAIN = ChainId(31501)

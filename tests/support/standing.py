@@ -7,7 +7,7 @@ from coincurve import PrivateKey
 from keeper.common.hashing import keccak
 from keeper.common.merkle import Proofs, merkle_proof, merkle_root
 from keeper.contracts.leaves import HEADER, seal_message
-from keeper.flows.standing.sheet import Row, Sheet, SheetOwner, account_of, address_of
+from keeper.flows.standing.margin_table import Row, Sheet, SheetOwner, account_of, address_of
 from keeper.margin.proof import SealedFact, Struct
 from keeper.margin.tree import WATCH_TYPE
 from keeper.snapshot.header import HEADER_TYPE

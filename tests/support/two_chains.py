@@ -27,9 +27,9 @@ from keeper.contracts.calls import SealTuple, bring, execute
 from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
-from keeper.node.member import rules
-from keeper.node.policies.bidder import Bidder, Reserve, Wish
-from keeper.node.policies.hearing import COMMIT, REVEAL, Hearing
+from keeper.node.epoch.member import rules
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
+from keeper.policy_runtime.auction.bidder import Bidder, Reserve, Wish
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
@@ -37,9 +37,9 @@ from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import CutBlock, Decision
 from keeper.snapshot.derive import Setting, Snapshot
-from keeper.transactions.wallet import Send, Sent, Wallet
-from p2p.agreement.application import Candidate, Proposed, Valid
-from p2p.agreement.signing import EcdsaSigner, sign_observation
+from keeper.transactions.batch_sender import Send, Sent, Wallet
+from p2p.consensus.application import Candidate, Proposed, Valid
+from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.keys import KeyShare
 from p2p.frost.round1 import generate_nonces, sorted_commitments

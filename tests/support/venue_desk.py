@@ -15,17 +15,17 @@ from keeper.chain.port import Fees
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.policies.desk import Desk, Tools
+from keeper.policy_runtime.venue.runner import Desk, Tools
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
-from keeper.venues import closing
+from keeper.venues import close_contract
 from keeper.venues.port import Venue
 from keeper.venues.settings import open_venue, venues_of
 from policies.api import Act, Decision, MarketView, plan_of
-from policies.host import PolicySpec
 from policies.liquidation import Liquidation, LiquidationConfig
-from policies.record import Entry
+from policies.records.format import Entry
+from policies.sandbox.host import PolicySpec
 from tests.support.lending import Lending, lending
 from tests.support.waiting import fail_after
 
@@ -62,7 +62,7 @@ class Keeper:
 
     async def helper(self) -> None:
         """Create `Close` as `keeper venue deploy-helper` does."""
-        call = closing.deploy(CHAIN)
+        call = close_contract.deploy(CHAIN)
         await self.made.shop.send("0x" + call.to.hex(), "0x" + call.data.hex())
 
     async def venue(self, **changes: Any) -> Venue:

@@ -9,7 +9,7 @@ from coincurve import PrivateKey
 
 from keeper.common import ecdsa
 from keeper.common.hashing import keccak
-from keeper.transactions.remote import KEYS, SIGN
+from keeper.transactions.web3signer import KEYS, SIGN
 
 
 class Web3Signer(ThreadingHTTPServer):

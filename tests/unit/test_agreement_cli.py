@@ -16,13 +16,13 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.settings import config, template
-from p2p.agreement.chain import Start
-from p2p.agreement.effects import Noted, Persist, Timing
-from p2p.agreement.journal import Journal
-from p2p.agreement.log import MemoryLog, OpenedLog, StoreLog
-from p2p.agreement.record import FlightRecorder, RecordedAgreement
-from p2p.agreement.signing import EcdsaSigner, sign_observation, vote_hash
-from p2p.agreement.voting import Evidence
+from p2p.consensus.chain import Start
+from p2p.consensus.effects import Noted, Persist, Timing
+from p2p.consensus.journal import Journal
+from p2p.consensus.recorder import FlightRecorder, RecordedAgreement
+from p2p.consensus.signing import EcdsaSigner, sign_observation, vote_hash
+from p2p.consensus.voting import Evidence
+from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
 from p2p.types import NO_DIGEST, Certificate, Committee, Kind, Member, Vote
 from tests.support.agreement_cluster import ToyApplication
 
@@ -199,7 +199,7 @@ def test_a_record_of_something_else_is_found_out(
 ) -> None:
     path = tmp_path / "flight"
     fly(path)
-    monkeypatch.setattr("p2p.agreement.core._DONE", dict.fromkeys(Kind, "other"))
+    monkeypatch.setattr("p2p.consensus.core._DONE", dict.fromkeys(Kind, "other"))
     code, _ = run(replay.app, path, "--json")
     assert code == 1
     with pytest.raises(ConfigError, match="cannot read"):

@@ -9,8 +9,8 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from p2p.agreement.application import Candidate, NotYet, Proposed, Verdict, Wrong
-from p2p.agreement.core import (
+from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict, Wrong
+from p2p.consensus.core import (
     OWN_VOTE,
     RECALL_BOUNDS,
     RELAYED_SIZE,
@@ -18,7 +18,7 @@ from p2p.agreement.core import (
     VIEWS_KEPT,
     Agreement,
 )
-from p2p.agreement.effects import (
+from p2p.consensus.effects import (
     Broadcast,
     Effect,
     Equivocated,
@@ -28,10 +28,10 @@ from p2p.agreement.effects import (
     Send,
     Timing,
 )
-from p2p.agreement.history import answer_need
-from p2p.agreement.log import MemoryLog, OpenedLog, StoreLog
-from p2p.agreement.signing import sign_observation, vote_hash
-from p2p.agreement.voting import certificate_of
+from p2p.consensus.history import answer_need
+from p2p.consensus.signing import sign_observation, vote_hash
+from p2p.consensus.voting import certificate_of
+from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
 from p2p.types import (
     NO_DIGEST,
     Certificate,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.agreement import core, voting
+from p2p.consensus import core, voting
 
 PAGE = Path(__file__).parents[2] / "docs" / "agreement.md"
 

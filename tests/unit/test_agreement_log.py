@@ -11,10 +11,11 @@ import pytest
 from keeper.common.errors import StoreError
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from p2p.agreement.effects import Noted
-from p2p.agreement.history import answer_need, answer_sync, finalized_since, verify_history
-from p2p.agreement.journal import Journal
-from p2p.agreement.log import (
+from p2p.consensus.effects import Noted
+from p2p.consensus.history import answer_need, answer_sync, finalized_since, verify_history
+from p2p.consensus.journal import Journal
+from p2p.consensus.voting import Evidence
+from p2p.consensus.wal import (
     PAIRS_KEPT,
     Final,
     MemoryLog,
@@ -23,7 +24,6 @@ from p2p.agreement.log import (
     StoreLog,
     VoteLog,
 )
-from p2p.agreement.voting import Evidence
 from p2p.types import (
     NO_DIGEST,
     Certificate,

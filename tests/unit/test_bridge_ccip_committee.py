@@ -9,12 +9,12 @@ import trio
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.committee import CCIP_FRAME, MAX_ARRIVED, MessageSigner
-from keeper.bridges.ccip.facts import Attesters
+from keeper.bridges.ccip.config_checks import Attesters
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.courier import Courier
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import BridgeCall, Crossing
+from keeper.bridges.relayer import Courier
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import answers
 from keeper.common.ecdsa import ORDER, sign

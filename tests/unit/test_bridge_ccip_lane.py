@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keeper.bridges.ccip.calls import STATE_CHANGED
-from keeper.bridges.ccip.facts import LOCKS, Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import LOCKS, Attesters, CcipEnd
 from keeper.bridges.ccip.lane import PAID_OUT, Ccip
 from keeper.bridges.port import UNBOUNDED, Crossing, LaneTerms, Stage, lane_of
 from keeper.chain.port import Log

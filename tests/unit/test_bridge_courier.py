@@ -10,10 +10,10 @@ import trio
 from trio.testing import MockClock
 
 from keeper.bridges.ccip.committee import CCIP_FRAME
-from keeper.bridges.courier import BRING_S, SAY_AGAIN_S, Courier
 from keeper.bridges.hyperlane.multisig import FRAME
 from keeper.bridges.origin import OriginWatch, Ready, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, Crossing, Read, Stage, Transfer
+from keeper.bridges.relayer import BRING_S, SAY_AGAIN_S, Courier
 from keeper.chain.port import BlockRef, Call, Header, Level, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak

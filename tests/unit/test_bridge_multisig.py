@@ -9,7 +9,6 @@ import trio
 from coincurve import PrivateKey
 from eth_abi.abi import encode
 
-from keeper.bridges.courier import Courier
 from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, End, Hyperlane
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING, MessageTree, Validator
 from keeper.bridges.message import HyperlaneMessage
@@ -23,6 +22,7 @@ from keeper.bridges.port import (
     lane_of,
     step_sends,
 )
+from keeper.bridges.relayer import Courier
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import word
 from keeper.common.ecdsa import ORDER, sign, signer_of

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from keeper.chain.endpoints import Endpoints, TooFewAnswers
-from keeper.chain.refusals import EndpointRefusal
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError, down
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason

@@ -8,7 +8,7 @@ import pytest
 from keeper.chain.endpoints import Endpoints, TooFewAnswers
 from keeper.chain.evm import codec
 from keeper.chain.evm.headers import Headers
-from keeper.chain.refusals import EndpointRefusal
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request
 from keeper.common.units import ChainId
 from tests.support.light_client import execution_block, from_hex

@@ -10,9 +10,9 @@ import trio.testing
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.kept import KeptIndex
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.refusals import EndpointRefusal, refusal_of
+from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.chain.rpc import Request, RpcError
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId

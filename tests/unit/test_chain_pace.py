@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from keeper.chain.finality import Depth, Tag
-from keeper.chain.following import ChainFollower
+from keeper.chain.follower import ChainFollower
 from keeper.chain.port import Advance, BlockRef, ChainEvent, Header, Level
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei

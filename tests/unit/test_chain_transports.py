@@ -18,13 +18,13 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from keeper.chain import mux
 from keeper.chain import rpc as frames
-from keeper.chain.fitted import Fitted
+from keeper.chain import socket_rpc
+from keeper.chain.batching import Fitted
 from keeper.chain.http import HttpRpc
-from keeper.chain.mux import MuxRpc
-from keeper.chain.refusals import EndpointRefusal
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import RpcError
+from keeper.chain.socket_rpc import MuxRpc
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 
@@ -353,7 +353,7 @@ async def test_a_websocket_that_is_refused_is_tried_again(
     refusal: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A provider at its limit refuses the handshake, or hangs up: that ends no node."""
-    monkeypatch.setattr(mux, "_OPEN_S", 0.5)
+    monkeypatch.setattr(socket_rpc, "_OPEN_S", 0.5)
     visits = 0
 
     async def refuse(stream: trio.abc.Stream) -> None:
@@ -395,7 +395,7 @@ async def test_a_connection_that_died_without_a_word_is_given_up(
             return await self.take.receive()
 
     @asynccontextmanager
-    async def connect() -> AsyncIterator[mux.Link]:
+    async def connect() -> AsyncIterator[socket_rpc.Link]:
         opened.append(trio.current_time())
         yield Alive() if len(opened) > 1 else Dead()
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from keeper.contracts.records.book import house_account
+from keeper.contracts.records.positions import house_account
 from keeper.margin.engine import Engine
 from tests.support.clearing_world import ETH, NETWORK, UNIT, USD, A, B, World, trader
 

@@ -1,7 +1,7 @@
 """What keepers lend a house: never more than it is worth, and for an hour."""
 
 from keeper.common.units import PPM
-from keeper.snapshot.clearing.house import LIFE_S, RESERVE_PPM
+from keeper.snapshot.clearing.pool_credit import LIFE_S, RESERVE_PPM
 from tests.support.clearing_world import (
     ETH,
     FIRST_NETWORK,

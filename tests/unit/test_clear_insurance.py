@@ -2,8 +2,8 @@
 
 import pytest
 
-from keeper.contracts.records.book import LEDGER_STATE, house_account
 from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import LEDGER_STATE, house_account
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_world import ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
 

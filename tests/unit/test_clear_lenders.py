@@ -3,8 +3,8 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from keeper.snapshot.clearing.house import LIFE_S
 from keeper.snapshot.clearing.lenders import DOUBT_S
+from keeper.snapshot.clearing.pool_credit import LIFE_S
 from tests.support.clearing_world import (
     ETH,
     HOUSE,

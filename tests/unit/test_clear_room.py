@@ -5,9 +5,9 @@ from typing import cast
 
 import pytest
 
-from keeper.contracts.records.book import house_account
+from keeper.contracts.records.positions import house_account
 from keeper.snapshot.bounds import IN_FLIGHT, OF_ONE_ACCOUNT
-from keeper.snapshot.clearing import tries
+from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_world import NETWORK, USD, A, B, World, fields, trader
 
@@ -127,7 +127,7 @@ def test_what_nobody_can_bring_is_answered_ever_more_rarely() -> None:
 
 def test_what_is_remembered_of_requests_is_bounded() -> None:
     many = {number.to_bytes(16, "big"): (1 + number % 3, 7) for number in range(3_000)}
-    kept = tries.decode(tries.encode(many, many))
-    assert len(kept) == tries.MAX_TRIES
+    kept = backoff.decode(backoff.encode(many, many))
+    assert len(kept) == backoff.MAX_TRIES
     assert sum(times == 1 for times, _ in kept.values()) == 48
-    assert tries.encode(many, ()) == b""
+    assert backoff.encode(many, ()) == b""

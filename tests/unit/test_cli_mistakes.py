@@ -16,7 +16,7 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli import join, main
-from keeper.cli.guard_home import Desk
+from keeper.cli.guard.context import Desk
 from keeper.cli.mcp import moment
 from keeper.cli.run import Records, start_logging
 from keeper.cli.status import fetch

@@ -8,7 +8,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.bonds import BOND
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.backing import backed, least_payment, usual_age_s
+from keeper.snapshot.bitcoin import backed, least_payment, usual_age_s
 from tests.support.coin_world import CHAIN, COIN, VAULT
 
 HUB = ChainId(1)

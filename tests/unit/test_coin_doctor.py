@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.node.doctor.coins import daemons
+from keeper.node.doctor.bitcoin import daemons
 from keeper.node.doctor.finding import Grade
 from tests.support.coin_daemon import NETWORK
 from tests.support.coins import COINS

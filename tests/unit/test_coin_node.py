@@ -12,8 +12,8 @@ import trio.testing
 
 from keeper.chain.bitcoin.client import CoinChain
 from keeper.contracts.records.committee import committee_of
-from keeper.devnet.coins import CHAIN, ledger_spec, with_coins
-from keeper.node.member import MemberWork
+from keeper.devnet.litecoind import CHAIN, ledger_spec, with_coins
+from keeper.node.epoch.member import MemberWork
 from keeper.node.node import Node
 from keeper.settings import config, home, network
 from keeper.settings.network import NetworkSpec

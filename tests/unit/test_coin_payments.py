@@ -11,8 +11,8 @@ from keeper.chain.bitcoin.ledger import NewKey
 from keeper.chain.bitcoin.payments import MAX_COINS, MAX_RAISES
 from keeper.chain.bitcoin.transactions import Transaction
 from keeper.common.store import Store
-from keeper.snapshot.settlement.coins import MOVE_AFTER_S
-from keeper.transactions.coin_lock import Claim, CoinLock
+from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
+from keeper.transactions.bitcoin_lock import Claim, CoinLock
 from tests.support.coin_world import ACCOUNTS, COIN, KEYS, CoinWorld
 
 PAYEE = b"\x99" * 20

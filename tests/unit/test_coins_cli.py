@@ -12,7 +12,7 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.cli import coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.devnet.coins import CHAIN, LEDGER, ledger_spec
+from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
 from keeper.flows.deposits import deposit_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from tests.support.coin_world import ACCOUNTS, KEYS, CoinWorld

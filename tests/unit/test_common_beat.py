@@ -3,7 +3,7 @@
 import trio
 import trio.testing
 
-from keeper.common.beat import BEAT_S, rest
+from keeper.common.aligned_sleep import BEAT_S, rest
 
 
 async def test_rests_end_together_and_last_as_long(autojump_clock: trio.testing.MockClock) -> None:

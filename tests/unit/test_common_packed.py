@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import msgpack
 import pytest
 
-from keeper.common.packed import Codec, Later, Named, Spread, Together, Wide, Word
+from keeper.common.codec import Codec, Later, Named, Spread, Together, Wide, Word
 
 
 class Level(IntEnum):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.common.typed import read_address, read_any_address, read_bytes
+from keeper.common.hex_input import read_address, read_any_address, read_bytes
 
 MIXED = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"  # an example of ERC-55
 RAW = bytes.fromhex(MIXED[2:])

@@ -4,12 +4,12 @@ from pathlib import Path
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.node.policies.bidbook import BidBook
-from keeper.node.policies.bidder import MAX_ROUNDS, Bidder, Reserve, Wish
+from keeper.policy_runtime.auction.bidder import MAX_ROUNDS, Bidder, Reserve, Wish
+from keeper.policy_runtime.auction.store import BidBook
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import Commit
 from keeper.snapshot.competition.state import AwardState, Round
-from p2p.agreement.signing import EcdsaSigner
+from p2p.consensus.signing import EcdsaSigner
 
 SIGNER, CONFIG, NETWORK = EcdsaSigner(keccak(b"bidder")), keccak(b"config"), keccak(b"network")
 PLENTY = Reserve(10**24, 0)

@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.node.policies.bidder import Bidder, Reserve, Wish
+from keeper.policy_runtime.auction.bidder import Bidder, Reserve, Wish
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -19,7 +19,7 @@ from keeper.snapshot.competition.bids import (
 )
 from keeper.snapshot.competition.state import AwardState, OpenAward, Round
 from keeper.snapshot.competition.task import Target, Task, bond_lock
-from p2p.agreement.signing import EcdsaSigner
+from p2p.consensus.signing import EcdsaSigner
 
 NETWORK, CONFIG = keccak(b"n"), keccak(b"c")
 SIGNER = EcdsaSigner(b"\7" * 32)

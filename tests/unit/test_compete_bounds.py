@@ -1,8 +1,8 @@
 """However much happens in one view, what all rules make together fits into one proposal."""
 
 from keeper.common.units import ChainId
-from keeper.node.member import rules
-from keeper.snapshot.clearing import breakers, credit, release, stay, stop, transfer
+from keeper.node.epoch.member import rules
+from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
 from keeper.snapshot.competition import award, payout
 from keeper.snapshot.competition.auction import MAX_OPENED
 from keeper.snapshot.competition.bids import MAX_REVEAL_BYTES
@@ -26,8 +26,8 @@ MOST = {
     "flow": flow.MAX_PER_VIEW,
     "intent": attest.MAX_PER_VIEW,
     "committee": CHAINS,
-    "stay": stay.MAX_PER_VIEW,
-    "stop": stop.MAX_PER_VIEW,
+    "stay": exit_challenge.MAX_PER_VIEW,
+    "stop": veto.MAX_PER_VIEW,
 }
 """Name of a rule → what it makes in one view at most."""
 

@@ -12,9 +12,9 @@ from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.contracts import abi_type, artifact
-from keeper.flows import certified
+from keeper.flows import certified_state
 from keeper.snapshot.archive import Archive
-from keeper.transactions.wallet import Send
+from keeper.transactions.batch_sender import Send
 from tests.support.clearing_world import ETH, NETWORK, UNIT, USD, A, B, World, trader
 
 ALICE = trader(1)
@@ -57,7 +57,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         store_file = tmp_path / "keeper.db"
         network_file = tmp_path / "network.json"
 
-    monkeypatch.setattr(certified, "_tables", tables)
+    monkeypatch.setattr(certified_state, "_tables", tables)
     monkeypatch.setattr("keeper.settings.config.load", lambda home: Settings())
     return tmp_path
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice, decode
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.node.observer import Observer
-from keeper.node.policies.hearing import COMMIT, REVEAL, Hearing
+from keeper.node.epoch.observer import Observer
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
 from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_OPENED
 from keeper.snapshot.competition.award import MAX_REVEALING
 from keeper.snapshot.competition.bids import (
@@ -20,7 +20,7 @@ from keeper.snapshot.competition.bids import (
 )
 from keeper.snapshot.competition.state import AwardState, Round
 from p2p import wire
-from p2p.agreement.signing import EcdsaSigner
+from p2p.consensus.signing import EcdsaSigner
 from tests.support.clearing_world import BOND, USD, World, fields
 from tests.support.p2p_fleet import committee_of, seed_of
 from tests.unit.test_compete_award import SUBJECT, only, sick_world

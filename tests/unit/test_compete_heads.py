@@ -9,10 +9,10 @@ import trio.testing
 
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
-from keeper.node.duties.heads import HeadWatch
-from keeper.snapshot.competition.heads import FalseHead, contradicted
+from keeper.node.duties.false_heads import HeadWatch
+from keeper.snapshot.competition.false_heads import FalseHead, contradicted
 from keeper.transactions.request import Status
-from p2p.agreement.signing import EcdsaSigner, sign_observation
+from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.support.clearing_world import BOND, NETWORK, A, B, Refused, World, fields
 

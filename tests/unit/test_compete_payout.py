@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import Any
 
-from keeper.contracts.records.book import SystemAccount, system_account
+from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule

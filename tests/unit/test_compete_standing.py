@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.snapshot.competition.bids import BidVector
-from keeper.snapshot.competition.standing import MAX_STANDING, standing_tasks
+from keeper.snapshot.competition.standing_bids import MAX_STANDING, standing_tasks
 from keeper.snapshot.competition.task import Task
 from tests.support.clearing_world import ETH, UNIT, USD, A, World, trader
 

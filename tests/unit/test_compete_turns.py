@@ -6,11 +6,8 @@ import msgpack
 import pytest
 
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.book import EMPTY_BOOK
-from keeper.snapshot.competition.rest import rest_of
-from keeper.snapshot.competition.state import AwardState, decode
-from keeper.snapshot.competition.task import Target
-from keeper.snapshot.competition.turns import (
+from keeper.snapshot.competition.cooldown import rest_of
+from keeper.snapshot.competition.missed_turns import (
     FORGOTTEN_S,
     INCIDENT_S,
     REST_S,
@@ -18,7 +15,10 @@ from keeper.snapshot.competition.turns import (
     behind,
     remembered,
 )
+from keeper.snapshot.competition.state import AwardState, decode
+from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
+from keeper.snapshot.state import EMPTY_BOOK
 from tests.support.clearing_world import (
     BOND,
     ETH,

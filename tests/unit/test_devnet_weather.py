@@ -12,9 +12,9 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import ChainEvent, Finalized, Level, Retract
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
-from keeper.devnet.weather.profile import MAINNET, forecast, load
-from keeper.devnet.weather.provider import Provider, serve
-from keeper.devnet.weather.socket import serve_socket
+from keeper.devnet.flaky_rpc.profile import MAINNET, forecast, load
+from keeper.devnet.flaky_rpc.provider import Provider, serve
+from keeper.devnet.flaky_rpc.socket import serve_socket
 from tests.support.light_client import execution_block
 
 

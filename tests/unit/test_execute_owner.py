@@ -12,9 +12,9 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.transactions.owner import TOLD_S, Notes, Owner
+from keeper.transactions.batch_sender import Send
+from keeper.transactions.cli_sender import TOLD_S, Notes, Owner
 from keeper.transactions.signer import Signer, call_of, nonce_of
-from keeper.transactions.wallet import Send
 
 CHAIN = ChainId(7)
 REF = BlockRef(CHAIN, BlockNumber(9), bytes(32))

@@ -7,10 +7,10 @@ from eth_account import Account
 
 from keeper.common.units import ChainId, Wei
 from keeper.settings.keys import address_of
-from keeper.transactions import remote
+from keeper.transactions import web3signer
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.remote import NotSigned, RemoteSigner
 from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.web3signer import NotSigned, RemoteSigner
 from tests.support.web3signer import Web3Signer
 
 SECRET, OTHER = b"\x07" * 32, b"\x08" * 32
@@ -72,7 +72,7 @@ async def test_every_refusal_says_what_to_do(
     assert (
         "no web3signer in mode eth1" in (await refused(RemoteSigner(service.url + "/x", ME))).detail
     )
-    monkeypatch.setattr(remote, "ANSWER_S", 0.2)
+    monkeypatch.setattr(web3signer, "ANSWER_S", 0.2)
     service.slow_s = 1.0
     assert "no answer in 0.2 s" in (await refused(signer)).detail
 

@@ -14,10 +14,10 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
-from keeper.transactions import fees, lanes, modes
+from keeper.transactions import fees, lifecycle, modes
 from keeper.transactions.executor import Executor
 from keeper.transactions.fees import FeeOffer, Schedule
-from keeper.transactions.journal import Journal
+from keeper.transactions.group_commit import Journal
 from keeper.transactions.ledger import (
     _TABLES,
     ASKED_S,
@@ -55,8 +55,8 @@ def task(state: TaskState = TaskState.SENT, attempts: tuple[Attempt, ...] = (FIR
     return LedgerTask(INTENT, state, SENDER, 5, attempts, outcome)
 
 
-def facts(**changes: object) -> lanes.Facts:
-    base = lanes.Facts(12, 0, 9, 5, 0, None, True, MARKET, 12_000)
+def facts(**changes: object) -> lifecycle.Facts:
+    base = lifecycle.Facts(12, 0, 9, 5, 0, None, True, MARKET, 12_000)
     return replace(base, **changes)  # type: ignore[arg-type]  # fields by name
 
 
@@ -226,96 +226,102 @@ def test_a_ledger_that_rests_keeps_its_newest_nonce() -> None:
 # decisions -------------------------------------------------------------------------------------
 
 
-def decided(of: LedgerTask, **changes: object) -> lanes.Action:
-    return lanes.decide(of, facts(**changes), RULES)
+def decided(of: LedgerTask, **changes: object) -> lifecycle.Action:
+    return lifecycle.decide(of, facts(**changes), RULES)
 
 
 def test_receipts_move_a_task_forward() -> None:
-    assert decided(task(), receipt=receipt()) == lanes.WriteDown(
+    assert decided(task(), receipt=receipt()) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.MINED, receipt=receipt())
     )
-    assert decided(task(TaskState.MINED), receipt=receipt()) == lanes.Wait()
-    assert decided(task(TaskState.MINED), receipt=receipt(), final=12) == lanes.WriteDown(
+    assert decided(task(TaskState.MINED), receipt=receipt()) == lifecycle.Wait()
+    assert decided(task(TaskState.MINED), receipt=receipt(), final=12) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.FINAL, receipt=receipt())
     )
     bad = receipt(ok=False)
-    assert decided(task(), receipt=bad) == lanes.WriteDown(
+    assert decided(task(), receipt=bad) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.MINED, Reason.REVERTED, receipt=bad)
     )
     moved = receipt(fork=1)
-    assert decided(task(TaskState.MINED), receipt=moved, final=12) == lanes.WriteDown(
+    assert decided(task(TaskState.MINED), receipt=moved, final=12) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.MINED, receipt=moved)
     ), "another block is recorded before it may be final"
 
 
 def test_a_vanished_receipt_is_a_reorg() -> None:
-    assert decided(task(TaskState.MINED)) == lanes.WriteDown(
+    assert decided(task(TaskState.MINED)) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.SENT, detail="its block was retracted")
     )
 
 
 def test_unknown_is_not_failed() -> None:
-    assert decided(task(), known=False) == lanes.Resend(FIRST)
-    assert decided(task(TaskState.SIGNED), known=False) == lanes.Resend(FIRST)
-    assert decided(task()) == lanes.Wait()
-    assert decided(task(), nonce=6) == lanes.Wait(), "mined by whom is not known yet"
-    assert decided(task(), nonce=6, nonce_final=5) == lanes.Wait()
-    assert decided(task(), nonce=6, nonce_final=6) == lanes.WriteDown(
+    assert decided(task(), known=False) == lifecycle.Resend(FIRST)
+    assert decided(task(TaskState.SIGNED), known=False) == lifecycle.Resend(FIRST)
+    assert decided(task()) == lifecycle.Wait()
+    assert decided(task(), nonce=6) == lifecycle.Wait(), "mined by whom is not known yet"
+    assert decided(task(), nonce=6, nonce_final=5) == lifecycle.Wait()
+    assert decided(task(), nonce=6, nonce_final=6) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN)
     )
 
 
 def test_the_head_of_the_line_is_outbid_when_it_is_stuck() -> None:
     action = decided(task(), head=13)
-    assert isinstance(action, lanes.Replace)
+    assert isinstance(action, lifecycle.Replace)
     assert action.offer.tip * 100 >= FIRST.offer.tip * 113
-    assert decided(task(), head=13, block_ms=250) == lanes.Wait(), "three blocks, and not a second"
-    assert isinstance(decided(task(), head=22, block_ms=250), lanes.Replace)
-    assert decided(task(), head=13, nonce=4) == lanes.Wait(), "another one blocks it"
+    assert decided(task(), head=13, block_ms=250) == lifecycle.Wait(), (
+        "three blocks, and not a second"
+    )
+    assert isinstance(decided(task(), head=22, block_ms=250), lifecycle.Replace)
+    assert decided(task(), head=13, nonce=4) == lifecycle.Wait(), "another one blocks it"
     dear = Fees(Wei(30 * GWEI), Wei(GWEI))
-    assert isinstance(decided(task(), head=13, nonce=4, market=dear), lanes.Replace)
+    assert isinstance(decided(task(), head=13, nonce=4, market=dear), lifecycle.Replace)
     beyond = Fees(Wei(10**6 * GWEI), Wei(GWEI))
-    assert decided(task(), head=13, market=beyond) == lanes.Wait(), "the cap holds"
-    assert decided(task(), head=13, market=beyond, known=False) == lanes.Resend(FIRST)
-    assert decided(task(), head=13, known=False) == lanes.Resend(FIRST), "nobody may have it"
-    assert isinstance(decided(task(), head=13, known=False, accepted=True), lanes.Replace)
-    assert decided(task(), known=False, accepted=True) == lanes.Resend(FIRST)
+    assert decided(task(), head=13, market=beyond) == lifecycle.Wait(), "the cap holds"
+    assert decided(task(), head=13, market=beyond, known=False) == lifecycle.Resend(FIRST)
+    assert decided(task(), head=13, known=False) == lifecycle.Resend(FIRST), "nobody may have it"
+    assert isinstance(decided(task(), head=13, known=False, accepted=True), lifecycle.Replace)
+    assert decided(task(), known=False, accepted=True) == lifecycle.Resend(FIRST)
 
 
 def test_past_the_deadline_only_the_nonce_matters() -> None:
     action = decided(task(), head=100)
-    assert isinstance(action, lanes.Cancel)
+    assert isinstance(action, lifecycle.Cancel)
     cancel = Attempt(b"\xc0" * 32, b"", action.offer, 21_000, 100, cancels=True)
     cancelled = task(attempts=(FIRST, cancel))
-    assert decided(cancelled, head=101) == lanes.Wait()
+    assert decided(cancelled, head=101) == lifecycle.Wait()
     outbid = decided(cancelled, head=103)
-    assert isinstance(outbid, lanes.Cancel)
-    while isinstance(outbid, lanes.Cancel):
+    assert isinstance(outbid, lifecycle.Cancel)
+    while isinstance(outbid, lifecycle.Cancel):
         assert outbid.offer.max_fee <= INTENT.fee_cap // cancel.gas
         newest = replace(cancel, offer=outbid.offer)
         outbid = decided(task(attempts=(FIRST, newest)), head=103)
-    assert outbid == lanes.Wait(), "outbidding oneself ends"
+    assert outbid == lifecycle.Wait(), "outbidding oneself ends"
     dear = Fees(Wei(10**6 * GWEI), Wei(GWEI))
-    assert isinstance(decided(cancelled, head=103, market=dear), lanes.Cancel), "the market is paid"
+    assert isinstance(decided(cancelled, head=103, market=dear), lifecycle.Cancel), (
+        "the market is paid"
+    )
     done = receipt(cancel, 101)
-    assert decided(cancelled, receipt=done) == lanes.WriteDown(
+    assert decided(cancelled, receipt=done) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.MINED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     mined = task(TaskState.MINED, (FIRST, cancel))
-    assert decided(mined, receipt=done) == lanes.Wait()
-    assert decided(mined, receipt=done, final=101) == lanes.WriteDown(
+    assert decided(mined, receipt=done) == lifecycle.Wait()
+    assert decided(mined, receipt=done, final=101) == lifecycle.WriteDown(
         Moved(INTENT.key, TaskState.SUPERSEDED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     late = decided(cancelled, receipt=receipt(FIRST, 101))
-    assert late == lanes.WriteDown(Moved(INTENT.key, TaskState.MINED, receipt=receipt(FIRST, 101)))
+    assert late == lifecycle.WriteDown(
+        Moved(INTENT.key, TaskState.MINED, receipt=receipt(FIRST, 101))
+    )
 
 
 def test_a_deadline_is_a_time_or_what_the_first_release_wrote() -> None:
     """One number means the same on blocks of 0.25 and 12 seconds; old ledgers hold heights."""
     late = replace(task(), intent=replace(INTENT, deadline=1_800_000_000))
-    assert decided(late, time=1_799_999_999) == lanes.Wait()
-    assert isinstance(decided(late, head=0, time=1_800_000_000), lanes.Cancel)
-    assert isinstance(decided(task(), head=100, time=0), lanes.Cancel)
+    assert decided(late, time=1_799_999_999) == lifecycle.Wait()
+    assert isinstance(decided(late, head=0, time=1_800_000_000), lifecycle.Cancel)
+    assert isinstance(decided(task(), head=100, time=0), lifecycle.Cancel)
 
 
 # ledger ----------------------------------------------------------------------------------------

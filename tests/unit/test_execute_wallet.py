@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from keeper.chain.rpc import Request, RpcError
-from keeper.transactions.wallet import broadcast
+from keeper.transactions.batch_sender import broadcast
 
 
 class Provider:

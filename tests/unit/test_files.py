@@ -11,11 +11,11 @@ import pytest
 
 from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.files import MAX_BYTES, MAX_DEPTH, read_json, read_password, read_text
-from keeper.devnet import founding
+from keeper.devnet import network_plan
 from keeper.route.files import read_graph
 from keeper.settings import config, network
 from p2p.frost.keyfile import QUICK, seal, unseal
-from policies.discover import read_settings
+from policies.sandbox.discovery import read_settings
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_a_plan_names_what_it_cannot_use(tmp_path: Path, rpc: str, token: str, w
         f"[chains.1]\nrpc = {rpc}\n[chains.1.tokens]\nUSDC = {token}\n"
     )
     with pytest.raises(ConfigError, match=why):
-        founding.read(tmp_path / "it")
+        network_plan.read(tmp_path / "it")
 
 
 @pytest.mark.parametrize(

@@ -6,15 +6,15 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli.guard import app
+from keeper.cli.guard.app import app
 from keeper.cli.main import app as every
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
-from keeper.flows.guard.backtest import Case, replay
-from keeper.flows.guard.choice import USD, Way, Wish
+from keeper.guard.backtest import Case, replay
+from keeper.guard.decision import USD, Way, Wish
 from policies.api import MarketView, Price
-from policies.record import RecordWriter, Viewed
-from policies.sources import prices_in
+from policies.data.sources import prices_in
+from policies.records.format import RecordWriter, Viewed
 
 WISH = Wish(PPM, 1_500_000, 10_000 * USD)
 CASE = Case(1_050_000, 20_000 * USD, 0, (5,), order=False)

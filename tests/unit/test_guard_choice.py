@@ -9,10 +9,9 @@ from eth_abi.abi import encode
 from keeper.chain.port import BlockRef, Call, Simulation
 from keeper.common.abi import calldata, word
 from keeper.common.units import PPM, BlockNumber, ChainId
-from keeper.flows.guard.choice import USD, Going, Means, Way, begin_of, begins_at, decide
-from keeper.flows.guard.market import AaveMarket
-from keeper.flows.guard.pace import CRASH_PPM, TIMES, Pace, health_path, pace_of, position_pace
-from keeper.flows.guard.position import (
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.decision import USD, Going, Means, Way, begin_of, begins_at, decide
+from keeper.guard.position import (
     NO_DEBT,
     Part,
     Position,
@@ -21,6 +20,7 @@ from keeper.flows.guard.position import (
     to_repay,
     to_unwind,
 )
+from keeper.guard.volatility import CRASH_PPM, TIMES, Pace, health_path, pace_of, position_pace
 from keeper.venues.aave_v3.calls import Market as Pool
 from tests.support.guard_world import WISH
 

@@ -9,7 +9,7 @@ from keeper.chain.port import BlockRef, Call, Header, Simulation
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.flows.guard.market import AaveMarket
+from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, Market
 
 CHAIN = ChainId(1)

@@ -9,10 +9,10 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.port import BlockRef, Call, Header, Simulation
 from keeper.common.abi import calldata
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.flows.guard.choice import USD, Wish
-from keeper.flows.guard.position import Part, Position
-from keeper.flows.guard.purse import Costs, GuardPurse
-from keeper.flows.guard.rescue import Ward
+from keeper.guard.decision import USD, Wish
+from keeper.guard.funding import Costs, GuardPurse
+from keeper.guard.position import Part, Position
+from keeper.guard.rescue import Ward
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1_000), bytes(32))

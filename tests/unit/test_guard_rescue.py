@@ -7,8 +7,8 @@ import pytest
 from keeper.bridges.port import BridgeCall, Crossing, Stage
 from keeper.chain.port import BlockRef
 from keeper.common.units import BlockNumber, ChainId
-from keeper.flows.guard.choice import USD, Going, Way
-from keeper.flows.guard.rescue import (
+from keeper.guard.decision import USD, Going, Way
+from keeper.guard.rescue import (
     OpenRescue,
     Rescue,
     RescueState,

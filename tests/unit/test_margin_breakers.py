@@ -21,7 +21,7 @@ from keeper.margin.breaker import (
     next_board,
     scope_text,
 )
-from keeper.margin.flow import NetOutflow, NotTaken, TokenBucket
+from keeper.margin.rate_limits import NetOutflow, NotTaken, TokenBucket
 from keeper.margin.readings import (
     AgeReading,
     CascadeReading,

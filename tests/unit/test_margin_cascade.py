@@ -8,8 +8,7 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.margin import book as books
-from keeper.margin import cascade, stress
+from keeper.margin import cascade, positions, stress
 from keeper.margin.batch import available
 from keeper.margin.columns import Margins
 from keeper.margin.engine import Engine
@@ -74,7 +73,7 @@ def test_a_market_without_depth_cannot_be_set() -> None:
 @pytest.mark.parametrize("extreme", [0.0, 0.2])
 def test_legs_and_books_give_the_same_reading(engine: str, extreme: float) -> None:
     rows = support.accounts(300, 17, extreme)
-    book, marks = books.build(rows), support.marks(17, local=False)
+    book, marks = positions.build(rows), support.marks(17, local=False)
     model = Engine(marks)
     accounts = [(model.margin(r), r) for _, _, _, legs in rows for r in (model.rows(legs),)]
     sizes = cascade.sizes(leg for _, _, _, legs in rows for leg in legs)

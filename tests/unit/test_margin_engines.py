@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.margin import book as books
+from keeper.margin import positions
 from keeper.margin.batch import available, evaluate_book
 from keeper.margin.columns import excluded, table
 from keeper.margin.engine import evaluate
@@ -22,7 +22,7 @@ def test_numba_is_among_what_is_compared() -> None:
 def test_every_engine_equals_the_reference(
     engine: str, seed: int, extreme: float, local: bool
 ) -> None:
-    book = books.build(support.accounts(1_500, seed, extreme))
+    book = positions.build(support.accounts(1_500, seed, extreme))
     marks = support.marks(seed, local)
     slow, fast = evaluate_book(book, marks, "python"), evaluate_book(book, marks, engine)
     for index in range(len(book)):
@@ -36,7 +36,7 @@ def test_every_engine_equals_the_reference(
 
 def test_the_reference_equals_evaluate() -> None:
     rows = support.accounts(50, 9)
-    book, marks = books.build(rows), support.marks(9)
+    book, marks = positions.build(rows), support.marks(9)
     margins = evaluate_book(book, marks, "python")
     for index, (_, _, _, legs) in enumerate(rows):
         assert book.legs(index) == legs
@@ -50,11 +50,11 @@ def test_the_reference_equals_evaluate() -> None:
 
 
 def test_a_book_survives_its_file() -> None:
-    book = books.build(support.accounts(300, 4, 0.2))
-    raw = books.dump(book)
-    again = books.load(raw)
-    assert books.dump(again) == raw
+    book = positions.build(support.accounts(300, 4, 0.2))
+    raw = positions.dump(book)
+    again = positions.load(raw)
+    assert positions.dump(again) == raw
     assert [again.legs(i) for i in range(300)] == [book.legs(i) for i in range(300)]
     for broken in (b"", b"\xc0", raw[:-9], raw.replace(b"flowkeeper", b"flowkeepez")):
         with pytest.raises(ValueError, match="not a book"):
-            books.load(broken)
+            positions.load(broken)

@@ -15,7 +15,7 @@ from keeper.settings.parameters import (
     UnderlyingParameters,
     VenueParameters,
 )
-from keeper.settings.parameters.steps import FIXED, refused_change, refused_step, wait_s
+from keeper.settings.parameters.change_limits import FIXED, refused_change, refused_step, wait_s
 
 BASE = Parameters.devnet()
 LIMITS = BASE.breakers

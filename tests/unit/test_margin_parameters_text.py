@@ -15,8 +15,8 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.settings.parameters import Parameters, VenueParameters
-from keeper.settings.parameters.text import differences, parse, plain
-from keeper.transactions.wallet import Send
+from keeper.settings.parameters.json_format import differences, parse, plain
+from keeper.transactions.batch_sender import Send
 from tests.support.clearing_world import GENESIS_MS, NETWORK, A, B, World, address
 
 BASE = Parameters.devnet([A, B])

@@ -5,8 +5,8 @@ import random
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, legs_hash
 from keeper.margin.tree import Tree
-from keeper.snapshot.book import Registered
 from keeper.snapshot.registry import register, state_tree, whole_tree
+from keeper.snapshot.state import Registered
 from tests.support import margin_books as support
 
 

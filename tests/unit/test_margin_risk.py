@@ -18,15 +18,14 @@ from keeper.common.errors import LocalError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.margin import book as books
-from keeper.margin import dump, stress
+from keeper.margin import dump, positions, stress
 from keeper.margin.batch import evaluate_book
 from keeper.margin.breaker import next_board
 from keeper.margin.marks import Marks
 from keeper.margin.plot import dollars, svg
 from keeper.margin.readings import Paused
 from keeper.margin.report import Report, cascade_reading, export, report
-from keeper.node.risk import AGED_S, is_same
+from keeper.node.monitoring.risk import AGED_S, is_same
 from keeper.settings.parameters import Parameters
 
 A = ChainId(31337)
@@ -47,7 +46,7 @@ def tick(count: int = 200, age: int = 5) -> dump.TickFile:
         ]
         rows.append((i.to_bytes(32, "big"), 0, 0, legs))
     marks = Marks({ETH: 2_000 * 10**8, USDC: 10**8}, {}, PARAMETERS.margin, {A: age})
-    return dump.TickFile(PARAMETERS, marks, books.build(rows))
+    return dump.TickFile(PARAMETERS, marks, positions.build(rows))
 
 
 def found(count: int = 200) -> Report:
@@ -251,11 +250,11 @@ def test_a_book_of_numbers_beyond_the_guards_is_refused() -> None:
     one = tick(3)
     one.book.size[1] = 2**62
     with pytest.raises(ValueError, match="62 bits"):
-        books.load(books.dump(one.book))
+        positions.load(positions.dump(one.book))
     one = tick(3)
     one.book.scales[0] = 7
     with pytest.raises(ValueError, match="scale"):
-        books.load(books.dump(one.book))
+        positions.load(positions.dump(one.book))
 
 
 def test_a_leg_without_a_price_is_told(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from keeper.common.legs import LegKind
-from keeper.margin import book as books
+from keeper.margin import positions
 from keeper.margin.batch import available, evaluate_book
 from keeper.margin.engine import compare_risk
 from keeper.margin.tick import assess, by_risk, exposure
@@ -16,7 +16,7 @@ from tests.support import margin_books as support
     ("seed", "extreme", "local"), [(5, 0.0, False), (6, 0.05, False), (7, 0.01, True)]
 )
 def test_every_engine_gives_the_same_tick(seed: int, extreme: float, local: bool) -> None:
-    book = books.build(support.accounts(1_200, seed, extreme))
+    book = positions.build(support.accounts(1_200, seed, extreme))
     marks = support.marks(seed, local)
     ticks = [assess(book, marks, engine) for engine in available()]
     assert all(tick == ticks[0] for tick in ticks)
@@ -29,7 +29,7 @@ def test_every_engine_gives_the_same_tick(seed: int, extreme: float, local: bool
 
 
 def test_watched_accounts_come_riskiest_first() -> None:
-    book = books.build(support.accounts(600, 8, 0.02))
+    book = positions.build(support.accounts(600, 8, 0.02))
     watched = assess(book, support.marks(8)).watched
     assert all(compare_risk(a, b) <= 0 for a, b in pairwise(watched))
     assert by_risk(reversed(watched)) == list(watched)
@@ -37,7 +37,7 @@ def test_watched_accounts_come_riskiest_first() -> None:
 
 def test_exposure_counts_every_unit_of_collateral_once() -> None:
     rows = support.accounts(300, 11, 0.1)
-    book, marks = books.build(rows), support.marks(11)
+    book, marks = positions.build(rows), support.marks(11)
     sums: dict[tuple[int, bytes, bytes], int] = {}
     for _, _, _, legs in rows:
         for leg in legs:

@@ -11,11 +11,11 @@ from keeper.common.abi import answers, word
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei
-from keeper.flows.guard.morpho import MorphoMarket
+from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.morpho_blue.venue import MorphoVenue
-from keeper.venues.sales import Sales
 from keeper.venues.uniswap_v3 import Dex
 
 CHAIN, AT = ChainId(1), BlockRef(ChainId(1), BlockNumber(1), bytes(32))

@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from keeper.node.apart import HELD, Apart
+from keeper.node.epoch.derivation_thread import HELD, Apart
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.derive import Lacking
-from p2p.agreement.application import Candidate, NotYet, Proposed, Valid, Wrong
+from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from tests.support.snapshots import (
     CONFIG,
     EchoRule,

@@ -8,11 +8,11 @@ from typing import Any, cast
 import pytest
 
 from keeper.common.store import Store
-from keeper.node.calling import Calling
+from keeper.node.epoch.next_committee import Calling
 from keeper.settings.keys import Keys
-from keeper.snapshot.book import EMPTY_BOOK
 from keeper.snapshot.rotation import NAME, Rotation
-from p2p.agreement.journal import Journal
+from keeper.snapshot.state import EMPTY_BOOK
+from p2p.consensus.journal import Journal
 from p2p.frost.keyfile import SAFE
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member

@@ -13,16 +13,16 @@ from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts.calls import bring
-from keeper.node.duties import warrants
-from keeper.node.duties.carrier import AT_ONCE, Carrier
-from keeper.node.duties.warrants import Warrants
+from keeper.node.duties import authorization as warrants
+from keeper.node.duties.authorization import Warrants
+from keeper.node.duties.relayer import AT_ONCE, Carrier
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, genesis
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.ledger import Planned, TransactionLedger
 from keeper.transactions.request import Intent, Status, TaskOutcome
-from p2p.agreement.log import MemoryLog
+from p2p.consensus.wal import MemoryLog
 from tests.support.snapshots import CHAIN, SPEC, VAULT, setting
 
 

@@ -11,12 +11,12 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
-from keeper.node.policies.hedger import Hedger
+from keeper.policy_runtime.hedging import Hedger
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.transactions.request import Mode
 from policies.api import PERP, Account, Gas, Leg, MarketView, Price, pack_legs
+from policies.data.initial_state import ETH
 from policies.hedging import Hedging, HedgingConfig
-from policies.opening import ETH
 
 NOW, USD, UNIT = 1_700_000_000, 10**6, 10**8
 FIRST, SECOND = ChainId(1), ChainId(2)

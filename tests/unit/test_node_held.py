@@ -5,7 +5,7 @@ import structlog
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.node import held
+from keeper.node.monitoring import loop_lag
 
 
 class Clock:
@@ -22,7 +22,7 @@ class Clock:
 
 async def test_long_steps_are_counted_by_cause_and_told(monkeypatch: pytest.MonkeyPatch) -> None:
     clock, metrics = Clock(), Metrics()
-    monkeypatch.setattr(held, "time", clock)
+    monkeypatch.setattr(loop_lag, "time", clock)
 
     async def takes(seconds: float, worked: float) -> None:
         clock.now += seconds
@@ -33,21 +33,21 @@ async def test_long_steps_are_counted_by_cause_and_told(monkeypatch: pytest.Monk
         labels = {"task": "takes", "cause": cause}
         return metrics.registry.get_sample_value("keeper_loop_held_seconds_count", labels)
 
-    loop = held.HeldLoop(metrics)
+    loop = loop_lag.HeldLoop(metrics)
     with structlog.testing.capture_logs() as logs, loop:
         async with trio.open_nursery() as nursery:
             for seconds, worked in ((0.01, 0.01), (0.03, 0.03), (0.4, 0.1), (0.5, 0.5)):
                 nursery.start_soon(takes, seconds, worked)
-        assert (count(held.WORK), count(held.MACHINE)) == (2, 1)
+        assert (count(loop_lag.WORK), count(loop_lag.MACHINE)) == (2, 1)
         assert not logs
         assert not list(loop.troubles(0.0))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(takes, held.EVERY_S, 1.0)
+            nursery.start_soon(takes, loop_lag.EVERY_S, 1.0)
     assert [(one["event"], one["task"]) for one in logs] == [("loop_held", "takes (machine)")]
     (trouble,) = loop.troubles(0.0)
     assert trouble.kind == "slow"
     assert "other programs" in trouble.why
-    clock.now += held.EVERY_S
+    clock.now += loop_lag.EVERY_S
     loop.look(0.0)
     assert not list(loop.troubles(0.0)), "a quiet minute ends it"
     assert len(logs) == 1

@@ -16,8 +16,8 @@ from keeper.common.errors import ConfigError, StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node import alone, life, node, reach
-from keeper.node.log_lines import QUEUE, LogLines
+from keeper.node import node, standalone, startup, supervisor
+from keeper.node.log_writer import QUEUE, LogLines
 from keeper.settings import config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Http, Notify
@@ -27,11 +27,11 @@ from tests.support.p2p_ports import free_ports
 
 
 def test_a_home_has_one_keeper_at_a_time(tmp_path: Path) -> None:
-    with life.locked(tmp_path):
+    with supervisor.locked(tmp_path):
         with pytest.raises(ConfigError, match="lives in this home already") as refused:
-            life.locked(tmp_path).__enter__()
+            supervisor.locked(tmp_path).__enter__()
         assert "port" not in str(refused.value)
-    with life.locked(tmp_path):
+    with supervisor.locked(tmp_path):
         pass
 
 
@@ -41,9 +41,12 @@ def test_a_home_is_locked_on_a_full_disk_too(
     def full(file: int, raw: bytes) -> int:
         raise OSError(errno.ENOSPC, "no room")
 
-    monkeypatch.setattr(life.os, "write", full)
-    with life.locked(tmp_path), pytest.raises(ConfigError, match="lives in this home already"):
-        life.locked(tmp_path).__enter__()
+    monkeypatch.setattr(supervisor.os, "write", full)
+    with (
+        supervisor.locked(tmp_path),
+        pytest.raises(ConfigError, match="lives in this home already"),
+    ):
+        supervisor.locked(tmp_path).__enter__()
 
 
 class Settings:
@@ -57,7 +60,7 @@ class Settings:
 async def test_a_node_waits_while_another_program_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(life, "LOOK_S", 0.01)
+    monkeypatch.setattr(supervisor, "LOOK_S", 0.01)
     settings: Any = Settings(tmp_path, free_ports(1)[0])
     Store(settings.store_file).close()
     editor = sqlite3.connect(settings.store_file, isolation_level=None)
@@ -73,7 +76,7 @@ async def test_a_node_waits_while_another_program_writes(
                 store.hold()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(life.live, settings, Node, "Keeper 0")
+        nursery.start_soon(supervisor.live, settings, Node, "Keeper 0")
         answer = None
         while answer is None:
             answer = await client.get_json("127.0.0.1", settings.http.port, "/readyz")
@@ -94,7 +97,7 @@ rpc = ["http://127.0.0.1:1"]
 """
 
 
-@pytest.mark.parametrize("module", [alone, node])
+@pytest.mark.parametrize("module", [standalone, node])
 def test_a_node_that_could_not_be_composed_lets_go_of_its_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any
 ) -> None:
@@ -109,7 +112,9 @@ def test_a_node_that_could_not_be_composed_lets_go_of_its_database(
     (tmp_path / "keeper.toml").write_text(KEEPER + "".join(chains))
     settings, keys = config.load(tmp_path), Keys(b"\1" * 32, b"\2" * 32)
     with pytest.raises(StoreBlockedError) as kept:  # as `live` keeps it while it waits
-        alone.Alone(settings, keys) if module is alone else node.Node(settings, network, keys)
+        standalone.Alone(settings, keys) if module is standalone else node.Node(
+            settings, network, keys
+        )
     with closing(Store(settings.store_file)) as store:
         store.read("PRAGMA busy_timeout=0")
         store.hold()
@@ -123,7 +128,7 @@ def test_other_errors_of_a_node_end_it(tmp_path: Path) -> None:
 
     settings: Any = Settings(tmp_path, 0)
     with pytest.raises(ConfigError, match="a person must act"):
-        trio.run(life.live, settings, Node, "Keeper 0")
+        trio.run(supervisor.live, settings, Node, "Keeper 0")
 
 
 def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
@@ -180,14 +185,14 @@ class Endpoint:
 
 @pytest.fixture
 def endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reach, "connect", Endpoint)
+    monkeypatch.setattr(startup, "connect", Endpoint)
 
 
 async def reached(*names: str) -> tuple[float, list[str]]:
     """Return how long a chain's endpoints were waited for, and what was said."""
     said: list[str] = []
     began = trio.current_time()
-    await reach.until_reached(ChainId(5), [f"http://{name}" for name in names], said.append)
+    await startup.until_reached(ChainId(5), [f"http://{name}" for name in names], said.append)
     return trio.current_time() - began, said
 
 

@@ -9,7 +9,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.node.policies.own import TASKS, OwnWork
+from keeper.policy_runtime.deleverage import TASKS, OwnWork
 from keeper.transactions.request import Mode
 from policies.api import Act, PlanStep, Wide
 

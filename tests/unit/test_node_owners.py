@@ -8,15 +8,15 @@ import trio
 from eth_account import Account
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.signers import signer_key
+from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.index.table import EMPTY
 from keeper.chain.port import BlockRef, Log
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.vault import ACCOUNT_OWNER
-from keeper.flows.standing.sheet import SheetOwner, account_of, address_of
-from keeper.node.owners import OwnerBook
+from keeper.flows.standing.margin_table import SheetOwner, account_of, address_of
+from keeper.node.api.owner_keys import OwnerBook
 from tests.support.snapshots import CHAIN, SPEC, VAULT
 from tests.support.standing import trader
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.common.store import Store
 from keeper.contracts.records.committee import Epoch, committee_of
-from keeper.node.registry import Registry
+from keeper.node.epoch.registry import Registry
 from p2p.types import Member
 from tests.properties.test_rotation_laws import SPEC, context, peer_of
 

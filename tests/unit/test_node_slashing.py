@@ -10,7 +10,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.node.duties.slashing import Slasher
 from keeper.transactions.request import Intent, Status, TaskOutcome
-from p2p.agreement.voting import Evidence
+from p2p.consensus.voting import Evidence
 from p2p.types import NO_DIGEST, Kind, Vote
 
 HUB = ChainId(7)

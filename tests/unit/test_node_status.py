@@ -8,13 +8,13 @@ from unittest.mock import Mock
 
 from keeper.common.metrics import Metrics
 from keeper.contracts.records.committee import committee_of
-from keeper.node.follower import FollowerWork
-from keeper.node.outdated import ending, outdated
-from keeper.node.state import ViewGauges
-from keeper.node.status import Health, StatusRoutes, judge
+from keeper.node.api.status import Health, StatusRoutes, judge
+from keeper.node.epoch.final_state import ViewGauges
+from keeper.node.epoch.follower import FollowerWork
+from keeper.node.epoch.rule_versions import ending, outdated
 from keeper.settings.network import RULE_SETS
-from keeper.snapshot import governed
-from keeper.snapshot.book import EMPTY_BOOK
+from keeper.snapshot import governance
+from keeper.snapshot.state import EMPTY_BOOK
 from p2p.types import Committee, Member
 from tests.support.snapshots import SPEC
 
@@ -55,8 +55,8 @@ class Epochs:
 def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
-    news = governed.Governed(settled=b"s", rule_set=next_, due=1_800_000_000)
-    book = replace(EMPTY_BOOK, rules={governed.STATE: news.encode()})
+    news = governance.Governed(settled=b"s", rule_set=next_, due=1_800_000_000)
+    book = replace(EMPTY_BOOK, rules={governance.STATE: news.encode()})
     snapshot = type("Snapshot", (), {"book": book})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
     assert "from 2027-01-15 08:00 UTC on" in ending(SPEC, at_work)
@@ -64,7 +64,7 @@ def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
     assert outdated(SPEC, at_work) == ""
 
     known = replace(news, rule_set=last)
-    snapshot.book = replace(book, rules={governed.STATE: known.encode()})
+    snapshot.book = replace(book, rules={governance.STATE: known.encode()})
     assert ending(SPEC, at_work) == "", "this release has them"
 
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))

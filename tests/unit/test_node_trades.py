@@ -14,7 +14,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.perps import FILLED, ORDERED
-from keeper.node.duties.trades import READ_AGAIN_S, TradeFiller
+from keeper.node.duties.order_fills import READ_AGAIN_S, TradeFiller
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.request import Intent, Status, TaskOutcome
 

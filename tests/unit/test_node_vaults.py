@@ -10,10 +10,10 @@ import trio.testing
 from keeper.chain.index.table import EMPTY, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.vault import BALANCE, QUEUED, SUCCESSOR, WITHDRAW_REQUESTED
-from keeper.node.duties import vaults
-from keeper.node.duties.vaults import AT_ONCE, LATER, VaultTender
+from keeper.node.duties import vault_upkeep
+from keeper.node.duties.vault_upkeep import AT_ONCE, LATER, VaultTender
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.clearing.stop import _CODEC, StopRule
+from keeper.snapshot.clearing.veto import _CODEC, StopRule
 from keeper.snapshot.decisions import AgreedPrice
 from tests.support.clearing_world import NETWORK, USD, USDC, A, B, address
 
@@ -107,7 +107,7 @@ async def test_who_is_to_be_paid_is_paid_first_but_not_for_ever() -> None:
 async def test_few_move_at_one_time(monkeypatch: pytest.MonkeyPatch) -> None:
     people = [bytes(4) + n.to_bytes(28, "big") for n in range(AT_ONCE + 5)]
     assert await Desk(0, holding(*people)).begun(0) == AT_ONCE
-    monkeypatch.setattr(vaults, "AT_ONCE", 10**6)
+    monkeypatch.setattr(vault_upkeep, "AT_ONCE", 10**6)
     assert await Desk(0, holding(*people)).begun(0) == len(people)
 
 

@@ -8,8 +8,8 @@ import trio.testing
 
 from keeper.chain.finality import Depth
 from keeper.chain.index.accounts import AccountIndex
-from keeper.chain.index.kept import EVERY_BLOCKS, KeptIndex
 from keeper.chain.index.observation import SeenHead
+from keeper.chain.index.store import EVERY_BLOCKS, KeptIndex
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log as ChainLog
@@ -17,11 +17,11 @@ from keeper.chain.simulated import SimulatedChain
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.contracts.records.endings import HEADS
 from keeper.contracts.records.events import LEAF_USED
+from keeper.contracts.records.terminal_events import HEADS
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import Lacking, Snapshot, derive
-from tests.properties import test_clear_conservation as clearing
+from tests.properties import test_clear_conservation
 from tests.support.clearing_world import World, trader
 
 CHAIN, VAULT = ChainId(7), b"\xaa" * 20
@@ -55,9 +55,9 @@ class FoldingWorld(World):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_keepers_that_forget_decide_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    plain = clearing.Run(seed, still=False)
-    monkeypatch.setattr(clearing, "World", FoldingWorld)
-    folding = clearing.Run(seed, still=False)
+    plain = test_clear_conservation.Run(seed, still=False)
+    monkeypatch.setattr(test_clear_conservation, "World", FoldingWorld)
+    folding = test_clear_conservation.Run(seed, still=False)
     for _ in range(100):
         plain.step()
         folding.step()
@@ -69,9 +69,9 @@ def test_keepers_that_forget_decide_the_same(seed: int, monkeypatch: pytest.Monk
 
 def test_a_parent_older_than_what_is_remembered_is_not_built_on() -> None:
     world = FoldingWorld()
-    world.deposit(trader(1), clearing.A, 10)
+    world.deposit(trader(1), test_clear_conservation.A, 10)
     before = world.view()
-    world.chains[clearing.A].use("Vault", keccak(b"leaf"))
+    world.chains[test_clear_conservation.A].use("Vault", keccak(b"leaf"))
     world.view()
     world.view()
     number = world.number + 1

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from keeper.chain.finality import Depth
-from keeper.chain.index.kept import KeptIndex
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockNumber, BlockRef, Log
 from keeper.chain.simulated import SimulatedChain

@@ -11,8 +11,8 @@ import trio
 import trio.testing
 
 from keeper.chain.finality import Depth
-from keeper.chain.index.kept import KeptIndex
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
+from keeper.chain.index.store import KeptIndex
 from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND, Watcher
 from keeper.chain.port import BlockRef, Call, Header, Log, Simulation
 from keeper.chain.simulated import Frame, Reverted, SimulatedChain
@@ -20,9 +20,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.node.observer import Observer
+from keeper.node.epoch.observer import Observer
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
-from p2p.agreement.signing import EcdsaSigner
+from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
 from tests.support.p2p_fleet import committee_of, seed_of
 

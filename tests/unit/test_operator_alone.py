@@ -7,13 +7,13 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.operator.alone import AloneOwner
-from keeper.node.operator.diary import Diary
-from keeper.node.operator.venues import venue_says
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.standalone import AloneOwner
+from keeper.node.dashboard.venues import venue_says
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions.ledger import TransactionLedger
-from policies.record import Received
+from policies.records.format import Received
 
 READ = {"head": 7, "final": 5, "trouble": ""}
 DESK = {"venue": "here", "trouble": "", "notes": "", "predicted_uusd": 154_790_000}

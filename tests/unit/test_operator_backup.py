@@ -10,16 +10,16 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
-from keeper.node.operator import backup
-from keeper.node.operator.backup import restore, save
-from keeper.node.operator.diary import Diary, Happening
-from keeper.node.operator.troubles import Urgency
-from keeper.node.session import Session
+from keeper.node import backup
+from keeper.node.backup import restore, save
+from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.epoch.session import Session
+from keeper.node.monitoring.alerts import Urgency
 from keeper.settings import config
 from keeper.snapshot.archive import Archive
-from keeper.transactions.coin_lock import Claim, CoinLock
-from p2p.agreement.log import Final as LoggedFinal
-from p2p.agreement.log import OpenedLog, StoreLog
+from keeper.transactions.bitcoin_lock import Claim, CoinLock
+from p2p.consensus.wal import Final as LoggedFinal
+from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.signlock import SqliteSignLock
 from tests.support.clearing_world import NETWORK
 

@@ -10,9 +10,9 @@ import trio
 
 from keeper.common.errors import StoreBlockedError
 from keeper.common.store import Store
-from keeper.node.operator import faults
-from keeper.node.operator.blocked import Blocked
-from keeper.node.operator.diary import Diary
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.monitoring import network_checks
+from keeper.node.monitoring.storage_outage import Blocked
 from tests.unit.test_node_life import Settings
 
 LOCKED = StoreBlockedError("database is locked", remedy="stop the program that writes to it")
@@ -38,5 +38,5 @@ async def test_it_is_told_once_and_not_again_after_a_restart(
         assert [one.kind for one in Diary(store).told()] == ["unwritten"]
         assert await told(settings, store) == []
         free = namedtuple("Free", "free")(0)
-        monkeypatch.setattr(faults.shutil, "disk_usage", lambda _: free)
+        monkeypatch.setattr(network_checks.shutil, "disk_usage", lambda _: free)
         assert await told(settings, store) == ["The disk is full."]

@@ -9,11 +9,11 @@ from typer.testing import CliRunner
 
 from keeper.cli import main, peers
 from keeper.cli.bond import address_of
-from keeper.cli.guard_wish import number_of
+from keeper.cli.guard.options import number_of
 from keeper.cli.main import app
-from keeper.cli.policy_modes import promote_home
+from keeper.cli.policy.promote import promote_home
 from keeper.common.errors import ConfigError
-from keeper.flows.certified import account_id
+from keeper.flows.certified_state import account_id
 from keeper.settings import config
 from tests.support.clearing_world import NETWORK
 

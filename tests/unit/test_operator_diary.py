@@ -4,11 +4,11 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from keeper.common.store import Store
-from keeper.flows.guard.choice import Way
-from keeper.flows.guard.rescue import Rescue, RescueState
-from keeper.node.operator.diary import BOOKED, KEPT, Diary, Happening
-from keeper.node.operator.guarded import GuardOwner
-from keeper.node.operator.troubles import Urgency
+from keeper.guard.decision import Way
+from keeper.guard.rescue import Rescue, RescueState
+from keeper.node.dashboard.event_log import BOOKED, KEPT, Diary, Happening
+from keeper.node.dashboard.guard import GuardOwner
+from keeper.node.monitoring.alerts import Urgency
 
 
 def test_what_was_earned_is_known_for_ever_and_kept_singly_for_a_while() -> None:

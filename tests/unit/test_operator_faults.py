@@ -4,8 +4,8 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
-from keeper.node.operator.faults import CATCH_UP_S, FAULT_S
-from keeper.node.status import STALE_VIEWS_S
+from keeper.node.api.status import STALE_VIEWS_S
+from keeper.node.monitoring.network_checks import CATCH_UP_S, FAULT_S
 from keeper.snapshot.rotation import Rotation
 from tests.support.page import Shop
 

@@ -9,13 +9,13 @@ import trio.testing
 from keeper.chain.port import BlockRef
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
-from keeper.flows.guard.book import GuardBook
-from keeper.flows.guard.choice import USD, Means, StepChoice, Way, Wish
-from keeper.flows.guard.position import Part, Position
-from keeper.flows.guard.rescue import Rescue, RescueState, Ward
-from keeper.flows.guard.service import KnownAccount
-from keeper.node.operator.diary import Diary
-from keeper.node.operator.guarded import GuardOwner
+from keeper.guard.decision import USD, Means, StepChoice, Way, Wish
+from keeper.guard.position import Part, Position
+from keeper.guard.rescue import Rescue, RescueState, Ward
+from keeper.guard.service import KnownAccount
+from keeper.guard.store import GuardBook
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.guard import GuardOwner
 from tests.support.guard_memory import AWAY, HOME, World, started
 from tests.support.guard_memory import WARD as GUARDED
 

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.node.operator import messages
-from keeper.node.operator.messages import TRIES, Messenger
-from keeper.node.operator.troubles import Trouble
-from keeper.node.operator.watch import Began
+from keeper.node.monitoring import notifier
+from keeper.node.monitoring.alert_tracker import Began
+from keeper.node.monitoring.alerts import Trouble
+from keeper.node.monitoring.notifier import TRIES, Messenger
 from keeper.settings.sections import Notify
 
 
@@ -28,8 +28,8 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
         return work(*args)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", here)  # no thread keeps virtual time
-    monkeypatch.setattr(messages, "receivers_of", lambda _: None)
-    monkeypatch.setattr(messages, "send", send)
+    monkeypatch.setattr(notifier, "receivers_of", lambda _: None)
+    monkeypatch.setattr(notifier, "send", send)
     metrics = Metrics()
     messenger = Messenger(Notify(tuple(told)), metrics)
     async with trio.open_nursery() as nursery:

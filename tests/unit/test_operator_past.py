@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from keeper.node.operator.past import liquidations_at
+from keeper.node.dashboard.liquidation_history import liquidations_at
 from policies.api import Account, MarketView, Task
-from policies.record import Awarded, Sealed, Viewed
-from policies.record_folder import RecordFolder
+from policies.records.folder import RecordFolder
+from policies.records.format import Awarded, Sealed, Viewed
 
 ILL, WON = b"\1" * 32, b"\2" * 32
 TASK = Task(WON, ILL, 10, b"v" * 20, b"m" * 32, 5, (), 0)

@@ -8,7 +8,7 @@ import trio
 
 from keeper.chain.port import Fees
 from keeper.common.units import ChainId, Wei
-from keeper.node.operator.purse import Purse
+from keeper.node.monitoring.gas_balance import Purse
 
 BASE = ChainId(8453)
 

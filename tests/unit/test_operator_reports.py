@@ -15,15 +15,15 @@ from structlog.testing import capture_logs
 from keeper.chain.evm import rlp
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import BlockRef, Fees, Level, Simulation
-from keeper.cli.onchain import head_time
+from keeper.cli.common.onchain import head_time
 from keeper.common.errors import ConfigError, LocalError, RemoteFault
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
-from keeper.node.reach import until_reached
+from keeper.node.startup import until_reached
 from keeper.settings.sections import ChainSection
-from keeper.transactions.owner import Notes, Owner
+from keeper.transactions.batch_sender import Send
+from keeper.transactions.cli_sender import Notes, Owner
 from keeper.transactions.signer import sender_of
-from keeper.transactions.wallet import Send
 
 GWEI = 10**9
 SECRET = "5ecretkey"

@@ -11,10 +11,10 @@ from typer.testing import CliRunner
 
 from keeper.cli import status
 from keeper.cli.main import app
-from keeper.node.operator.sums import rows
+from keeper.node.dashboard.status_text import rows
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.book import EMPTY_BOOK
 from keeper.snapshot.competition.state import AwardState, Missed
+from keeper.snapshot.state import EMPTY_BOOK
 from tests.support.clearing_world import A, B
 from tests.support.page import ME, Shop
 from tests.unit.test_operator_cli import FILE

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
-from keeper.node.operator.unit import render
+from keeper.node.systemd import render
 from tests.unit.test_operator_backup import FILE
 
 

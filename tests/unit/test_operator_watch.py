@@ -1,7 +1,7 @@
 """From what is wrong to what is said: once, at once on the page, and never in a flicker."""
 
-from keeper.node.operator.troubles import KINDS, Remedy, Trouble, Urgency
-from keeper.node.operator.watch import CALM_S, Began, Over, TroubleWatch, judge
+from keeper.node.monitoring.alert_tracker import CALM_S, Began, Over, TroubleWatch, judge
+from keeper.node.monitoring.alerts import KINDS, Remedy, Trouble, Urgency
 
 CHAIN = Trouble("chain", "1", "chain 1: no answer", (Remedy("Look:", "keeper doctor"),))
 GAS = Trouble("little_gas", "2", "the urgent account has 0.1 coins")

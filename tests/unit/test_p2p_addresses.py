@@ -5,9 +5,9 @@ import pytest
 
 from keeper.common.errors import LocalError
 from p2p.addresses import AddressBook, AddressRecord, make_record, pack_records, unpack_records
-from p2p.host import Libp2pNetwork
 from p2p.identity import peer_id_of, peer_id_text
-from p2p.places import read_address, resolved
+from p2p.transport.host import Libp2pNetwork
+from p2p.transport.multiaddrs import read_address, resolved
 
 SEED = bytes([1]) * 32
 PEER, OTHER = peer_id_of(SEED), peer_id_of(bytes([2]) * 32)

@@ -3,7 +3,7 @@
 import pytest
 from libp2p.pubsub.pb import rpc_pb2
 
-from p2p.control import (
+from p2p.transport.gossip_control import (
     BACK_OFF_MAX_S,
     ENTRIES_MAX,
     ID_MAX,

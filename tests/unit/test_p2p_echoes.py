@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from keeper.common.hashing import keccak
-from p2p.agreement.effects import Broadcast, Effect, Noted, Send
-from p2p.echoes import HOLD_S, Echoes
+from p2p.consensus.effects import Broadcast, Effect, Noted, Send
+from p2p.rebroadcast import HOLD_S, Echoes
 from p2p.types import NO_DIGEST, Certificate, Kind, Proposal, Vote
 from p2p.wire import digest_of
 from tests.support.agreement_cluster import make_committee

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.gossip import ORIGINS_HELD, SEEN_PER_ORIGIN, SeenIds, cut_varint
-from p2p.links import MESSAGE, PING, FrameReader, frame
+from p2p.transport.gossip import ORIGINS_HELD, SEEN_PER_ORIGIN, SeenIds, cut_varint
+from p2p.transport.links import MESSAGE, PING, FrameReader, frame
 
 
 @given(

@@ -10,7 +10,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import Instant
-from p2p.gate import (
+from p2p.gater import (
     CATCH_UP_S,
     FOLLOWER_FRAME_BYTES,
     HURRIED,
@@ -19,10 +19,10 @@ from p2p.gate import (
     ScoreBook,
 )
 from p2p.identity import peer_id_of, peer_id_text
-from p2p.links import MESSAGE, frame, serve_link
 from p2p.port import Limits, Role
-from p2p.scorebook import StoredScores
-from p2p.verdicts import Ignore, PeerStanding, Reject
+from p2p.score_store import StoredScores
+from p2p.scoring import Ignore, PeerStanding, Reject
+from p2p.transport.links import MESSAGE, frame, serve_link
 
 ME, MEMBER, BONDED, STRANGER, *OTHERS = (peer_id_of(bytes([i]) * 32) for i in range(9))
 LIMITS = Limits(frames_per_s=10, frames_burst=5, queue_frames=2, followers=1)

@@ -5,10 +5,10 @@ import threading
 import trio
 
 from keeper.common.metrics import Metrics
-from p2p.gate import Gate
-from p2p.gossip import GuardedPubsub, LeanGossipSub
-from p2p.host import Libp2pNetwork
+from p2p.gater import Gate
 from p2p.port import Limits
+from p2p.transport.gossip import GuardedPubsub, LeanGossipSub
+from p2p.transport.host import Libp2pNetwork
 
 
 def test_a_host_leaves_no_thread() -> None:

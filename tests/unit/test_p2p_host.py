@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.common.errors import LocalError
-from p2p.host import Libp2pNetwork
+from p2p.transport.host import Libp2pNetwork
 
 
 class Mortal(Libp2pNetwork):

@@ -18,7 +18,7 @@ from p2p.identity import (
     public_key_of,
     sign,
 )
-from p2p.spared import SPARED
+from p2p.import_stubs import SPARED
 
 SEED = bytes(range(32))
 
@@ -60,7 +60,7 @@ def test_key_of_junk_is_an_error() -> None:
 def test_what_no_keeper_uses_of_the_library_is_there_and_not_loaded() -> None:
     """A module that is gone from the library, or asked for more, shows here after an upgrade."""
     spared = {"zeroconf", "httpx", "requests", "aioquic", "dns"}
-    check = f"import sys, p2p.host; print(*sorted({spared} & {{*sys.modules}}))"
+    check = f"import sys, p2p.transport.host; print(*sorted({spared} & {{*sys.modules}}))"
     loaded = subprocess.run([sys.executable, "-c", check], check=True, capture_output=True)
     assert loaded.stdout.split() == []
     for name, parts in SPARED.items():

@@ -14,9 +14,11 @@ from trio.testing import MockClock
 
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from p2p.gate import Gate
-from p2p.guards import guarded
-from p2p.muxer import (
+from p2p.gater import Gate
+from p2p.port import Limits, Road
+from p2p.transport.hardening import guarded
+from p2p.transport.request_response import Answerer, ask
+from p2p.transport.yamux import (
     ACK,
     BODY_S,
     DATA,
@@ -34,8 +36,6 @@ from p2p.muxer import (
     WRITE_S,
     Muxer,
 )
-from p2p.port import Limits, Road
-from p2p.roads import Answerer, ask
 from tests.support.p2p_contract import id_of
 
 PEER = id_of(3)

@@ -3,8 +3,8 @@
 import pytest
 
 from keeper.common.reasons import Reason
-from p2p import verdicts
-from p2p.verdicts import (
+from p2p import scoring
+from p2p.scoring import (
     ACCEPT,
     FORGIVEN_AFTER_S,
     HALF_LIFE_S,
@@ -100,7 +100,7 @@ def test_others_are_judged_while_records_are_made(monkeypatch: pytest.MonkeyPatc
         scores.judge(b"another", Reject(Reason.MALFORMED), 0.0)
         return (peer,)
 
-    monkeypatch.setattr(verdicts, "PeerScore", made)
+    monkeypatch.setattr(scoring, "PeerScore", made)
     assert scores.records() == ((PEER,),)
 
 

@@ -8,16 +8,16 @@ import msgspec
 import pytest
 
 from keeper.common.units import symbol
-from policies import convert
-from policies.accounts import book_with, read_accounts
 from policies.api import COLLATERAL, DEBT, PERP, Act, legs_of
+from policies.backtest.simulators.market import World
+from policies.backtest.trial import Settings, opened
 from policies.closer import Closer
-from policies.market import World
-from policies.opening import ETH, PRICE_UNIT, USDC, book_of, name_of, reopened
-from policies.record import OWN, RecordWriter, Viewed, head_of
-from policies.series import Reading
-from policies.sources import as_record, notes_in
-from policies.trial import Settings, opened
+from policies.data import convert
+from policies.data.accounts import book_with, read_accounts
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of, name_of, reopened
+from policies.data.series import Reading
+from policies.data.sources import as_record, notes_in
+from policies.records.format import OWN, RecordWriter, Viewed, head_of
 
 CLEAN = """account,asset,kind,amount,entry price
 alice,ETH-USD,long,1234.5,1950.25

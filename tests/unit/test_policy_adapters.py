@@ -14,11 +14,11 @@ from keeper.common.plan import Step, StepKind
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.venues import uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.book import MOST, Borrower, PoolBook, most_pressing
+from keeper.venues.aave_v3.pool_state import MOST, Borrower, PoolBook, most_pressing
 from keeper.venues.aave_v3.rules import Rules, most_value
 from keeper.venues.aave_v3.venue import AaveVenue
+from keeper.venues.collateral_sales import Sales
 from keeper.venues.perpetual_v2 import calls as perp_v2
-from keeper.venues.sales import Sales
 from keeper.venues.tokens import name_of
 from policies.api import Gas
 

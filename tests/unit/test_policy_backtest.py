@@ -9,16 +9,21 @@ import msgspec
 import pytest
 
 from keeper.common.units import PPM
-from policies import convert
 from policies.api import Account, Act, Decision, Leg, MarketView, Task, Wide, legs_of, pack_legs
-from policies.backtest import MAX_POINTS, Score, Settings, load
-from policies.care import Care
+from policies.backtest.recorded import best_of
+from policies.backtest.report import as_json, hints, money, page, plot, rows
+from policies.backtest.rivals import Field, Rival, fit, read_rivals, written
+from policies.backtest.runner import MAX_POINTS, Score, Settings, load
+from policies.backtest.score import CURVES
+from policies.backtest.simulators.deleverage import Care
+from policies.backtest.simulators.market import World
+from policies.backtest.trial import Trial
 from policies.closer import Closer
-from policies.convert import bars_of, path_of
+from policies.data import convert
+from policies.data.convert import bars_of, path_of
+from policies.data.initial_state import ETH, PERPS, POOL, PRICE_UNIT, USDC, book_of
 from policies.liquidation import Liquidation
-from policies.market import World
-from policies.opening import ETH, PERPS, POOL, PRICE_UNIT, USDC, book_of
-from policies.record import (
+from policies.records.format import (
     RecordedBid,
     RecordedMarket,
     RecordWriter,
@@ -26,11 +31,6 @@ from policies.record import (
     Viewed,
     decisions_bytes,
 )
-from policies.report import as_json, hints, money, page, plot, rows
-from policies.rerun import best_of
-from policies.rivals import Field, Rival, fit, read_rivals, written
-from policies.score import CURVES
-from policies.trial import Trial
 from tests.support.policy_views import market_view
 from tests.support.shared import shared_path
 

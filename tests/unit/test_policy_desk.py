@@ -15,13 +15,13 @@ from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
-from keeper.node.policies import desk as desks
-from keeper.node.policies.act import Done
-from keeper.node.policies.desk import Desk, Tools
-from keeper.node.policies.limits import MAX_LOSS_PPM, act_fault, judged, most_profit
-from keeper.node.policies.market import wishes_of
-from keeper.node.policies.reload import fixed_changes
-from keeper.node.policies.roster import FRESH, MAX_NEAR, SLICE, Roster
+from keeper.policy_runtime.auction.market_view import wishes_of
+from keeper.policy_runtime.reload import fixed_changes
+from keeper.policy_runtime.venue import runner
+from keeper.policy_runtime.venue.borrowers import FRESH, MAX_NEAR, SLICE, Roster
+from keeper.policy_runtime.venue.execution import Done
+from keeper.policy_runtime.venue.limits import MAX_LOSS_PPM, act_fault, judged, most_profit
+from keeper.policy_runtime.venue.runner import Desk, Tools
 from keeper.settings import config as configs
 from keeper.settings import template
 from keeper.snapshot.competition.task import Target
@@ -32,9 +32,9 @@ from keeper.venues.perpetual_v2.section import PerpSpec
 from keeper.venues.port import Near
 from keeper.venues.settings import venues_of
 from policies.api import Act, Holding, MarketView, PlanStep, Price, Skip, Task, Term, Wide
-from policies.discover import describe
-from policies.host import PolicySpec
 from policies.liquidation import Liquidation
+from policies.sandbox.discovery import describe
+from policies.sandbox.host import PolicySpec
 from tests.support.policy_views import CHAIN, VENUE
 
 WETH, USDC = symbol("WETH"), symbol("USDC")
@@ -327,8 +327,8 @@ async def test_what_kept_a_desk_from_an_act_is_over_with_the_next_block(
             raise fault
         return Done(TASK.task, (TaskOutcome(b"", Status.REHEARSED),), (), 5, 0)
 
-    monkeypatch.setattr(desks, "execute", execute)
-    monkeypatch.setattr(desks, "coin_price_of", lambda _: 1)
+    monkeypatch.setattr(runner, "execute", execute)
+    monkeypatch.setattr(runner, "coin_price_of", lambda _: 1)
     venue = SimpleNamespace(
         chain=SimpleNamespace(id=chain, head=head), view=view, near=(), refused="", lacks=""
     )

@@ -24,10 +24,10 @@ from policies.api import (
     pack_legs,
     plan_of,
 )
+from policies.backtest.simulators.hedging import BAND, Scales
+from policies.data.initial_state import ETH as MARKET
+from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.hedging import Hedging, HedgingConfig
-from policies.opening import ETH as MARKET
-from policies.opening import PRICE_UNIT, USDC
-from policies.scales import BAND, Scales
 
 ETH, WETH = symbol("ETH"), symbol("WETH")
 ONE, OTHER = b"\x01" * 32, b"\x02" * 32

@@ -4,7 +4,7 @@ import asyncio
 
 import trio
 
-from policies.workbench import in_trio
+from policies.backtest.notebook import in_trio
 
 
 async def answer() -> int:

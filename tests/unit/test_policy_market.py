@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from keeper.chain.port import Simulation
-from keeper.node.policies.market import bonuses_of
+from keeper.policy_runtime.auction.market_view import bonuses_of
 from tests.support.clearing_world import BTC, ETH, FIRST_NETWORK, NETWORK, B, address
 
 BONUS_PPM = 25_000

@@ -7,7 +7,7 @@ from typing import Any, cast
 from keeper.common.legs import Leg, LegKind
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.node.policies.own import OwnWork, Wanted
+from keeper.policy_runtime.deleverage import OwnWork, Wanted
 from keeper.transactions.ledger import Planned, TransactionLedger
 from keeper.transactions.request import Intent, Mode, Status, TaskOutcome
 from policies.api import Act, Wide

@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from policies.api import MarketView, Task, Term, Wide
-from policies.record import (
+from policies.records.folder import RecordFolder
+from policies.records.format import (
     Decided,
     Entry,
     Received,
@@ -20,7 +21,6 @@ from policies.record import (
     state_hash,
     views_of,
 )
-from policies.record_folder import RecordFolder
 from tests.support.policy_views import market_view
 
 ENTRIES: list[Entry] = [

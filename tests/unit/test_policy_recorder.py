@@ -9,12 +9,12 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.node.recorder import QUEUE, CompetitionRecorder
+from keeper.policy_runtime.recorder import QUEUE, CompetitionRecorder
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import Bid as Offer
 from keeper.snapshot.competition.bids import make_vector
-from policies.record import Entry, RecordedBid, RecordReader, Viewed
-from policies.record_folder import RecordFolder
+from policies.records.folder import RecordFolder
+from policies.records.format import Entry, RecordedBid, RecordReader, Viewed
 from tests.support.policy_views import market_view
 
 

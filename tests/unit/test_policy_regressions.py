@@ -10,11 +10,11 @@ from keeper.common.units import ChainId
 from keeper.transactions.modes import equip
 from keeper.transactions.request import Lane, Mode, Status, TaskOutcome
 from policies.api import Act, Holding, MarketView, Skip, Task, Term, Wide
+from policies.authoring.sample_views import crash
 from policies.deleverage import task_of
-from policies.host import PolicyHost, PolicySpec
 from policies.liquidation import Liquidation, LiquidationConfig
 from policies.routing import Routing, RoutingConfig
-from policies.situations import crash
+from policies.sandbox.host import PolicyHost, PolicySpec
 from tests.support.policy_views import CHAIN, ETH, USDC, market_view, plugin
 
 ROOT = Path(__file__).resolve().parents[2]

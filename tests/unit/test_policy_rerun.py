@@ -7,14 +7,16 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli import policy_runs
-from keeper.cli.policy import app
+from keeper.cli.policy import records
+from keeper.cli.policy.app import app
 from policies.api import Act, MarketView
-from policies.child import PolicySpec
+from policies.backtest.recorded import is_recorded, length_of, rerun_policy
+from policies.backtest.simulators.market import World
+from policies.backtest.sweep import sweep
+from policies.data.initial_state import ETH, PRICE_UNIT, book_of
 from policies.liquidation import Liquidation
-from policies.market import World
-from policies.opening import ETH, PRICE_UNIT, book_of
-from policies.record import (
+from policies.records.folder import RecordFolder
+from policies.records.format import (
     Awarded,
     Decided,
     RecordedBid,
@@ -26,10 +28,8 @@ from policies.record import (
     state_hash,
     view_hash,
 )
-from policies.record_folder import RecordFolder
-from policies.replay import compare, replay, story_of
-from policies.rerun import is_recorded, length_of, rerun_policy
-from policies.search import sweep
+from policies.records.replay import compare, replay, story_of
+from policies.sandbox.process import PolicySpec
 from tests.support.policy_plugins import bids
 from tests.support.policy_views import market_view, plugin
 
@@ -237,9 +237,9 @@ def test_a_record_is_followed_while_files_come_and_go(
         for at in range(2):
             folder.append(RecordedBid(2 * now + at, b"t" * 32, 1))
 
-    monkeypatch.setattr(policy_runs, "time", SimpleNamespace(monotonic=lambda: now, sleep=work))
+    monkeypatch.setattr(records, "time", SimpleNamespace(monotonic=lambda: now, sleep=work))
     work(0)
-    bids = [one.view for one in policy_runs.follow(tmp_path, 4) if isinstance(one, RecordedBid)]
+    bids = [one.view for one in records.follow(tmp_path, 4) if isinstance(one, RecordedBid)]
     folder.close()
     assert bids == list(range(2, 12))
 

@@ -11,11 +11,11 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.devnet.feeds import read_series
-from policies import convert, tables
-from policies.convert import joined, notes_of, path_of, ticks_of, write
-from policies.opening import ETH, PRICE_UNIT, USDC
-from policies.record import RecordedMarket, RecordReader, StartingBook
-from policies.series import Reading, Series, read
+from policies.data import convert, table_reader
+from policies.data.convert import joined, notes_of, path_of, ticks_of, write
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC
+from policies.data.series import Reading, Series, read
+from policies.records.format import RecordedMarket, RecordReader, StartingBook
 from tests.support.shared import shared_path
 
 CLEAN = """date,unix,low,high,open,close
@@ -292,7 +292,7 @@ def test_nothing_is_made_too_long_or_written_over_what_is_no_record(
     with pytest.raises(ValueError, match=r"1,893,369,600 ticks.*a step of at least 95 s"):
         convert.convert(series, tmp_path / "out", 5, 1, 1_000)
     assert not (tmp_path / "out").exists()
-    monkeypatch.setattr(tables, "MAX_BYTES", 1 << 20)
+    monkeypatch.setattr(table_reader, "MAX_BYTES", 1 << 20)
     for text in (bytes(2 << 20), gzip.compress(bytes(2 << 20))):
         with pytest.raises(ValueError, match="more than 1 MiB"):
             rows_of(tmp_path, text)

@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from policies import search
 from policies.api import Fault
-from policies.check import clocks_in
-from policies.child import MAX_DETAIL, PolicySpec, _named
-from policies.discover import source_of
-from policies.playing import _Player
-from policies.runs import Run
-from policies.worker import TripWire
+from policies.authoring.check import clocks_in
+from policies.backtest import sweep
+from policies.backtest.parallel import Run
+from policies.backtest.worker import _Player
+from policies.sandbox.discovery import source_of
+from policies.sandbox.process import MAX_DETAIL, PolicySpec, _named
+from policies.sandbox.worker import TripWire
 from tests.support.policy_plugins import Bloating, Config, Crowding, Flooding, Honest
 from tests.support.policy_views import market_view
 
@@ -57,10 +57,10 @@ def test_a_sweep_begins_anew_where_the_code_has_changed(tmp_path: Path) -> None:
         file.write_text("1")
     target = f"{policy}:It"
     plans = [({}, Run(PolicySpec("it", target)))]
-    digests = {search._digest(record, target, plans)}
+    digests = {sweep._digest(record, target, plans)}
     for file in (record, policy, beside):
         file.write_text("2")
-        digests.add(search._digest(record, target, plans))
+        digests.add(sweep._digest(record, target, plans))
     assert len(digests) == 4
 
 

@@ -7,7 +7,7 @@ from click.testing import Result
 from msgspec import structs
 from typer.testing import CliRunner
 
-from keeper.cli.route import app
+from keeper.cli.route.app import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from policies.api import Act, BridgeQuote, Holding, MarketView, Skip, Wide, decoder, encoder

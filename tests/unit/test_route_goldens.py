@@ -12,21 +12,21 @@ from keeper.route.cfmm import GAP, PoolMarket, Solution, judge, market_of, solve
 from keeper.route.conic import REGULARISATIONS, solve_conic
 from keeper.route.pools import Concentrated, Problem, Product, Range, arbitrage
 from keeper.route.solve import solve
-from tests.support import route_markets as markets
+from tests.support import route_markets
 
 
 @pytest.mark.parametrize(
     ("problem", "printed"),
     [
-        (markets.two_pools(), "171.40"),
-        (markets.three_pools(), "456.32"),
-        (markets.basket(), "60.2689"),
-        (markets.one_swap(), "697.9965"),
-        (markets.five_markets(), "21.4998"),
-        (markets.five_assets(), "15.8830"),
-        (markets.two_assets(0.0), "6.233"),
-        (markets.two_assets(50 / 7), "13.502"),
-        (markets.two_assets(50.0), "44.182"),
+        (route_markets.two_pools(), "171.40"),
+        (route_markets.three_pools(), "456.32"),
+        (route_markets.basket(), "60.2689"),
+        (route_markets.one_swap(), "697.9965"),
+        (route_markets.five_markets(), "21.4998"),
+        (route_markets.five_assets(), "15.8830"),
+        (route_markets.two_assets(0.0), "6.233"),
+        (route_markets.two_assets(50 / 7), "13.502"),
+        (route_markets.two_assets(50.0), "44.182"),
     ],
 )
 def test_published_examples(problem: Problem, printed: str) -> None:
@@ -39,7 +39,7 @@ def test_published_examples(problem: Problem, printed: str) -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_dual_gap_on_pools(seed: int) -> None:
-    found = solve_dual(market_of(markets.network(300 * (seed + 1), 20 + 10 * seed, seed)))
+    found = solve_dual(market_of(route_markets.network(300 * (seed + 1), 20 + 10 * seed, seed)))
     assert abs(found.gap) <= GAP
     assert found.shortfall <= 1e-6
 
@@ -47,7 +47,7 @@ def test_dual_gap_on_pools(seed: int) -> None:
 def test_hundred_bridged_networks_equal_clarabel() -> None:
     duals = 0
     for seed in range(100):
-        problem = markets.bridged(seed)
+        problem = route_markets.bridged(seed)
         found, other = solve(problem), solve_conic(market_of(problem))
         if abs(other.gap) > GAP:  # Clarabel stalled short of its own tolerance
             other = solve_conic(market_of(problem), REGULARISATIONS[1])
@@ -58,7 +58,7 @@ def test_hundred_bridged_networks_equal_clarabel() -> None:
 
 
 def test_a_mixture_of_trades_is_better_than_each() -> None:
-    market = market_of(markets.bridged(66))
+    market = market_of(route_markets.bridged(66))
     rough = [solve_conic(market, one) for one in REGULARISATIONS]
     mixed = blend(market, [one.flows for one in (*rough, solve_dual(market))])
     assert mixed is not None
@@ -86,11 +86,11 @@ def test_one_failed_attempt_of_the_conic_router_is_not_the_end(
         return solve_conic(market, regularisation)
 
     monkeypatch.setattr("keeper.route.conic.solve_conic", stalls)
-    assert f"{solve(markets.five_markets()).value:.4f}" == "21.4998"
+    assert f"{solve(route_markets.five_markets()).value:.4f}" == "21.4998"
     assert len(tried) == 3
     monkeypatch.setattr("keeper.route.conic.REGULARISATIONS", (1e-10, 1e-12))
     with pytest.raises(ArithmeticError, match="no router"):
-        solve(markets.five_markets())
+        solve(route_markets.five_markets())
 
 
 def test_tick_ranges_meet_the_target_price() -> None:
@@ -119,7 +119,7 @@ def test_one_range_without_ends_is_a_product() -> None:
 
 
 def test_a_true_bound_passes_and_wrong_ones_do_not() -> None:
-    raw = markets.one_swap()
+    raw = route_markets.one_swap()
     pools = tuple(
         Product(pool.tokens, (pool.reserves[0] * 1e6, pool.reserves[1] * 1e6), pool.gamma)
         for pool in raw.pools

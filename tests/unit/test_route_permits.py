@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from keeper.bridges.permits import MOST_DECIDED, Board, Permit, Price, Quoted, permit, room
+from keeper.bridges.limits import MOST_DECIDED, Board, Permit, Price, Quoted, permit, room
 from keeper.bridges.port import Crossing, LaneTerms
 from keeper.bridges.shipments import REST_MS, Shipment, ShipmentState
-from keeper.bridges.traffic import lane_now, seen_of
+from keeper.bridges.statistics import lane_now, seen_of
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from keeper.cli.route import app
+from keeper.cli.route.app import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.route.files import plain_lane, plain_swap

@@ -8,7 +8,7 @@ import pytest
 from keeper.bridges.hyperlane.lane import DISPATCH
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.port import BACK_S, Crossing, LaneTerms, Stage, Transfer
-from keeper.bridges.shipment_book import KEPT, ShipmentBook
+from keeper.bridges.shipment_store import KEPT, ShipmentBook
 from keeper.bridges.shipments import (
     MAX_PAYLOAD,
     Shipment,
@@ -22,7 +22,7 @@ from keeper.bridges.shipments import (
     transfer_of,
     trouble,
 )
-from keeper.bridges.traffic import LaneTraffic, lane_now, seen_of
+from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
 from keeper.chain.port import BlockRef, Log, Receipt
 from keeper.common.abi import word
 from keeper.common.hashing import keccak

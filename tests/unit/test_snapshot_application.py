@@ -9,11 +9,11 @@ from keeper.chain.index.observation import ObservationBody
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.snapshot.application import SnapshotApplication
-from keeper.snapshot.book import book_from_bytes
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, derive
 from keeper.snapshot.header import PAYLOAD
-from p2p.agreement.application import Candidate, NotYet, Proposed, Valid, Wrong
+from keeper.snapshot.state import book_from_bytes
+from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from p2p.types import SignedObservation
 from tests.support.snapshots import (
     CHAIN,

@@ -14,7 +14,7 @@ from keeper.margin.proof import dumps, fault, loads
 from keeper.snapshot.archive import HISTORY, Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import is_sealed
-from keeper.snapshot.show import account_of, prove_account, summary
+from keeper.snapshot.summary import account_of, prove_account, summary
 from tests.support.shared import shared_path
 from tests.support.snapshots import (
     NETWORK,

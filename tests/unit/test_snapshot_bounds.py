@@ -1,7 +1,7 @@
 """What all rules may have in flight together fits into a book."""
 
-from keeper.snapshot.book import MAX_OUTSTANDING
 from keeper.snapshot.bounds import IN_FLIGHT
+from keeper.snapshot.state import MAX_OUTSTANDING
 from tests.unit.test_compete_bounds import WIDEST
 
 

@@ -15,7 +15,7 @@ from py_ecc.secp256k1 import secp256k1 as curve
 from keeper.common.hashing import keccak
 from keeper.common.merkle import joint_proof, joint_root, merkle_root
 from keeper.flows.standing.file import Standing, fault, file_text, opened, prove, read_file
-from keeper.flows.standing.sheet import SheetOwner, read_sheet, sheet_text
+from keeper.flows.standing.margin_table import SheetOwner, read_sheet, sheet_text
 from keeper.flows.standing.statement import Statement, typed_data
 from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
 

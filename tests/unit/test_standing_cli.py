@@ -10,7 +10,7 @@ from eth_account.messages import encode_typed_data
 from typer.testing import CliRunner
 
 from keeper.cli import standing
-from keeper.flows.standing.sheet import sheet_text
+from keeper.flows.standing.margin_table import sheet_text
 from tests.support.standing import GROUP_KEY, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"

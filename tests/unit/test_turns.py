@@ -1,6 +1,6 @@
 """Whose turn it is: the first at once, others later, ever more seldom what cannot arrive."""
 
-from keeper.common.turns import Turns, turn_of
+from keeper.common.round_robin import Turns, turn_of
 
 
 def test_each_member_has_one_turn_of_a_round() -> None:

@@ -8,11 +8,11 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.rpc import RpcError
-from keeper.chain.stream import MAX_EVENT, EventReader, EventStream
+from keeper.chain.sse import MAX_EVENT, EventReader, EventStream
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.node.policies.ahead import bidder_of
+from keeper.policy_runtime.venue.oracle_auction import bidder_of
 from keeper.transactions.bundles import BidStore, BundleBid, bundle, relay_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger

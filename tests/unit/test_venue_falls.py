@@ -4,7 +4,7 @@ import random
 
 from keeper.common.units import PPM
 from keeper.venues.aave_v3.calls import Used, UserStanding
-from keeper.venues.aave_v3.falls import Falls
+from keeper.venues.aave_v3.health_bounds import Falls
 from tests.support.crowd import Crowd, user_of
 
 PLACES = [0, 3, 7, 11]

@@ -12,7 +12,7 @@ from keeper.cli.venue import app
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId
 from keeper.settings import template
-from keeper.venues import closing, kinds, places, scaffold
+from keeper.venues import close_contract, deployments, kinds, scaffold
 from keeper.venues.settings import venues_of
 
 RUN = CliRunner()
@@ -28,16 +28,16 @@ def home_of(tmp_path: Path, chain: int = 8453) -> Path:
 
 
 def test_every_known_place_is_a_section_without_a_typo() -> None:
-    known = places.known()
+    known = deployments.known()
     assert {"aave_v3@base", "aave_v3@spark", "morpho_blue@ethereum"} <= set(known)
-    sections = {name.replace("@", "-"): places.section_of(name) for name in known}
+    sections = {name.replace("@", "-"): deployments.section_of(name) for name in known}
     specs = venues_of(sections, "places.toml")
     assert len(specs) == len(known)
     assert all(spec.first_block > 0 for spec in specs)
     with pytest.raises(ConfigError, match="typo"):
         venues_of(
             {
-                "x": places.section_of("aave_v3@base")
+                "x": deployments.section_of("aave_v3@base")
                 | {"pool": "0xA238Dd80C259a72e81d7e4664a9801593F98d1C5"}
             },
             "x",
@@ -84,7 +84,7 @@ def test_a_chain_that_does_not_answer_is_named(tmp_path: Path) -> None:
 def test_two_kinds_of_one_place_go_side_by_side() -> None:
     both = {"base": {"kind": "aave_v3"}, "base-morpho_blue": {"kind": "morpho_blue"}}
     names = ["aave_v3@base", "morpho_blue@base", "base", "perp_v2@base"]
-    found = [places.section_name(name, both) for name in names]
+    found = [deployments.section_name(name, both) for name in names]
     assert found == ["base", "base-morpho_blue", "base", "perp_v2@base"]
 
 
@@ -133,5 +133,5 @@ def test_a_packages_kind_is_loaded_only_when_asked_for(monkeypatch: pytest.Monke
 
 def test_the_helper_has_one_address_everywhere() -> None:
     """The sum of EIP-1014 over the committed artefact: a change of the contract moves it."""
-    assert len(closing.helper_address()) == 20
-    assert closing.deploy(ChainId(1)).to == closing.DEPLOYER
+    assert len(close_contract.helper_address()) == 20
+    assert close_contract.deploy(ChainId(1)).to == close_contract.DEPLOYER

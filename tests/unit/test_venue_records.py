@@ -14,8 +14,8 @@ from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.calls import step_call
 from keeper.contracts.records import awards, bonds, perps, vault
-from keeper.contracts.records.book import accounts, unsettled
 from keeper.contracts.records.ledger import LossLedger, PendingTransfer, decode
+from keeper.contracts.records.positions import accounts, unsettled
 from tests.support.clearing_world import ETH, NETWORK, USDC, A, B, address, trader
 
 ALICE, BOB = trader(1), trader(2)

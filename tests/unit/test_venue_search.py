@@ -14,9 +14,9 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
-from keeper.node.policies.desk import LATELY, Desk, Tools
+from keeper.policy_runtime.venue.runner import LATELY, Desk, Tools
 from keeper.transactions.request import Mode
-from policies.host import PolicySpec
+from policies.sandbox.host import PolicySpec
 
 SPAN = 1_000
 CHAIN = ChainId(1)

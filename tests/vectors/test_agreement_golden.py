@@ -11,7 +11,7 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 
 from keeper.common.hashing import keccak
-from p2p.agreement.signing import (
+from p2p.consensus.signing import (
     Ecdsa,
     EcdsaSigner,
     observation_hash,
@@ -20,7 +20,7 @@ from p2p.agreement.signing import (
     verify_observation,
     vote_hash,
 )
-from p2p.agreement.voting import (
+from p2p.consensus.voting import (
     Evidence,
     certificate_of,
     finality_arguments,

@@ -17,7 +17,7 @@ import trio.testing
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Advance, BlockRef, ChainEvent, Finalized, Level
-from keeper.chain.refusals import EndpointRefusal
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, RpcError, outcome
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak

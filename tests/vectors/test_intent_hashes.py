@@ -7,8 +7,7 @@ from eth_account.messages import encode_typed_data
 
 from keeper.common.abi import word
 from keeper.common.hashing import keccak, type_hash
-from keeper.contracts import abi_type, artifact
-from keeper.contracts import order as intent
+from keeper.contracts import abi_type, artifact, order
 from keeper.contracts.order import (
     FillInstruction,
     GaslessOrder,
@@ -71,12 +70,12 @@ def hexed(raw: bytes) -> str:
 @pytest.mark.parametrize(
     ("name", "mine"),
     [
-        ("GaslessCrossChainOrder", intent.GASLESS),
-        ("OnchainCrossChainOrder", intent.ONCHAIN),
-        ("ResolvedCrossChainOrder", intent.RESOLVED),
-        ("Output", intent.OUTPUT),
-        ("FillInstruction", intent.FILL_INSTRUCTION),
-        ("Order", intent.ORDER),
+        ("GaslessCrossChainOrder", order.GASLESS),
+        ("OnchainCrossChainOrder", order.ONCHAIN),
+        ("ResolvedCrossChainOrder", order.RESOLVED),
+        ("Output", order.OUTPUT),
+        ("FillInstruction", order.FILL_INSTRUCTION),
+        ("Order", order.ORDER),
     ],
 )
 def test_type_strings_are_those_of_the_standard(name: str, mine: str) -> None:
@@ -86,14 +85,14 @@ def test_type_strings_are_those_of_the_standard(name: str, mine: str) -> None:
 def test_a_signed_order_hashes_as_a_wallet_hashes_it() -> None:
     data = ORDER.encode()
     mine = GaslessOrder(A, B, 7, 31_501, 1_000, 2_000, data)
-    values = (hexed(A), hexed(B), 7, 31_501, 1_000, 2_000, type_hash(intent.ORDER), data)
+    values = (hexed(A), hexed(B), 7, 31_501, 1_000, 2_000, type_hash(order.ORDER), data)
     assert (mine.struct_hash(), mine.digest()) == wallet("GaslessCrossChainOrder", values)
 
 
 def test_the_other_structs_hash_as_a_wallet_hashes_them() -> None:
     data = ORDER.encode()
     onchain = OnchainOrder(2_000, data)
-    values = (2_000, type_hash(intent.ORDER), data)
+    values = (2_000, type_hash(order.ORDER), data)
     assert onchain.struct_hash() == wallet("OnchainCrossChainOrder", values)[0]
     fields = (hexed(A), 100, W[0], 90, W[1], W[2], 31_502, W[3])
     assert ORDER.struct_hash() == wallet("Order", fields)[0]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.verdicts import POINTS
+from p2p.scoring import POINTS
 from tests.support.p2p_examples import examples
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "protocol.md"

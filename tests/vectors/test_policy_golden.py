@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from policies.api import Act, Skip
-from policies.child import PolicySpec
+from policies.backtest.simulators.market import World
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of
 from policies.liquidation import Liquidation, LiquidationConfig
-from policies.market import World
-from policies.opening import ETH, PRICE_UNIT, USDC, book_of
-from policies.record import Decided, RecordReader, RecordWriter, Viewed, state_hash
-from policies.replay import replay
+from policies.records.format import Decided, RecordReader, RecordWriter, Viewed, state_hash
+from policies.records.replay import replay
+from policies.sandbox.process import PolicySpec
 
 FILE = Path(__file__).with_name("golden") / "policy_record.hex"
 CONFIG = {"max_volume": 40_000_000_000, "window_ms": 4_000}

@@ -11,20 +11,20 @@ from keeper.common.units import ChainId
 from keeper.contracts.records import ledger
 from keeper.contracts.records.ledger import LossLedger, PendingTransfer
 from keeper.margin.breaker import Action, BreakerLevel, Trip, TripRule
-from keeper.snapshot import governed, rotation
-from keeper.snapshot.book import Book, Registered, book_from_bytes
+from keeper.snapshot import governance, rotation
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.breakers import BreakerMemory
 from keeper.snapshot.competition import state
+from keeper.snapshot.competition.missed_turns import Missed
 from keeper.snapshot.competition.payout import Payout
 from keeper.snapshot.competition.state import AwardState, Charge, Flying, OpenAward, Round
 from keeper.snapshot.competition.task import Target, Task
-from keeper.snapshot.competition.turns import Missed
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
-from keeper.snapshot.governed import Governed
+from keeper.snapshot.governance import Governed
 from keeper.snapshot.header import DECISIONS, HEADER, PAYLOAD, SnapshotHeader, Totals
 from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
+from keeper.snapshot.state import Book, Registered, book_from_bytes
 from p2p.types import Member
 from tests.support.shared import shared_path
 
@@ -105,7 +105,7 @@ HEAD = SnapshotHeader(
         ("breakers", BreakerMemory.encode, breakers.decode, BREAKERS),
         ("transfer", LossLedger.encode, ledger.decode, LEDGER),
         ("committee", Rotation.encode, rotation.decode, ROTATION),
-        ("parameters", Governed.encode, governed.decode, Governed(b"set", word(1))),
+        ("parameters", Governed.encode, governance.decode, Governed(b"set", word(1))),
         (
             *("flow", FlowState.encode, FlowState.decode),
             FlowState((FlowRow(word(1), 1), FlowRow(word(2), 2, 5)), ((CHAIN, word(1), 3, 4),)),
@@ -141,7 +141,7 @@ def test_what_the_first_release_stored_opens_and_is_written_alike(
         "breakers": breakers.decode,
         "transfer": ledger.decode,
         "committee": rotation.decode,
-        "parameters": governed.decode,
+        "parameters": governance.decode,
         "flow": FlowState.decode,
     }
     for name, decode in opened.items():

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from eth_abi.abi import encode
 
-from keeper.bridges.ends import Ends
+from keeper.bridges.deployments import Ends
 from keeper.bridges.port import (
     BridgeCall,
     Crossing,

@@ -7,8 +7,8 @@
 Terms are what the contracts say: the router's fee in the native coin; the pool's fee, which a 2.0
 pool may take in basis points of the amount, rounded down; and as capacity what the outbound bucket
 here, the inbound bucket there, and the lock box there let through now. What must be so of the
-contracts is in `facts.py`. Last, the pool there is asked in rehearsal to pay out one unit: a
-right to mint that was taken away is seen before anything is sent.
+contracts is in `config_checks.py`. Last, the pool there is asked in rehearsal to pay out one unit:
+a right to mint that was taken away is seen before anything is sent.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,8 +26,8 @@ from keeper.bridges.ccip.calls import (
     state_read,
 )
 from keeper.bridges.ccip.calls import Message as Sending
-from keeper.bridges.ccip.facts import Attesters, CcipEnd, facts
-from keeper.bridges.ends import Ends
+from keeper.bridges.ccip.config_checks import Attesters, CcipEnd, facts
+from keeper.bridges.deployments import Ends
 from keeper.bridges.message import CcipTokens, ccip_extra_args, decode_ccip, decode_ccip_tokens
 from keeper.bridges.port import (
     UNBOUNDED,

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from keeper.bridges.cctp.message import BODY, FAST, HEAD, attests, decode
-from keeper.bridges.ends import Ends
+from keeper.bridges.deployments import Ends
 from keeper.bridges.port import (
     BridgeCall,
     Crossing,

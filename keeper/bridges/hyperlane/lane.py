@@ -15,7 +15,7 @@ Contracts: npm @hyperlane-xyz/core 5.11.5 (Apache-2.0), unmodified.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from keeper.bridges.ends import Ends
+from keeper.bridges.deployments import Ends
 from keeper.bridges.message import decode_hyperlane
 from keeper.bridges.port import (
     UNBOUNDED,

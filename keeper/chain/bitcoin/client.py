@@ -17,13 +17,13 @@ import trio
 from keeper.chain.bitcoin.blocks import CoinBlock
 from keeper.chain.bitcoin.daemons import Daemons, trusted_headers
 from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
-from keeper.chain.bitcoin.hub import HubWords
+from keeper.chain.bitcoin.hub_events import HubWords
 from keeper.chain.bitcoin.ledger import CoinLedger, Record
 from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork, sha256d
 from keeper.chain.bitcoin.scan import Scan
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.finality import Depth
-from keeper.chain.following import ChainFollower
+from keeper.chain.follower import ChainFollower
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.chain.port import (
     AccountProof,

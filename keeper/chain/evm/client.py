@@ -1,6 +1,6 @@
 """An EVM chain over several JSON-RPC endpoints that need not be trusted one by one.
 
-    heads        a quorum agrees on one block hash; `following.py` makes events of them
+    heads        a quorum agrees on one block hash; `follower.py` makes events of them
     headers      prove themselves: the fields hash to the hash that was asked for
     state        at that hash, by EIP-1898; proven (`proof`) or by quorum (`calls`, `logs`)
     sent         to everybody (`broadcast`)
@@ -21,11 +21,10 @@ from keeper.chain.evm.broadcast import Broadcast
 from keeper.chain.evm.decoding import absent, decoded, raised
 from keeper.chain.evm.headers import Headers
 from keeper.chain.evm.logs import Logs
-from keeper.chain.evm.signers import signer_key
+from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.finality import Anchored, Depth, FinalityRule, Tag
-from keeper.chain.following import ChainFollower
+from keeper.chain.follower import ChainFollower
 from keeper.chain.http import HttpRpc
-from keeper.chain.mux import MuxRpc, is_mux
 from keeper.chain.port import (
     AccountProof,
     BlockRef,
@@ -38,8 +37,9 @@ from keeper.chain.port import (
     Receipt,
     Simulation,
 )
-from keeper.chain.refusals import EndpointRefusal
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError
+from keeper.chain.socket_rpc import MuxRpc, is_mux
 from keeper.chain.tracker import WINDOW
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason

@@ -13,7 +13,7 @@ from keeper.chain.endpoints import HEAVY_S, Endpoints
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import absent, decoded, raised
 from keeper.chain.port import BlockRef, Header
-from keeper.chain.refusals import EndpointRefusal
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason

@@ -14,7 +14,7 @@ from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.decoding import absent, decoded, raised
 from keeper.chain.evm.headers import Headers
 from keeper.chain.port import BlockRef, Header, Log
-from keeper.chain.refusals import PASSING, SMALLER, EndpointRefusal
+from keeper.chain.provider_limits import PASSING, SMALLER, EndpointRefusal
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason

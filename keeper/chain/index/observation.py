@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
 
+from keeper.common.codec import Codec, Later, Word
 from keeper.common.hashing import keccak, leaf_hash
 from keeper.common.merkle import merkle_root
-from keeper.common.packed import Codec, Later, Word
 from keeper.common.units import ChainId
 
 HEADS_PER_CHAIN = 4

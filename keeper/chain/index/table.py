@@ -14,8 +14,8 @@ others.
 
 What is over would fill it for ever: headers that were posted, decisions that were used, orders and
 flows that ended. So a table that folds (`FOLDING`) holds a running hash of the events that say so
-(`records/endings.py`), takes out the records that end with them, and under its root the hash stands
-for them all:
+(`records/terminal_events.py`), takes out the records that end with them, and under its root the
+hash stands for them all:
 
     root = keccak(b₀ ‖ … ‖ b₂₅₅ ‖ f)      f = keccak(f before ‖ leaf)
 
@@ -29,7 +29,7 @@ from heapq import merge
 
 from keeper.chain.index.rows import Row, Rows, Topics
 from keeper.common.hashing import keccak
-from keeper.contracts.records.endings import ENDINGS, ENDS, HEADS
+from keeper.contracts.records.terminal_events import ENDINGS, ENDS, HEADS
 
 BUCKETS = 256
 """One byte of a key's hash: a block with few changes stays cheap, and an empty table is small."""

@@ -1,6 +1,6 @@
 """The watcher of one chain: final blocks into the index, feeds into prices.
 
-    history ─▶ span by span ─▶ disk (`kept.py`) ─▶ the table where the newest archived view was cut
+    history ─▶ span by span ─▶ disk (`store.py`) ─▶ the table where the newest archived view was cut
     Chain.run ─▶ Finalized(ref) ─▶ headers back to the newest indexed block, by parent hash
                                 ├▶ their logs, a stretch at a time ─▶ AccountIndex, disk
                                 └▶ another block at its height: finality is broken, say so and stop
@@ -21,11 +21,12 @@ from contextlib import suppress
 import structlog
 import trio
 
+from keeper.chain.health import RETRY_S, Pulse
 from keeper.chain.index.accounts import PINNED, WINDOW, AccountIndex, Indexed
 from keeper.chain.index.audit import Auditor
-from keeper.chain.index.heirs import take_up
-from keeper.chain.index.kept import KeptIndex
 from keeper.chain.index.observation import SeenHead, SeenPrice
+from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.successors import take_up
 from keeper.chain.index.table import IndexedLog, Table
 from keeper.chain.port import (
     BlockRef,
@@ -37,8 +38,7 @@ from keeper.chain.port import (
     Level,
     Log,
 )
-from keeper.chain.pulse import RETRY_S, Pulse
-from keeper.common.beat import rest
+from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason

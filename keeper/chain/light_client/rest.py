@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import h11
 import trio
 
-from keeper.chain.address import AGENT
+from keeper.chain.endpoint_url import AGENT
 from keeper.chain.light_client.ssz import (
     Bootstrap,
     Update,

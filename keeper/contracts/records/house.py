@@ -12,8 +12,8 @@ Rounding is against whoever comes or goes: what that leaves belongs to all who s
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
+from keeper.common.codec import Later, Wide
 from keeper.common.hashing import type_hash
-from keeper.common.packed import Later, Wide
 from keeper.common.units import PPM, ceil_div
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import rows, unsigned

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from keeper.common.packed import Codec, Later, Spread, Wide
+from keeper.common.codec import Codec, Later, Spread, Wide
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used

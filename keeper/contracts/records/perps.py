@@ -18,7 +18,7 @@ from itertools import chain
 
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
-from keeper.common.once import once
+from keeper.common.memoize import once
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import Piece, rows, signed, unsigned, whole

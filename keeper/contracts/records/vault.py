@@ -16,7 +16,7 @@ from typing import Protocol
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
-from keeper.common.once import once
+from keeper.common.memoize import once
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import WORD, address, address_at, rows, unsigned

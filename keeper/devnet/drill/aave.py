@@ -21,10 +21,16 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
-from keeper.devnet.drill.copies import constant_code
+from keeper.devnet.drill.forks import constant_code
 from keeper.devnet.drill.report import Drill, Line, Progress, silent
-from keeper.node.policies.act import ActStore, Begun, coin_price_of, execute, fee_cap_of
-from keeper.node.policies.limits import act_fault, most_profit
+from keeper.policy_runtime.venue.execution import (
+    ActStore,
+    Begun,
+    coin_price_of,
+    execute,
+    fee_cap_of,
+)
+from keeper.policy_runtime.venue.limits import act_fault, most_profit
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Lane, Mode
@@ -35,7 +41,7 @@ from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.kinds import address_of
 from keeper.venues.port import outputs
 from policies.api import Act, MarketView, Skip
-from policies.host import PolicyHost, PolicySpec
+from policies.sandbox.host import PolicyHost, PolicySpec
 
 FALL_PPM = 30_000
 """One step of the price: 3 %, so an account is met just below 1, as in a real fall."""

@@ -21,17 +21,17 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId, Wei, symbol
 from keeper.contracts.calls import execute
-from keeper.contracts.records.book import system_accounts
-from keeper.devnet.drill.copies import BOND_WEI, Copy, copies_of
-from keeper.devnet.drill.council import Council
+from keeper.contracts.records.positions import system_accounts
+from keeper.devnet.drill.forks import BOND_WEI, Copy, copies_of
 from keeper.devnet.drill.report import Drill, Line, Progress, silent
-from keeper.node.policies.bidder import Bidder, Reserve
-from keeper.node.policies.market import Place, bonuses_of, market_view, wishes_of
-from keeper.node.recorder import earned
+from keeper.devnet.drill.solo_committee import Council
+from keeper.policy_runtime.auction.bidder import Bidder, Reserve
+from keeper.policy_runtime.auction.market_view import Place, bonuses_of, market_view, wishes_of
+from keeper.policy_runtime.recorder import earned
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import ChainSection
-from keeper.snapshot import governed
+from keeper.snapshot import governance
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
@@ -39,14 +39,14 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Setting, Snapshot, genesis
 from keeper.transactions.executor import Executor
-from keeper.transactions.lanes import MAX_IN_FLIGHT
 from keeper.transactions.ledger import TransactionLedger
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent, Lane, Mode, TaskState
 from keeper.venues.port import gas_of
-from p2p.agreement.signing import EcdsaSigner
+from p2p.consensus.signing import EcdsaSigner
 from policies import api
 from policies.api import Act, Skip
-from policies.host import PolicyHost, PolicySpec
+from policies.sandbox.host import PolicyHost, PolicySpec
 
 STEP_PPM = 30_000
 """One step of the prices: 3 %, so an account is met just below its limit, as in a real fall."""
@@ -300,7 +300,7 @@ async def drill(
     signer = EcdsaSigner(secret)
     parameters = Parameters.decode(network.parameters)
     if parent is not None:
-        parameters = governed.in_force(parameters, parent.book.rules.get(governed.STATE, b""))
+        parameters = governance.in_force(parameters, parent.book.rules.get(governance.STATE, b""))
     setting = Setting(
         network,
         parameters,

@@ -20,12 +20,12 @@ from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import encode_call
 from keeper.contracts.order import resolve
-from keeper.contracts.records.book import accounts, funding
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, telling
-from keeper.devnet.ledgers import ChainFacts, read_chains, read_store
-from keeper.devnet.parties import GAS, Floor, Party
+from keeper.devnet.flow_actors import GAS, Floor, Party
+from keeper.devnet.results import ChainFacts, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import FlowStory, Ordered, Played, make_report
 from keeper.devnet.scenarios.hedge import Hedge, Reduced
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, cut_passed, quiet, until
@@ -33,19 +33,19 @@ from keeper.devnet.scenarios.report import AGES_S, unhealthy
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TradersDesk, make_trader
 from keeper.flows.deadline import MarginNeed, make_order
 from keeper.flows.health import seconds_above
+from keeper.flows.lane_statistics import deliveries, passages
 from keeper.flows.lanes import Condition, MakerOffer, graph_of, owed
 from keeper.flows.migration import delivering, legs_of, need, units_of
 from keeper.flows.payments import payments
-from keeper.flows.seen import deliveries, passages
 from keeper.flows.terms import make_flow
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks
 from keeper.route.graph import Place
 from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.batch_sender import Send
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
-from keeper.transactions.wallet import Send
 
 COLLATERAL, RESERVE, INVENTORY = 10_000 * USD, 40_000 * USD, 30_000 * USD
 LEVERAGE_PPM = 6 * PPM

@@ -16,7 +16,8 @@ from keeper.contracts import topic
 from keeper.contracts.records.escrow import PAID, PREPARED, SETTLED, Flow
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.intents import CLOSED, FILLED
-from keeper.devnet.ledgers import (
+from keeper.devnet.flow_actors import Floor
+from keeper.devnet.results import (
     ChainFacts,
     ChainLog,
     StoreFacts,
@@ -24,7 +25,6 @@ from keeper.devnet.ledgers import (
     mean_gas,
     spread,
 )
-from keeper.devnet.parties import Floor
 from keeper.devnet.scenarios.hedge import Reduced
 from keeper.devnet.scenarios.report import conserved
 from keeper.route.graph import Lane

@@ -24,18 +24,18 @@ from keeper.bridges.cctp.lane import RECEIVED, SENT
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.aave import Aave, deploy_aave
+from keeper.devnet.cctp_attester import Issuer
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import KeeperProcess, keeper_command, patient
-from keeper.devnet.issuer import Issuer
+from keeper.devnet.contract_harness import Contract, Workshop, mining_at_once
+from keeper.devnet.flaky_rpc.profile import Profile
+from keeper.devnet.flaky_rpc.socket import provided
 from keeper.devnet.launch import PASSWORD
+from keeper.devnet.reaper import run_warden
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
-from keeper.devnet.warden import run_warden
-from keeper.devnet.weather.profile import Profile
-from keeper.devnet.weather.socket import provided
-from keeper.devnet.workshop import Contract, Workshop, mining_at_once
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
-from keeper.transactions.lane_keys import lane_address
+from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import Lane
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 from p2p.frost.keyfile import QUICK
@@ -339,7 +339,7 @@ async def _report(towns: Sequence[Town], keys: Keys, predicted: int) -> dict[str
 
 async def _unwound(town: Town) -> list[dict[str, Any]]:
     from keeper.contracts import topic
-    from keeper.flows.guard.order import helper_of
+    from keeper.guard.unwind_order import helper_of
 
     helper = Contract(town.shop, to_checksum_address(helper_of(town.aave.pool.raw)), ())
     return await _logs(helper, topic("Unwind", "Unwound"))

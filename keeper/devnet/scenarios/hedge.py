@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 
 from keeper.common.legs import Leg
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.records.book import accounts
 from keeper.contracts.records.escrow import FlowLeg as FlowLeg
+from keeper.contracts.records.positions import accounts
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import FEE_PPM
-from keeper.devnet.ledgers import ChainFacts
-from keeper.devnet.parties import Party
+from keeper.devnet.flow_actors import Party
+from keeper.devnet.results import ChainFacts
 from keeper.devnet.traders import USD, TradersDesk, make_trader
 from keeper.flows.deleverage import Reduction, legs_of, plan, reducible
 from keeper.margin.engine import Engine

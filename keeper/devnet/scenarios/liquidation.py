@@ -15,7 +15,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.cluster import Cluster, patient
 from keeper.devnet.feeds import Feeds, telling
-from keeper.devnet.ledgers import read_chains, read_store
+from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.report import RunStory, make_report, unhealthy
 from keeper.devnet.traders import Trader, TradersDesk, make_traders
 

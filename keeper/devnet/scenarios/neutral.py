@@ -18,7 +18,7 @@ from keeper.devnet.feeds import Feeds, telling
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TradersDesk
 from keeper.settings.network import ChainSpec
-from keeper.transactions.wallet import Send, Wallet
+from keeper.transactions.batch_sender import Send, Wallet
 
 COLLATERAL, CREDIT = 11_000 * USD, 3_000 * USD
 BASIS, STEP, STEPS = 8_000, 3_000, 12

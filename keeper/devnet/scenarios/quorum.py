@@ -10,9 +10,9 @@ import trio
 
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, telling
-from keeper.devnet.ledgers import executions, read_chains
+from keeper.devnet.results import executions, read_chains
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
-from p2p.agreement.quorum import quorum
+from p2p.consensus.quorum import quorum
 
 SILENCE_S = 15.0
 """Watched for so long: three readiness limits, thirty ticks."""

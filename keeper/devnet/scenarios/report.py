@@ -10,10 +10,10 @@ from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.contracts import topic
-from keeper.contracts.records.book import accounts, funding, system_accounts, unsettled
 from keeper.contracts.records.ledger import decode as decode_ledger
+from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.ledgers import (
+from keeper.devnet.results import (
     EXECUTED,
     LEAF_USED,
     ChainFacts,

@@ -25,13 +25,13 @@ from keeper.contracts.records.vault import balances, queued_leaves
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.deploy import Delays, VaultRules, deploy_vault
 from keeper.devnet.feeds import Feeds, telling
-from keeper.devnet.ledgers import read_chains, read_store
+from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.liquidation import MARKET, Options, Say, until
 from keeper.devnet.traders import USD, Trader, TradersDesk, make_trader, make_traders
 from keeper.settings.network import ChainSpec
-from keeper.transactions.wallet import Send, Wallet, broadcast
-from p2p.agreement.quorum import quorum
+from keeper.transactions.batch_sender import Send, Wallet, broadcast
+from p2p.consensus.quorum import quorum
 
 HOURLY = 300_000 * USD
 """What a vault here lets out in an hour without waiting: some traders' losses fit in."""

@@ -16,8 +16,7 @@ from keeper.common.ecdsa import public_key_of
 from keeper.common.files import json_of
 from keeper.common.merkle import joint_proof, joint_root
 from keeper.flows.standing import ring
-from keeper.flows.standing.ring import Ring
-from keeper.flows.standing.sheet import (
+from keeper.flows.standing.margin_table import (
     LEAST,
     Row,
     Sheet,
@@ -27,6 +26,7 @@ from keeper.flows.standing.sheet import (
     row_of,
     watch_root,
 )
+from keeper.flows.standing.ring import Ring
 from keeper.flows.standing.statement import Statement
 from keeper.margin.proof import SealedFact, dumps, loads
 

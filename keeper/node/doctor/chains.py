@@ -16,13 +16,13 @@ import trio
 from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.address import shown
+from keeper.chain.endpoint_url import shown
 from keeper.chain.evm import codec
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call, lacking
 from keeper.contracts.records.bonds import BondStatus
-from keeper.flows.guard.setting import lanes_of
+from keeper.guard.wiring import lanes_of
 from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
 from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.settings.config import Config
@@ -224,7 +224,7 @@ async def _chain(
     ask: Ask,
 ) -> ChainFindings:
     if chain.ledger:
-        from keeper.node.doctor.coins import daemons  # others need not load it
+        from keeper.node.doctor.bitcoin import daemons  # others need not load it
 
         return ChainFindings(await daemons(chain, settings.endpoints.get(chain.id, ()), ask))
     samples: dict[str, Sample] = {}

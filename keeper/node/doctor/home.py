@@ -14,8 +14,8 @@ from keeper.settings.config import Config
 from keeper.settings.keys import IDENTITY, OPERATOR, Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from p2p.places import endpoint
-from policies.discover import spec_of
+from p2p.transport.multiaddrs import endpoint
+from policies.sandbox.discovery import spec_of
 
 DIAL_S = 3.0
 

@@ -4,7 +4,7 @@ import trio
 
 from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.settings.sections import SignerSection
-from keeper.transactions.remote import NotSigned, RemoteSigner
+from keeper.transactions.web3signer import NotSigned, RemoteSigner
 
 SLOW_S = 1.0
 """A liquidation that is signed later stands behind others."""

@@ -1,4 +1,4 @@
 """What a node sends for everybody: sealed decisions, awards, reports, bridge messages.
 
-What it does on its own account is in keeper/node/policies.
+What it does on its own account is in keeper/policy_runtime.
 """

@@ -17,10 +17,10 @@ import structlog
 
 from keeper.chain.index.accounts import Indexed
 from keeper.chain.index.watcher import Watcher
-from keeper.common.beat import rest
+from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.turns import Turns, turn_of
+from keeper.common.round_robin import Turns, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
@@ -28,8 +28,8 @@ from keeper.contracts.records.committee import PendingChange, installed, pending
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import Rotation, of_book
-from keeper.transactions.errands import ACTIVATE
 from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import ACTIVATE
 
 log = structlog.get_logger(__name__)
 

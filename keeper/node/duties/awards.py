@@ -20,12 +20,12 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
-from keeper.node.duties.warrants import Warrants, named
+from keeper.node.duties.authorization import Warrants, named
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
-from keeper.transactions.errands import EXECUTE
 from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import EXECUTE
 from keeper.transactions.request import TaskOutcome
 
 log = structlog.get_logger(__name__)

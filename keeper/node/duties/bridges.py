@@ -9,22 +9,22 @@ from collections.abc import Sequence
 
 import structlog
 
-from keeper.bridges.courier import Courier
 from keeper.bridges.origins import origins_of, signers_of
 from keeper.bridges.port import BridgeCall
+from keeper.bridges.relayer import Courier
 from keeper.bridges.settings import bridges_of
-from keeper.bridges.traffic import LaneTraffic
+from keeper.bridges.statistics import LaneTraffic
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.node.parts import Parts
+from keeper.node.components import Parts
 from keeper.settings.config import Config
-from keeper.transactions.errands import DELIVER
 from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import DELIVER
 from p2p.port import Topic
+from p2p.scoring import ACCEPT, Ignore, Verdict
 from p2p.service import verdict_of
-from p2p.verdicts import ACCEPT, Ignore, Verdict
 
 log = structlog.get_logger(__name__)
 

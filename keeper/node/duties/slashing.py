@@ -15,9 +15,9 @@ from keeper.common.hashing import keccak
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.errands import REPORT
 from keeper.transactions.executor import Executor
-from p2p.agreement.voting import Evidence, slash_arguments
+from keeper.transactions.profiles import REPORT
+from p2p.consensus.voting import Evidence, slash_arguments
 
 log = structlog.get_logger(__name__)
 

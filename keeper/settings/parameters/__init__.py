@@ -6,9 +6,9 @@
                 ├─ clearing.py     lives of decisions, netting
                 ├─ competition.py  windows, locks, reserve, split
                 └─ rotation.py     seats, lives of epochs and ceremonies
-    whole.py  canonical bytes, digest      checks.py  what no set may say
-    steps.py  how far and how fast a set may move      devnet.py  values for a devnet only
-    text.py   JSON to read and edit
+    parameter_set.py  canonical bytes, digest      checks.py  what no set may say
+    change_limits.py  how far and how fast a set may move      devnet.py  values for a devnet only
+    json_format.py   JSON to read and edit
 
 Keepers compare the digest, never a local file; `config` of the agreement binds it. A volatility is
 part of the signed set and is never computed from a keeper's own ticks. Rates are ppm, money is
@@ -31,8 +31,8 @@ from keeper.settings.parameters.margin import (
     UnderlyingParameters,
     VenueParameters,
 )
+from keeper.settings.parameters.parameter_set import Parameters
 from keeper.settings.parameters.rotation import RotationParameters
-from keeper.settings.parameters.whole import Parameters
 
 __all__ = [
     "AssetParameters",

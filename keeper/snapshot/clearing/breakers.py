@@ -25,7 +25,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from keeper.common.packed import Codec, Later, Spread
+from keeper.common.codec import Codec, Later, Spread
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import BREAKER_CHANGE
 from keeper.contracts.records.events import rows, unsigned
@@ -41,10 +41,10 @@ from keeper.margin.breaker import (
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import room
+from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.clearing import outflow, readings
 from keeper.snapshot.clearing.readings import Cuts, Key, Samples, Told
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import GRADED
 
 MAX_PER_VIEW = 64
 FLIGHT_BLOCKS = 40

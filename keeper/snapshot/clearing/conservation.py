@@ -18,8 +18,8 @@ from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts.port import Tables
 from keeper.contracts.records import perps, vault
-from keeper.contracts.records.book import LEDGER_STATE, accounts
 from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import LEDGER_STATE, accounts
 from keeper.settings.network import NetworkSpec
 
 

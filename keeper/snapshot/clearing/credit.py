@@ -19,13 +19,14 @@ from keeper.common.units import PPM, ceil_div
 from keeper.contracts.leaves import CREDIT
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.book import system_accounts
 from keeper.contracts.records.perps import CreditRequest
+from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import exiting
 from keeper.margin.breaker import Action
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import LOOKED_AT, OF_ONE_ACCOUNT, drawn, room
+from keeper.snapshot.breaker_levels import countable, slowed, stopped
 from keeper.snapshot.clearing.outstanding import (
     field_int,
     free_collateral,
@@ -34,7 +35,6 @@ from keeper.snapshot.clearing.outstanding import (
     living_limits,
 )
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import countable, slowed, stopped
 
 MAX_PER_VIEW = 48
 """Credits of one view: with releases and transfers they stay far below the largest proposal."""

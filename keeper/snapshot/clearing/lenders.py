@@ -17,24 +17,24 @@ from functools import cached_property
 from keeper.common.legs import LegKind
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.book import house_account
 from keeper.contracts.records.house import Shares, Wish, wishes
 from keeper.contracts.records.ledger import Key, LossLedger
+from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.breaker import Action
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.bounds import LOOKED_AT
+from keeper.snapshot.breaker_levels import countable, stopped
+from keeper.snapshot.clearing.balances import Purses, paying_value
 from keeper.snapshot.clearing.credit import leaving
-from keeper.snapshot.clearing.money import Purses, paying_value
 from keeper.snapshot.clearing.outstanding import (
     Limits,
     free_collateral,
     is_fresh,
     living_limits,
 )
-from keeper.snapshot.clearing.worth import Worth
+from keeper.snapshot.clearing.pool_value import Worth
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.gates import countable, stopped
 
 SURE = 100
 """Nobody comes or goes while a hundredth of the house hangs on who pays what accounts do not have:

@@ -9,10 +9,10 @@ counts what it is asked to let out; this sees everything that left, exits withou
 
 from collections.abc import Iterable, Mapping
 
-from keeper.common.packed import Spread, Wide
+from keeper.common.codec import Spread, Wide
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records import vault
-from keeper.margin.flow import NetOutflow
+from keeper.margin.rate_limits import NetOutflow
 from keeper.margin.readings import OutflowReading
 from keeper.snapshot.decisions import Context
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.records.book import SystemAccount, system_account, system_accounts
 from keeper.contracts.records.events import rows, unsigned
+from keeper.contracts.records.positions import SystemAccount, system_account, system_accounts
 from keeper.margin import cascade
 from keeper.margin.breaker import EVERYWHERE, Action, Board, BreakerLevel, TripRule, chain_scope
 from keeper.margin.readings import (
@@ -30,9 +30,9 @@ from keeper.margin.readings import (
     Unpaused,
 )
 from keeper.snapshot import clock
-from keeper.snapshot.backing import age_s
+from keeper.snapshot.bitcoin import age_s
+from keeper.snapshot.breaker_levels import PAUSE_CHANGED
 from keeper.snapshot.decisions import AgreedPrice, Context
-from keeper.snapshot.gates import PAUSE_CHANGED
 from keeper.snapshot.prices import fresh_answers, longest_ages_ms
 
 MEAN_S = 300

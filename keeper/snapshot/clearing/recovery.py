@@ -16,7 +16,7 @@ from keeper.contracts.records.ledger import Key
 from keeper.contracts.records.vault import QUEUED
 from keeper.margin.adl import pro_rata
 from keeper.settings.network import Token
-from keeper.snapshot.clearing.money import PAR_E8
+from keeper.snapshot.clearing.balances import PAR_E8
 from keeper.snapshot.decisions import Context
 
 

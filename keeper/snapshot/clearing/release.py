@@ -23,8 +23,10 @@ from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.snapshot import clock
-from keeper.snapshot.backing import least_payment
+from keeper.snapshot.bitcoin import least_payment
 from keeper.snapshot.bounds import LOOKED_AT, OF_ONE_ACCOUNT, drawn, room
+from keeper.snapshot.breaker_levels import countable, stopped, without_gain
+from keeper.snapshot.clearing.backoff import Tries, answered, decode, encode, name_of
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.outstanding import (
     Place,
@@ -38,9 +40,7 @@ from keeper.snapshot.clearing.outstanding import (
     payments_of,
     taken_tokens,
 )
-from keeper.snapshot.clearing.tries import Tries, answered, decode, encode, name_of
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import countable, stopped, without_gain
 
 MAX_PER_VIEW = 48
 """Releases of one view; the rest waits for the next."""
@@ -51,7 +51,7 @@ may lose more than that."""
 
 @dataclass(frozen=True, slots=True)
 class ReleaseRule(DecisionRule):
-    """Answers requests to withdraw; its state is what was answered in vain (tries.py)."""
+    """Answers requests to withdraw; its state is what was answered in vain (backoff.py)."""
 
     name: str = "release"
 

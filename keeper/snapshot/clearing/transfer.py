@@ -23,7 +23,8 @@ from functools import cached_property
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
 from keeper.contracts.leaves import TRANSFER
-from keeper.contracts.records.book import (
+from keeper.contracts.records.ledger import Key, LossLedger, PendingTransfer, decode
+from keeper.contracts.records.positions import (
     LEDGER_STATE,
     SystemAccount,
     house_account,
@@ -32,7 +33,6 @@ from keeper.contracts.records.book import (
     system_accounts,
     unsettled,
 )
-from keeper.contracts.records.ledger import Key, LossLedger, PendingTransfer, decode
 from keeper.margin.adl import pro_rata
 from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
@@ -40,12 +40,12 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import drawn, room
-from keeper.snapshot.clearing import house
-from keeper.snapshot.clearing.money import Purse, Purses, available, paying_amount, paying_value
+from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.clearing import pool_credit
+from keeper.snapshot.clearing.balances import Purse, Purses, available, paying_amount, paying_value
 from keeper.snapshot.clearing.outstanding import living_limits, taken_tokens
 from keeper.snapshot.clearing.recovery import recovered
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import stopped
 
 MAX_PER_VIEW = 96
 """Transfers of one view: a fifth of what a proposal may carry, so no other rule is starved."""
@@ -81,7 +81,7 @@ class TransferRule(DecisionRule):
             return ledger.encode(), ()
         most = room(context, "Transfer", MAX_PER_VIEW)
         purses = available(context, taken_tokens(context.outstanding))
-        made, ledger, worths = house.lend(context, ledger, purses)
+        made, ledger, worths = pool_credit.lend(context, ledger, purses)
         venues = [spec for spec, _ in context.seen_chains() if spec.contract("Perps") is not None]
         for spec in drawn(context, venues, lambda one: one.id.to_bytes(8, "big")):
             worth = worths.get(spec.id)

@@ -1,4 +1,4 @@
 """The rules of the competition: tasks, sealed bids, awards, bonds, rewards.
 
-The bidder's own side is in keeper/node/policies.
+The bidder's own side is in keeper/policy_runtime.
 """

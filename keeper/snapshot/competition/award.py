@@ -20,14 +20,15 @@ from keeper.common.abi import word
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED, NO_SHOW, VOIDED
 from keeper.contracts.records.bonds import is_punished
-from keeper.contracts.records.book import system_accounts
 from keeper.contracts.records.events import leaf_used, unsigned
+from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
 from keeper.settings.network import SECONDS
 from keeper.snapshot import clock
-from keeper.snapshot.backing import age_s
+from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.bounds import room
+from keeper.snapshot.breaker_levels import slowed, stopped
 from keeper.snapshot.competition.auction import (
     MAX_OPENED,
     EligibleBid,
@@ -38,8 +39,9 @@ from keeper.snapshot.competition.auction import (
 from keeper.snapshot.competition.bids import BidVector, decode_reveal
 from keeper.snapshot.competition.bond import Stakes, stakes
 from keeper.snapshot.competition.decisions import award_decision, healed_decision, penalty_decision
+from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.handover import inherited
-from keeper.snapshot.competition.heads import accusations
+from keeper.snapshot.competition.missed_turns import Missed, behind, remembered
 from keeper.snapshot.competition.state import (
     MAX_CHARGES,
     AwardState,
@@ -50,9 +52,7 @@ from keeper.snapshot.competition.state import (
     decode,
 )
 from keeper.snapshot.competition.task import Task, bond_lock, make_task, open_targets
-from keeper.snapshot.competition.turns import Missed, behind, remembered
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import slowed, stopped
 
 COMMIT_VIEWS = 3
 """Views in which a round may be frozen: who learns of finality a tick late still competes."""

@@ -17,9 +17,9 @@ from eth_abi.abi import decode as abi_decode
 from eth_abi.abi import encode as abi_encode
 from eth_abi.exceptions import DecodingError
 
+from keeper.common.codec import Codec
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.packed import Codec
-from p2p.agreement.signing import domain_separator, recover
+from p2p.consensus.signing import domain_separator, recover
 
 MAX_BIDS = 32
 """Bids in one vector: 2.2 kB, so that 32 reveals take a quarter of one proposal."""

@@ -6,7 +6,7 @@ The agreed state sees every lock at once and forgets it when its award ends. Wha
 locked says nothing more: anybody may bring an old award there, and freeze a bond for a week.
 
 Only a bond that stays competes. One that the hub calls jailed stays too: the contract counts the
-no-shows of all time and knows no other answer to them, turns.py does.
+no-shows of all time and knows no other answer to them, missed_turns.py does.
 """
 
 from collections.abc import Iterable

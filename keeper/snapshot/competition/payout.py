@@ -12,11 +12,11 @@ is a debt of the protocol account: what it cannot pay now it owes the next time.
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from keeper.common.packed import Codec, Later, Spread, Wide
+from keeper.common.codec import Codec, Later, Spread, Wide
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import TRANSFER
 from keeper.contracts.records.awards import absences, executions
-from keeper.contracts.records.book import SystemAccount, system_account
+from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import room

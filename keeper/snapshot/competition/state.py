@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Annotated
 
-from keeper.common.packed import Codec, Together, Wide
+from keeper.common.codec import Codec, Together, Wide
 from keeper.common.units import ChainId
+from keeper.snapshot.competition.missed_turns import Missed
 from keeper.snapshot.competition.task import Task
-from keeper.snapshot.competition.turns import Missed
 
 MAX_CHARGES = 1024
 """Penalties that may wait for a place in a view: 31 keepers failing for half a minute."""

@@ -15,18 +15,18 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Annotated
 
+from keeper.common.codec import Together, Wide
 from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.legs import Leg, LegKind
-from keeper.common.packed import Together, Wide
 from keeper.common.units import PPM, ChainId, ceil_div
-from keeper.contracts.records.book import system_accounts
+from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import Action
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import Bound, size_position
 from keeper.settings.network import SECONDS
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.gates import stopped
 
 LIQUIDATE = 1
 """The one kind of task so far: reduce a perp position."""

@@ -25,8 +25,8 @@ from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.margin.breaker import Action
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import drawn, room
+from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import stopped
 
 MAX_PER_VIEW = 32
 """Attestations of one view: a small part of what a proposal carries."""

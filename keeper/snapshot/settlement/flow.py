@@ -24,15 +24,15 @@ aborts, which is safe whatever such a chain says later. Sources: Herlihy, Liskov
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from keeper.common.packed import Codec
+from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import FLOW_OUTCOME
 from keeper.contracts.records.escrow import LOCKED, FlowLeg, FlowTerms, Prepared, outcomes, prepared
 from keeper.margin.breaker import Action
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import drawn, room
+from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.gates import stopped
 from keeper.snapshot.settlement.reductions import Windows, possible, running, take
 
 COMMIT, ABORT = 1, 2

@@ -19,8 +19,8 @@ from keeper.venues import price_auction, uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.venue import AaveVenue
-from keeper.venues.kinds import Kind, Row, address_of
-from keeper.venues.sales import Pair, open_sales
+from keeper.venues.collateral_sales import Pair, open_sales
+from keeper.venues.kind import Kind, Row, address_of
 
 ALL = "all"
 DOLLARS = ("USDC", "USDT", "DAI", "USDS")

@@ -2,7 +2,7 @@
 
     Reader ─▶ Book ─▶ a task for everybody ill: the largest debt that can be repaid now ─▶ view
     steps ─▶ one call of `Close`, paid from a loan; without it: liquidationCall, then the sale
-    collateral that is all lent out ─▶ its aTokens, where the operator wants them (`later.py`)
+    collateral that is all lent out ─▶ its aTokens, if the operator allows it (`deferred_sales.py`)
 
 Health is the pool's own number. The policy picks the collateral, by each borrower's own terms.
 """
@@ -17,12 +17,13 @@ from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
-from keeper.venues import closing
+from keeper.venues import close_contract
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.book import Borrower, PoolBook, PoolReader
-from keeper.venues.aave_v3.later import Later
+from keeper.venues.aave_v3.deferred_sales import Later
+from keeper.venues.aave_v3.pool_state import Borrower, PoolBook, PoolReader
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.rules import LEAST_LEFT, most_value
+from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import (
     WATCH_PPM,
     Near,
@@ -34,7 +35,6 @@ from keeper.venues.port import (
     seed_of,
     user_of,
 )
-from keeper.venues.sales import Sales
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 
@@ -185,7 +185,7 @@ class AaveVenue:
                 tasks.append(self._task(book, who, book.market.reserve(debt), head.ref))
             else:
                 refused.append(f"0x{who.user.hex()}: {self._why_not(book, who)}")
-        self.lacks = closing.MISSING if tasks and self.shadow and not book.helper else ""
+        self.lacks = close_contract.MISSING if tasks and self.shadow and not book.helper else ""
         self.refused = "; ".join(refused[:3])
         return MarketView(
             head.ref.number,
@@ -326,20 +326,22 @@ class AaveVenue:
         paid, size = book.market.reserve(debt), counted(first, "size")
         cover = self._asked(user, debt, collateral, size)
         _, premium = self._loan(book, who, paid, cover)
-        lender = closing.Lender.POOL, book.market.pool
+        lender = close_contract.Lender.POOL, book.market.pool
         if not premium and book.free.get(debt, 0) >= cover:
-            lender = closing.Lender.MORPHO, self._morpho
+            lender = close_contract.Lender.MORPHO, self._morpho
         gas = (GAS[True] * book.gas.price_wei + tip) * book.gas.coin_price // 10**20
         least = gas * 10 ** (paid.decimals + 2) // book.sure(debt)
         if sales:
             cost = size + cover * premium // PPM + 1
             least = max(least, counted(sales[0], "least_out") - cost)
         token = book.market.reserve(collateral).token
-        job = closing.ClosingJob(book.market.pool, user, paid.token, token, cover)
+        job = close_contract.ClosingJob(book.market.pool, user, paid.token, token, cover)
         way = self._sales.way(collateral, debt) if collateral != debt else b""
-        call = closing.close(job, self._sales.dex, way, lender, least, book.market.chain)
-        code = b"" if book.helper else closing.helper_code()
-        return Whole(call, Price(book.prices[debt], paid.decimals), closing.RETURNED_PPM, code)
+        call = close_contract.close(job, self._sales.dex, way, lender, least, book.market.chain)
+        code = b"" if book.helper else close_contract.helper_code()
+        return Whole(
+            call, Price(book.prices[debt], paid.decimals), close_contract.RETURNED_PPM, code
+        )
 
     def _asked(self, user: bytes, debt: bytes, collateral: bytes, size: int) -> int:
         """Return what to ask the pool for: more than all where all is meant, as interest runs."""

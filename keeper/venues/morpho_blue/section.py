@@ -14,10 +14,10 @@ from keeper.chain.port import Chain
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId
 from keeper.venues import uniswap_v3
-from keeper.venues.kinds import Kind, Row, address_of
+from keeper.venues.collateral_sales import open_sales
+from keeper.venues.kind import Kind, Row, address_of
 from keeper.venues.morpho_blue.venue import MorphoVenue
 from keeper.venues.port import outputs
-from keeper.venues.sales import open_sales
 from keeper.venues.tokens import price_read
 
 

@@ -18,8 +18,9 @@ from keeper.common.plan import Step
 from keeper.common.units import PPM, symbol
 from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
-from keeper.venues import closing
-from keeper.venues.morpho_blue import calls as morpho
+from keeper.venues import close_contract
+from keeper.venues.collateral_sales import Sales
+from keeper.venues.morpho_blue import calls
 from keeper.venues.port import (
     WATCH_PPM,
     Near,
@@ -32,7 +33,6 @@ from keeper.venues.port import (
     seed_of,
     together,
 )
-from keeper.venues.sales import Sales
 from keeper.venues.tokens import Names, price_read
 from keeper.venues.uniswap_v3 import Asset
 from policies import api
@@ -48,9 +48,9 @@ GAS = 230_000
 class _Borrower:
     """One position, with its market and the market's state."""
 
-    market: morpho.Market
-    pool: morpho.Pool
-    position: morpho.Position
+    market: calls.Market
+    pool: calls.Pool
+    position: calls.Position
     user: bytes
     account: bytes
     loan: bytes
@@ -83,7 +83,7 @@ class MorphoVenue:
     ) -> None:
         self.chain, self._blue, self._oracle, self._coin = chain, blue, oracle, coin
         self._sales, self._keeper, self._names = sales, keeper, Names(chain)
-        self._markets: dict[bytes, morpho.Market] = {}
+        self._markets: dict[bytes, calls.Market] = {}
         self._dollars: dict[bytes, int] = {}
         self._near: dict[bytes, _Borrower] = {}
         self._tasks = OpenTasks(blue)
@@ -100,7 +100,7 @@ class MorphoVenue:
     @property
     def topics(self) -> tuple[bytes, ...]:
         """Whoever owes has borrowed."""
-        return (morpho.BORROW,)
+        return (calls.BORROW,)
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
@@ -121,7 +121,7 @@ class MorphoVenue:
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
         """Return who borrowed where."""
-        return morpho.borrowers(logs)
+        return calls.borrowers(logs)
 
     async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
         """Return positions below a health of 1.2 with their tasks."""
@@ -159,9 +159,9 @@ class MorphoVenue:
         """Read what markets not met before are, and what their tokens are called."""
         fresh = sorted(wanted.difference(self._markets))
         found = await outputs(
-            self.chain, [morpho.params_read(self._blue, token) for token in fresh], at
+            self.chain, [calls.params_read(self._blue, token) for token in fresh], at
         )
-        made = [morpho.market_of(one, data) for one, data in zip(fresh, found, strict=True) if data]
+        made = [calls.market_of(one, data) for one, data in zip(fresh, found, strict=True) if data]
         tokens = {token for market in made for token in (market.loan, market.collateral)}
         await self._names.learn(tokens | {self._coin}, at)
         self._markets |= {market.id: market for market in made}
@@ -174,8 +174,8 @@ class MorphoVenue:
         ]
         tokens = sorted({market.loan for market in markets} | {self._coin})
         prices = [price_read(self._oracle, token) for token in tokens]
-        states = [read for market in markets for read in morpho.state_reads(self._blue, market)]
-        people = [morpho.position_read(self._blue, user[:32], user[32:]) for user in users]
+        states = [read for market in markets for read in calls.state_reads(self._blue, market)]
+        people = [calls.position_read(self._blue, user[:32], user[32:]) for user in users]
         found = await outputs(self.chain, [*prices, *states, *people], head.ref)
         cut = len(prices) + len(states)
         self._dollars = {
@@ -186,21 +186,21 @@ class MorphoVenue:
         whole = [
             place for place in range(len(markets)) if known[2 * place] and any(known[2 * place + 1])
         ]
-        asked = [morpho.rate_read(markets[place], known[2 * place]) for place in whole]
+        asked = [calls.rate_read(markets[place], known[2 * place]) for place in whole]
         rates = await outputs(self.chain, asked, head.ref)
         pools = {
-            markets[place].id: morpho.pool_of(
+            markets[place].id: calls.pool_of(
                 (*known[2 * place : 2 * place + 2], rate), head.timestamp
             )
             for place, rate in zip(whole, rates, strict=True)
         }
         return [
-            self._borrower(user, pools[user[:32]], morpho.position_of(data))
+            self._borrower(user, pools[user[:32]], calls.position_of(data))
             for user, data in zip(users, found[cut:], strict=True)
             if data and user[:32] in pools
         ]
 
-    def _borrower(self, user: bytes, pool: morpho.Pool, position: morpho.Position) -> _Borrower:
+    def _borrower(self, user: bytes, pool: calls.Pool, position: calls.Position) -> _Borrower:
         market = self._markets[user[:32]]
         pledged = f"{self._names.text(market.collateral)}@{market.id[:4].hex()}"
         loan, account = symbol(self._names.text(market.loan)), keccak(user)
@@ -217,13 +217,13 @@ class MorphoVenue:
             largest[pair] = max(largest.get(pair, 0), borrower.position.collateral)
         curves, (helper,) = (
             await self._sales.depth(largest, assets, head.ref),
-            await outputs(self.chain, [closing.helper_read()], head.ref),
+            await outputs(self.chain, [close_contract.helper_read()], head.ref),
         )
         tasks = [self._task(borrower, head.ref) for borrower in ill if assets[borrower.loan].price]
         self.refused, self._helper = "", bool(helper)
-        self.lacks = closing.MISSING if tasks and self.shadow and not helper else ""
+        self.lacks = close_contract.MISSING if tasks and self.shadow and not helper else ""
         if tasks and not helper and not self.shadow:
-            self.refused = f"{len(tasks)} positions could be liquidated; {closing.MISSING}"
+            self.refused = f"{len(tasks)} positions could be liquidated; {close_contract.MISSING}"
         return MarketView(
             head.ref.number,
             head.timestamp * 1000,
@@ -242,7 +242,7 @@ class MorphoVenue:
         market, names = one.market, self._names
         dollars, decimals = self._dollars[market.loan], names.decimals(market.loan)
         held = names.decimals(market.collateral)
-        price = one.pool.price * 10**held * dollars // (morpho.PRICE_SCALE * 10**decimals)
+        price = one.pool.price * 10**held * dollars // (calls.PRICE_SCALE * 10**decimals)
         return Asset(market.loan, decimals, dollars), Asset(market.collateral, held, price)
 
     def _row(self, one: _Borrower) -> Account:
@@ -256,7 +256,7 @@ class MorphoVenue:
         return Account(one.account, one.health_ppm - PPM, 0, 0, 0, one.health_ppm, packed)
 
     def _task(self, one: _Borrower, at: BlockRef) -> Task:
-        threshold = one.market.lltv * PPM // morpho.WAD
+        threshold = one.market.lltv * PPM // calls.WAD
         return Task(
             self._tasks.id_of(one.account, at),
             one.account,
@@ -283,7 +283,7 @@ class MorphoVenue:
         size, loan = counted(steps[0], "size"), self._assets(one)[0]
         shares = min(one.position.shares, one.pool.shares_of(size))
         bonus = PPM + one.market.bonus_ppm
-        value = one.position.collateral * one.pool.price // morpho.PRICE_SCALE
+        value = one.position.collateral * one.pool.price // calls.PRICE_SCALE
         amounts = (0, one.position.shares if size >= one.owed else shares)
         covers = one.owed * bonus < value * PPM  # all of it would repay more than is owed
         if not covers and size * bonus >= value * (PPM - 1_000):  # the collateral is taken whole
@@ -292,9 +292,11 @@ class MorphoVenue:
         if len(steps) > 1:
             least = max(least, counted(steps[1], "least_out") - size)
         way = self._sales.dex, self._sales.way(one.pledged, one.loan)
-        call = closing.close_morpho(self._blue, one.market.params, one.user, amounts, way, least)
-        code = b"" if self._helper else closing.helper_code()
-        return Whole(call, Price(loan.price, loan.decimals), closing.RETURNED_PPM, code)
+        call = close_contract.close_morpho(
+            self._blue, one.market.params, one.user, amounts, way, least
+        )
+        code = b"" if self._helper else close_contract.helper_code()
+        return Whole(call, Price(loan.price, loan.decimals), close_contract.RETURNED_PPM, code)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Refuse: an act here is one call.

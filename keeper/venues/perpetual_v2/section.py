@@ -6,7 +6,7 @@ from keeper.chain.port import Call as Read
 from keeper.chain.port import Chain
 from keeper.common.abi import calldata
 from keeper.common.units import ChainId, symbol
-from keeper.venues.kinds import Kind, Row, address_of
+from keeper.venues.kind import Kind, Row, address_of
 from keeper.venues.perpetual_v2 import calls as perp_v2
 from keeper.venues.perpetual_v2.venue import PerpVenue
 from keeper.venues.port import outputs

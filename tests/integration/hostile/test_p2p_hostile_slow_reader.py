@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from p2p.links import PING, frame
 from p2p.port import Road, Role
+from p2p.transport.links import PING, frame
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import Attacker
 

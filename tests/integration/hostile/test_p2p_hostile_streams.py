@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.guards import NETWORK_FAULTS
 from p2p.port import Road, Role
+from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import Attacker
 

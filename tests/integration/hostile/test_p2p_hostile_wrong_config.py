@@ -7,7 +7,7 @@ import trio
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from p2p.agreement.signing import EcdsaSigner, sign_observation
+from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.port import Topic
 from p2p.types import Committee
 from p2p.wire import encode

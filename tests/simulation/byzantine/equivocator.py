@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, field, replace
 
-from p2p.agreement.application import candidate_of
-from p2p.agreement.signing import vote_hash
+from p2p.consensus.application import candidate_of
+from p2p.consensus.signing import vote_hash
 from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
 from tests.support.agreement_cluster import Keeper, Shameless, root_of

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from keeper.common.hashing import keccak
-from p2p.agreement.signing import sign_observation
+from p2p.consensus.signing import sign_observation
 from p2p.types import Message
 from tests.support.agreement_cluster import Keeper, Shameless
 

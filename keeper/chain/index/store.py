@@ -1,0 +1,168 @@
+"""The index on disk: the events of one chain's contracts, up to the last block that was read.
+
+    span ─▶ rows ─▶ span ─▶ rows ─▶ …        a restart goes on after the last span
+                     └▶ fold: what a later record replaced, and what is done, is dropped
+
+So a long history is read once, and what is held grows with the records, not with their changes. A
+table can be made at any block not below the one that was folded to: rows are folded up to blocks
+that the agreed state has taken in, and no table below those is asked for again.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from keeper.chain.index.rows import Row
+from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.port import Log as ChainLog
+from keeper.common.hashing import keccak
+from keeper.common.store import Store
+from keeper.contracts.records.terminal_events import ENDINGS, ENDS
+from keeper.settings.network import ChainSpec
+
+EVERY_BLOCKS = 600
+"""Blocks between two foldings."""
+QUIET_BLOCKS = 64
+"""Blocks without events whose number need not be written: the root of the newest agreed block tells
+a start that there were none."""
+_WORD, _ADDRESS = 32, 20
+
+
+class KeptIndex:
+    """The rows of one chain.
+
+    Invariants: every event of the contracts from their first block to `until` is here, but for
+    those that were folded. `hash` is that block's, or empty where a span ended at it.
+    """
+
+    def __init__(self, store: Store, spec: ChainSpec) -> None:
+        """Go on with what the store holds of these contracts, or begin anew."""
+        self._store, self._chain, self._first = store, int(spec.id), spec.start_block
+        self._made_of = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
+        self._empty = first_table(folds=spec.folds)
+        self.until, self.hash, self._folded, self.folded_to = -1, b"", self._empty.folded, -1
+        self._noted = -1
+        store.table(
+            "index",
+            1,
+            "CREATE TABLE index_until (chain INTEGER PRIMARY KEY, made_of BLOB NOT NULL,"
+            " block INTEGER NOT NULL, hash BLOB NOT NULL, folded BLOB NOT NULL,"
+            " folded_to INTEGER NOT NULL)",
+            "CREATE TABLE index_logs (chain INTEGER NOT NULL, block INTEGER NOT NULL,"
+            " position INTEGER NOT NULL, key BLOB NOT NULL, data BLOB NOT NULL,"
+            " PRIMARY KEY (chain, block, position)) WITHOUT ROWID",
+            "CREATE INDEX index_keys ON index_logs (chain, key, block, position)",
+        )
+        held = store.read(
+            "SELECT block, hash, folded, folded_to FROM index_until"
+            " WHERE chain = ? AND made_of = ?",
+            (self._chain, self._made_of),
+        )
+        if held:
+            self.until, self.hash, self._folded, self.folded_to = held[0]
+            self._noted = self.until
+        else:
+            self.forget(self._first)
+
+    def add(self, until: int, logs: Iterable[ChainLog], block_hash: bytes = b"") -> None:
+        """Take the events of the blocks after `until` of before, up to this one."""
+        rows = [
+            (
+                self._chain,
+                log.block.number,
+                log.position,
+                log.address + b"".join(log.topics),
+                log.data,
+            )
+            for log in logs
+        ]
+        self.until, self.hash = until, block_hash
+        if not rows and until < self._noted + QUIET_BLOCKS:
+            return
+        with self._store.cached() as write:
+            write.executemany("INSERT OR REPLACE INTO index_logs VALUES (?, ?, ?, ?, ?)", rows)
+            write.execute(*self._note())
+
+    def reach(self, number: int, block_hash: bytes) -> None:
+        """Take note that there are no events up to a block that are not here."""
+        if number > self.until:
+            self.until, self.hash = number, block_hash
+
+    def _note(self) -> tuple[str, tuple[object, ...]]:
+        self._noted = self.until
+        state = (self.until, self.hash, self._folded, self.folded_to)
+        statement = "INSERT OR REPLACE INTO index_until VALUES (?, ?, ?, ?, ?, ?)"
+        return statement, (self._chain, self._made_of, *state)
+
+    def forget(self, first: int) -> None:
+        """Drop what was read from a block on; all of it, if some of that was folded already."""
+        if first <= max(self.folded_to, self._first):
+            first, self._folded, self.folded_to = self._first, self._empty.folded, -1
+        self.until, self.hash = first - 1, b""
+        with self._store.cached() as write:
+            write.execute(
+                "DELETE FROM index_logs WHERE chain = ? AND block >= ?", (self._chain, first)
+            )
+            write.execute(*self._note())
+
+    def is_due(self, number: int) -> bool:
+        """Return whether folding up to a block is worth its while."""
+        return self.folded_to + EVERY_BLOCKS <= number <= self.until
+
+    def fold(self, number: int) -> None:
+        """Drop records that later ones up to a block replaced, and those of what is done."""
+        rows = self._store.read(
+            "SELECT block, position, key, data FROM index_logs"
+            " WHERE chain = ? AND block > ? AND block <= ? ORDER BY block, position",
+            (self._chain, self.folded_to, number),
+        )
+        replaced: dict[tuple[bytes, bytes], tuple[int, int]] = {}
+        """(first key, key after the last one) → place before which their records are dropped."""
+        endings: list[IndexedLog] = []
+        for block, position, key, data in rows:
+            log, place = _log(block, key, data), (block, position)
+            if not self._folded or not log.topics or log.topics[0] not in ENDINGS:
+                replaced[key, key + b"\0"] = place
+                continue
+            endings.append(log)
+            replaced[key, key + b"\0"] = block, position + 1
+            if log.topics[0] in ENDS:
+                first = log.address + ENDS[log.topics[0]] + b"".join(log.topics[1:])
+                replaced[first, _after(first)] = place
+        table = self._empty.with_folded(self._folded, self.folded_to).apply(endings)
+        with self._store.cached() as write:
+            write.executemany(
+                "DELETE FROM index_logs WHERE chain = ? AND key >= ? AND key < ?"
+                " AND (block, position) < (?, ?)",
+                [(self._chain, *keys, *place) for keys, place in replaced.items()],
+            )
+            self._folded, self.folded_to = table.folded, number
+            write.execute(*self._note())
+
+    def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
+        """Yield (indexed topics after the first, data) of one event of one contract, as a table."""
+        name = address + topic
+        rows = self._store.read(
+            "SELECT block, key, data FROM index_logs WHERE chain = ? AND block <= ?"
+            " AND key >= ? AND key < ? ORDER BY block, position",
+            (self._chain, self.until, name, name + b"\xff" * _WORD),
+        )
+        return iter(sorted({_log(*row).topics[1:]: row[2] for row in rows}.items()))
+
+    def table(self, number: int) -> Table:
+        """Return the account table after a block."""
+        rows = self._store.read(
+            "SELECT block, key, data FROM index_logs WHERE chain = ? AND block <= ?"
+            " ORDER BY block, position",
+            (self._chain, number),
+        )
+        first = self._empty.with_folded(self._folded, self.folded_to)
+        return first.apply([_log(*row) for row in rows])
+
+
+def _log(block: int, key: bytes, data: bytes) -> IndexedLog:
+    topics = range(_ADDRESS, len(key), _WORD)
+    return IndexedLog(key[:_ADDRESS], tuple([key[at : at + _WORD] for at in topics]), data, block)
+
+
+def _after(first: bytes) -> bytes:
+    """Return the least key beyond all that begin with these bytes."""
+    return (int.from_bytes(first, "big") + 1).to_bytes(len(first), "big")

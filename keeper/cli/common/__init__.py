@@ -1,0 +1,1 @@
+"""Output, wallet and on-chain helpers that several commands share."""

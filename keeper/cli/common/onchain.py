@@ -1,0 +1,119 @@
+"""What verbs share that read a contract or send an owner's transactions.
+
+A key file holds 64 hex digits, or is a keystore. It belongs to whoever owns the tokens, not to the
+keeper: a node's own keys never sign for a trader.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+import trio
+import typer
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.evm.connect import over
+from keeper.common.errors import UnreachableError
+from keeper.common.units import ChainId
+from keeper.contracts import decode_result, encode_call
+from keeper.settings import config, keys
+from keeper.transactions.batch_sender import Send
+from keeper.transactions.cli_sender import Notes, Owner
+from keeper.transactions.signer import Sender, sender_of
+from keeper.transactions.web3signer import NotSigned
+
+T = TypeVar("T")
+
+
+def read_secret(path: Path) -> bytes:
+    """Return the private key of a file; the password of a keystore is asked for.
+
+    Raises:
+        KeyFileError: it has none, or the password is another one.
+    """
+    return keys.read_secret(
+        path.expanduser(), lambda: str(typer.prompt("Password of the keystore", hide_input=True))
+    )
+
+
+def notes_of(settings: config.Config) -> Notes:
+    """Return what earlier tries have left under way."""
+    return Notes(settings.home / "under-way.json")
+
+
+async def _as_owner(
+    settings: config.Config,
+    chain: ChainId,
+    key: bytes | Sender,
+    work: Callable[[Owner], Awaitable[T]],
+) -> T:
+    notes = notes_of(settings)
+    say = partial(typer.echo, err=True)
+    return await over(
+        settings.endpoints[chain],
+        chain,
+        lambda port: work(Owner(port, sender_of(key), notes, say)),
+    )
+
+
+def send(
+    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[Send]
+) -> list[str]:
+    """Send transactions on one chain, wait until they are mined, return their hashes.
+
+    Each hash is told on stderr as soon as there is one. Whoever repeats a verb whose transactions
+    are still under way goes on waiting for those; see `Owner`.
+
+    Raises:
+        LocalError: one was refused, reverted, or is not mined yet.
+        RemoteFault: no endpoint answers.
+    """
+    try:
+        return trio.run(_as_owner, settings, chain, key, lambda owner: owner.send(sends))
+    except NotSigned as fault:
+        raise UnreachableError(fault.detail, where=fault.culprit, remedy=fault.remedy) from fault
+
+
+def resumes(
+    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[Send]
+) -> bool:
+    """Return whether `send` would go on with what an earlier try of these calls has left.
+
+    Raises:
+        RemoteFault: no endpoint answers.
+    """
+    found: bool = trio.run(_as_owner, settings, chain, key, lambda owner: owner.resumes(sends))
+    return found
+
+
+async def _call(settings: config.Config, chain: ChainId, method: str, *params: Any) -> Any:
+    return await over(
+        settings.endpoints[chain], chain, lambda port: port.endpoints.call(method, params)
+    )
+
+
+def ask(
+    settings: config.Config, chain: ChainId, to: bytes, name: str, function: str, *args: object
+) -> tuple[Any, ...]:
+    """Return what a view function of one of our contracts answers at the head.
+
+    Raises:
+        RemoteFault: no endpoint answers.
+    """
+    call = {
+        "to": to_checksum_address(to),
+        "data": "0x" + encode_call(name, function, *args).hex(),
+    }
+    raw = trio.run(_call, settings, chain, "eth_call", call, "latest")
+    return decode_result(name, function, bytes.fromhex(raw[2:]))
+
+
+def head_time(settings: config.Config, chain: ChainId) -> int:
+    """Return the timestamp of a chain's head.
+
+    Raises:
+        RemoteFault: no endpoint answers.
+    """
+    block = trio.run(_call, settings, chain, "eth_getBlockByNumber", "latest", False)
+    return int(block["timestamp"], 16)

@@ -1,0 +1,115 @@
+"""What every verb has in common: `--home`, `--json`, a table for people or JSON for machines."""
+
+import json
+import os
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.console import Console, RenderableType
+from rich.markup import escape
+from rich.table import Table
+from rich.text import Text
+
+from keeper.common.errors import ConfigError
+from keeper.common.hex_input import read_address
+from keeper.transactions.request import FIRST_TIME
+
+Home = Annotated[Path, typer.Option(help="The node's home.")]
+Index = Annotated[int, typer.Option(min=0, help="Which of the owner's accounts.")]
+JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON for machines.")]
+
+
+PIPED = 10_000
+"""Columns where no terminal says how many: another program reads whole lines."""
+
+
+def console(*, err: bool = False) -> Console:
+    """Return a console that obeys NO_COLOR, and is plain and breaks no line when piped."""
+    out = Console(stderr=err, highlight=False)
+    if not out.is_terminal and "COLUMNS" not in os.environ:
+        out.width = PIPED
+    return out
+
+
+def print_out(what: RenderableType) -> None:
+    """Print something; a pipe gets no blanks at the ends of its lines."""
+    out = console()
+    if out.is_terminal:
+        out.print(what)
+        return
+    with out.capture() as said:
+        out.print(what)
+    sys.stdout.write("".join(f"{line.rstrip()}\n" for line in said.get().splitlines()))
+
+
+def print_json(value: Any) -> None:
+    """Print one JSON value on one line; bytes are 0x text."""
+
+    def plain(item: object) -> object:
+        if isinstance(item, bytes):
+            return "0x" + item.hex()
+        return str(item)
+
+    sys.stdout.write(json.dumps(value, default=plain) + "\n")
+
+
+def moment(at: int) -> str:
+    """Return when a decision ends: a time, or a block where its contracts count those."""
+    return f"block {at}" if at < FIRST_TIME else datetime.fromtimestamp(at, UTC).isoformat(" ")
+
+
+def until(at: int) -> dict[str, Any]:
+    """Return the same for machines."""
+    return {"until_block" if at < FIRST_TIME else "until": at}
+
+
+def _text(value: object) -> Text:
+    """Return a value as it is: what stands in brackets is no colour."""
+    return value if isinstance(value, Text) else Text(str(value))
+
+
+def print_rows(title: str, rows: Iterable[tuple[str, object]]) -> None:
+    """Print names and values as two columns."""
+    table = Table(title=escape(title), show_header=False, box=None, title_justify="left")
+    table.add_column(style="bold")
+    table.add_column(overflow="fold")
+    for name, value in rows:
+        table.add_row(_text(name), _text(value))
+    print_out(table)
+
+
+def print_value(title: str, value: Mapping[str, object], *, as_json: bool) -> None:
+    """Print names and values: two columns for people, an object for machines."""
+    if as_json:
+        print_json(value)
+    else:
+        print_rows(title, value.items())
+
+
+def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
+    """Print a table with a header."""
+    table = Table(*columns, title=escape(title) or None, title_justify="left")
+    for row in rows:
+        table.add_row(*map(_text, row))
+    print_out(table)
+
+
+def print_sent(transactions: Sequence[str], title: str = "Sent") -> None:
+    """Print the hashes of transactions that a verb has sent."""
+    print_table(("transaction",), [(transaction,) for transaction in transactions], title)
+
+
+def address_of(text: str, where: str) -> bytes:
+    """Return the 20 bytes of an address.
+
+    Raises:
+        ConfigError: it is none, or is the zero address, or a letter of it was mistyped.
+    """
+    try:
+        return read_address(text)
+    except ValueError as error:
+        raise ConfigError(str(error), where=where, remedy="copy it again from the wallet") from None

@@ -1,0 +1,1 @@
+"""`keeper flow`: plan, check and run atomic cross-chain flows."""

@@ -1,0 +1,1 @@
+"""`keeper guard`: protect borrowing positions from liquidation."""

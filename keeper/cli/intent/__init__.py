@@ -1,0 +1,1 @@
+"""`keeper intent`: open and track ERC-7683 orders."""

@@ -1,0 +1,215 @@
+"""`keeper intent open | sign | open-for | status | escape | collect`: what must arrive, not how.
+
+    open      order.json ─▶ ERC-7683 order ─▶ id, fill instruction; with a key: approve and open
+    sign      the same, only signed; open-for: anybody opens it (keeper/cli/intent/gasless.py)
+    status    every order of the newest certified cut: open, filled, being settled, closed
+    escape    the input back, long after the deadline, when no quorum is left that could say so
+    collect   what a token would not send when an order was closed
+
+order.json: origin, input_token, input_amount, destination, output_token, output_amount, recipient
+(an address; or a 32-byte margin account, then the output is deposited into it), and a deadline:
+fill_within_s, or for an account health_ppm, the health that it must not fall below before.
+"""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from keeper.cli.common.onchain import ask, head_time, notes_of, read_secret, resumes, send
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_sent, print_table
+from keeper.cli.intent import gasless
+from keeper.cli.intent.order_file import asked, print_order, read_object, read_order, settler_of
+from keeper.common.errors import ConfigError
+from keeper.common.hex_input import read_address
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.contracts.order import OnchainOrder, Order, resolve
+from keeper.contracts.records.intents import OpenOrder, fills, orders
+from keeper.flows.certified_state import CertifiedState, load_state
+from keeper.flows.terms import read_token
+from keeper.settings import config, network
+from keeper.settings.keys import address_of
+from keeper.transactions.batch_sender import Send
+
+app = typer.Typer(no_args_is_help=True, help="ERC-7683 orders, settled by the keepers' seal.")
+
+app.command("sign")(gasless.sign)
+app.command("open-for")(gasless.open_for)
+
+GAS = 600_000
+
+
+@app.command("open")
+def open_order(
+    order: Annotated[Path, typer.Argument(help="JSON object of the order.")],
+    key: Annotated[Path, typer.Option(help="Key file of the user who gives the input.")],
+    home: Home = Path(),
+    dry: Annotated[bool, typer.Option(help="Only show what would be opened.")] = False,
+    as_json: JsonFlag = False,
+) -> None:
+    """Lock the input of an order on its origin."""
+    settings = config.load(home.resolve())
+    spec, row = network.load(settings.network_file), read_object(order)
+    origin, wanted = read_order(spec, row, str(order))
+    secret, settler = read_secret(key), settler_of(origin)
+    user = address_of(secret)
+    (nonce,) = ask(settings, origin.id, settler, "Intents", "nonces", user)
+    now = head_time(settings, origin.id)
+    begun = _begun(settings, settler, wanted, now)
+    if begun and not resumes(settings, origin.id, secret, _calls(settler, wanted, begun)):
+        begun = None
+    asked_for = begun or asked(home, row, wanted, now)
+    made = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=asked_for)
+    if begun and nonce:  # it may be open already, and have taken the number before
+        before = resolve(spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=begun)
+        (locked,) = ask(settings, origin.id, settler, "Intents", "orders", before.order_id)
+        made = before if int(locked[0], 16) else made
+    sent = [] if dry else send(settings, origin.id, secret, _calls(settler, wanted, asked_for))
+    print_order(made, sent, as_json)
+
+
+def _begun(settings: config.Config, settler: bytes, order: Order, now: int) -> OnchainOrder | None:
+    """Return this very order where an earlier try has left it under way, with its deadline."""
+    for to, data in notes_of(settings).calls():
+        deadline = int.from_bytes(data[36:68], "big")
+        found = OnchainOrder(deadline, order.encode())
+        if to == settler and now < deadline < 1 << 32 and data == _opening(found):
+            return found
+    return None
+
+
+def _opening(asked: OnchainOrder) -> bytes:
+    struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
+    return encode_call("Intents", "open", struct)
+
+
+def _calls(settler: bytes, order: Order, asked: OnchainOrder) -> list[Send]:
+    return [
+        Send(
+            order.input_token,
+            encode_call("DevToken", "approve", settler, order.input_amount),
+            gas=200_000,
+        ),
+        Send(settler, _opening(asked), gas=800_000),
+    ]
+
+
+def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
+    """Return every order of the certified tables, by origin and id."""
+    delivered = {
+        spec.id: fills(spec, state.tables[spec.id])
+        for spec in state.spec.chains
+        if spec.id in state.tables
+    }
+    flying = {
+        decision.fields[0]: decision.kind
+        for decision in state.book.outstanding
+        if decision.kind in ("Filled", "Unfilled")
+    }
+    return [
+        {
+            "order": order.id,
+            "origin": order.origin,
+            "destination": order.destination,
+            "user": order.user,
+            "input_amount": order.input_amount,
+            "output_amount": order.amount,
+            "fill_deadline": order.fill_deadline,
+            "state": _state(order, delivered.get(order.destination, {}), flying),
+        }
+        for spec in state.spec.chains
+        if spec.id in state.tables
+        for order in orders(spec, state.tables[spec.id], closed=True)
+    ]
+
+
+def _state(
+    order: OpenOrder, delivered: Mapping[tuple[bytes, bytes], bytes], flying: Mapping[Any, str]
+) -> str:
+    filled = (order.id, order.data_hash) in delivered
+    if order.closed:
+        return "filled and paid" if filled else "refunded"
+    if order.id in flying:
+        return "paying the filler" if filled else "refunding"
+    return "filled" if filled else "open"
+
+
+@app.command()
+def escape(
+    name: Annotated[str, typer.Argument(help="An order's id, or how it begins.")],
+    key: Annotated[Path, typer.Option(help="Key file of whoever pays the gas.")],
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Give an order's input back to its user; the settler refuses until days after the deadline."""
+    state = load_state(home)
+    found = [row for row in orders_of(state) if row["order"].hex().startswith(_prefix(name))]
+    if not name or len(found) != 1:
+        raise ConfigError(
+            f"{len(found)} orders begin with {name!r}", where="ORDER", remedy="keeper intent status"
+        )
+    origin = state.spec.chain(found[0]["origin"])
+    call = Send(settler_of(origin), encode_call("Intents", "escape", found[0]["order"]), gas=GAS)
+    _sent(send(config.load(home.resolve()), origin.id, read_secret(key), [call]), as_json)
+
+
+@app.command()
+def collect(
+    who: Annotated[str, typer.Argument(help="Whom a settler owes something, an address.")],
+    chain: Annotated[int, typer.Option(help="The settler's chain.")],
+    token: Annotated[str, typer.Option(help="Its symbol or address.")],
+    key: Annotated[Path | None, typer.Option(help="Key file of whoever pays the gas.")] = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Send what a token refused when an order was closed; without a key, show how much it is."""
+    settings = config.load(home.resolve())
+    try:
+        spec = network.load(settings.network_file).chain(ChainId(chain))
+        owner, asset, settler = read_address(who), read_token(spec, token), settler_of(spec)
+    except (KeyError, ValueError) as error:
+        raise ConfigError(f"cannot collect: {error}", where="WHO, --chain or --token") from error
+    (owed,) = ask(settings, spec.id, settler, "Intents", "owed", owner, asset)
+    if key is None:
+        if as_json:
+            print_json({"owed": owed})
+            return
+        print_rows("Owed", [("amount", owed)])
+        return
+    if not owed:
+        raise ConfigError("nothing is owed", where=f"chain {chain}")
+    call = Send(settler, encode_call("Intents", "collect", owner, asset), gas=GAS)
+    _sent(send(settings, spec.id, read_secret(key), [call]), as_json)
+
+
+def _prefix(name: str) -> str:
+    return name.removeprefix("0x").lower()
+
+
+def _sent(sent: list[str], as_json: bool) -> None:
+    if as_json:
+        print_json({"transactions": sent})
+        return
+    print_sent(sent)
+
+
+@app.command()
+def status(
+    name: Annotated[str, typer.Argument(help="How the id begins; every order if empty.")] = "",
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Show orders of the newest certified cut."""
+    rows = orders_of(load_state(home))
+    found = [row for row in rows if row["order"].hex().startswith(_prefix(name))]
+    if name and not found:
+        raise ConfigError(f"no order begins with {name!r}", where="ORDER")
+    if as_json:
+        print_json(found)
+        return
+    columns = ("order", "from", "to", "gives", "for", "fill until", "state")
+    names = ("origin", "destination", "input_amount", "output_amount", "fill_deadline", "state")
+    cells = [(row["order"].hex()[:16], *(row[name] for name in names)) for row in found]
+    print_table(columns, cells, "Orders")

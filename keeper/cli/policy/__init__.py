@@ -1,0 +1,1 @@
+"""`keeper policy`: write, check, backtest and promote policies."""

@@ -1,0 +1,216 @@
+"""`keeper policy`: write, check, backtest and promote policies; each verb has `--json`.
+
+new ─▶ check ─▶ backtest ─▶ shadow ─▶ promote off → shadow → dry → live
+                    ▲ convert            ▲ explain reads what the node recorded
+"""
+
+from dataclasses import asdict
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Annotated
+
+import trio
+import typer
+from rich.text import Text
+
+from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.policy import backtest, convert, records
+from keeper.cli.policy.options import (
+    ConfigFile,
+    DataOption,
+    DatesOption,
+    DecimalOption,
+    MarketOption,
+    PolicyName,
+    SkipBad,
+    plain_errors,
+    read_config,
+    reading,
+    with_progress,
+)
+from keeper.cli.policy.promote import promote_home
+from keeper.settings.config import load
+from policies.api import Kind, MarketView
+from policies.authoring import check as checks
+from policies.authoring import sample_views, scaffold
+from policies.backtest import runner as backtests
+from policies.backtest.recorded import is_recorded
+from policies.data.series import Reading
+from policies.data.sources import as_record
+from policies.records.pretty import views_in
+from policies.sandbox import discovery
+from policies.sandbox.host import PolicySpec
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="Write, check, backtest and promote policies.",
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+
+
+def views_for(
+    record: Path | None, data: Path | str = "", how: Reading | None = None
+) -> list[MarketView]:
+    """Return views to check a policy on: a node's, a converted record's, or a built-in crash."""
+    if record is None:
+        return sample_views.crash()
+    with as_record(str(record), how, data=data) as path:
+        node = is_recorded(path)
+        every = 1 if node else max(1, backtests.count_ticks(path) // 100)
+        views = list(islice(views_in(path), 0, 200 if node else None, every))
+    if len(views) < 2:
+        raise ValueError(f"{record}: has {len(views)} views; a check needs two")
+    return views
+
+
+@app.command()
+def new(
+    name: Annotated[str, typer.Argument(help="Lower-case Python name, such as half_close.")],
+    kind: Annotated[Kind, typer.Option(help="What it decides about.")] = Kind.LIQUIDATION,
+    folder: Annotated[Path, typer.Option(help="Where to make it.")] = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Write a package with a working policy, a test, a configuration and a README."""
+    with plain_errors():
+        files = scaffold.write(folder, name, kind)
+    title = "".join(part.capitalize() for part in name.split("_"))
+    target = f"{folder / name / name}.py:{title}"
+    if as_json:
+        print_json({"files": [str(file) for file in files], "policy": target})
+        return
+    print_rows(f"made {folder / name}", [(file.name, file) for file in files])
+    console().print(f"next: keeper policy check {target}")
+
+
+@app.command(name="list")
+def list_policies(as_json: JsonFlag = False) -> None:
+    """List installed policies; none of their code is run here."""
+    found = discovery.installed()
+    if as_json:
+        print_json([asdict(finding) for finding in found])
+        return
+    rows = [
+        (finding.name, finding.target, f"{finding.distribution} {finding.version}")
+        for finding in found
+    ]
+    print_table(("name", "target", "from"), rows)
+
+
+@app.command()
+def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
+    """Show what a policy is and what an operator may set."""
+    with plain_errors():
+        _, target = discovery.resolve(policy)
+        about = discovery.describe(target)
+    if as_json:
+        print_json(about)
+        return
+    print_rows(
+        policy, [(key, about[key]) for key in ("summary", "kind", "api", "budget_ms", "mem_mb")]
+    )
+    rows = [
+        (
+            field,
+            entry.get("default", "required"),
+            f"{entry.get('minimum', '')} .. {entry.get('maximum', '')}".strip(" ."),
+            "live" if entry.get("updatable") else "restart",
+            entry.get("description", ""),
+        )
+        for field, entry in discovery.fields_of(about["schema"]).items()
+    ]
+    print_table(("field", "default", "range", "changes", "meaning"), rows)
+
+
+@app.command()
+def check(
+    policy: PolicyName,
+    config: ConfigFile = None,
+    record: Annotated[
+        Path | None, typer.Option(help="Record, price file or named day to take views from.")
+    ] = None,
+    data: DataOption = Path(),
+    market: MarketOption = "",
+    decimal: DecimalOption = None,
+    dates: DatesOption = None,
+    skip_bad: SkipBad = False,
+    budget_ms: Annotated[int, typer.Option(help="Budget to hold; 0 is the policy's own.")] = 0,
+    as_json: JsonFlag = False,
+) -> None:
+    """Check that a policy is pure, blind to the future, quick and described.
+
+    Ends with status 1 when it is not.
+    """
+    with plain_errors():
+        spec = discovery.spec_of(policy, read_config(config), budget_ms)
+        views = views_for(record, data, reading(market, decimal, dates, skip_bad))
+        about = discovery.describe(spec.target)
+        found = with_progress(
+            len(views),
+            as_json,
+            lambda step: trio.run(
+                checks.check_policy,
+                spec,
+                views,
+                about["schema"],
+                step,
+            ),
+        )
+    if found.prints:
+        typer.echo(f"printed by {policy}:\n{found.prints.rstrip()}", err=True)
+    if as_json:
+        print_json({**asdict(found), "ok": found.ok})
+    else:
+        marks = {True: Text("ok", "green"), False: Text("FAILED", "red"), None: "-"}
+        print_table(
+            ("check", "", "finding"),
+            [(finding.name, marks[finding.ok], finding.detail) for finding in found.findings],
+        )
+        console().print(
+            f"{found.views} views, boot {found.boot_ms:.0f} ms,"
+            f" p50 {found.p50_us} µs, p99 {found.p99_us} µs"
+        )
+    if not found.ok:
+        raise typer.Exit(1)
+
+
+app.command()(convert.convert)
+app.command()(backtest.backtest)
+app.command()(backtest.sweep)
+app.command()(backtest.days)
+app.command(name="rivals")(backtest.rivals_of)
+app.command(name="replay")(records.replay_)
+app.command()(records.shadow)
+app.command()(records.explain)
+app.command()(records.tasks)
+app.command()(records.view)
+app.command()(records.drill)
+
+
+@app.command()
+def promote(
+    policy: PolicyName,
+    home: Annotated[Path, typer.Option(help="Home of the node.")],
+    to: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
+    as_json: JsonFlag = False,
+) -> None:
+    """Set a node's policy and move it one rung: off → shadow → dry → live.
+
+    Going up one rung at a time is enforced, and beyond shadow the checks must pass first; going
+    down is always allowed. The node reads its configuration when it starts.
+    """
+    with plain_errors():
+        _, target = discovery.resolve(policy)
+        if ".py:" in policy:
+            policy = target  # the node looks for it from another folder
+        kind = discovery.describe(target)["kind"]
+        found = promote_home(home, kind, policy, to, partial(_fault, policy, home, kind))
+    print_json(found) if as_json else print_rows(f"{policy} at {home}", list(found.items()))
+
+
+def _fault(policy: str, home: Path, kind: str) -> str:
+    """Return the first check that a policy fails as the node would run it, or an empty text."""
+    spec: PolicySpec = discovery.spec_of(policy, load(home).settings_of(kind))
+    schema_of = discovery.describe(spec.target)["schema"]
+    found = trio.run(checks.check_policy, spec, views_for(None), schema_of).findings
+    return next((f"{one.name}: {one.detail}" for one in found if not one.ok), "")

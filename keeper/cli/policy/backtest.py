@@ -1,0 +1,310 @@
+"""`keeper policy backtest | sweep | days | rivals`: what policies would have earned, and how."""
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.policy.options import (
+    ConfigFile,
+    DataOption,
+    DatesOption,
+    DecimalOption,
+    MarketOption,
+    SkipBad,
+    plain_errors,
+    print_prints,
+    read_config,
+    reading,
+    with_progress,
+)
+from policies.backtest import recorded, report, rivals
+from policies.backtest import sweep as search
+from policies.backtest.notebook import run
+from policies.backtest.trial import Settings
+from policies.data import datasets as named
+from policies.data import export as tabular
+from policies.sandbox.discovery import spec_of
+
+MICRO = 1_000_000
+RivalsOption = Annotated[
+    str,
+    typer.Option(help="one: bids --rival-ppm; crowd: a spread of three; or a JSON file of them."),
+]
+ClusterOption = Annotated[
+    str,
+    typer.Option("--on", help="Ray cluster to run on, ray://HOST:10001; `ray` starts one here."),
+]
+
+
+def _named(context: typer.Context, name: str) -> str:
+    """Let --scenario stand for the record, which is otherwise needed."""
+    if name:
+        context.default_map = {**(context.default_map or {}), "record": name}
+    return name
+
+
+ScenarioOption = Annotated[
+    str,
+    typer.Option(
+        "--scenario",
+        is_eager=True,
+        callback=_named,
+        help="A named day instead of a record; `keeper policy days` lists them.",
+    ),
+]
+AccountsOption = Annotated[
+    str,
+    typer.Option(
+        "--accounts",
+        help="A file with your own: CSV, JSON, or a node's record; or how many to open.",
+    ),
+]
+
+
+def backtest(
+    record: Annotated[
+        Path, typer.Argument(help="A record of a node or of `convert`, or any price file.")
+    ],
+    policy: Annotated[
+        str, typer.Option(help="Policy to test; settings may follow: closer@min_profit=0.")
+    ] = "liquidation",
+    versus: Annotated[
+        list[str] | None, typer.Option("--vs", help="Others to set beside it; repeat.")
+    ] = None,
+    scenario: ScenarioOption = "",
+    data: DataOption = Path(),
+    accounts: AccountsOption = "0",
+    market: MarketOption = "",
+    decimal: DecimalOption = None,
+    dates: DatesOption = None,
+    skip_bad: SkipBad = False,
+    config: ConfigFile = None,
+    delay: Annotated[int, typer.Option(min=1, help="Ticks from a bid to its execution.")] = 2,
+    rival_ppm: Annotated[
+        int, typer.Option(min=0, max=1_000_000, help="Share the rival bids.")
+    ] = 500_000,
+    others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "one",
+    no_show_ppm: Annotated[int, typer.Option(min=0, max=1_000_000, help="Awards missed.")] = 0,
+    seed: Annotated[int, typer.Option(help="Seed of rivals and missed awards.")] = 1,
+    seeds: Annotated[
+        int, typer.Option(min=1, help="Worlds to try; the mean is shown with its error.")
+    ] = 1,
+    funds: Annotated[int, typer.Option(min=0, help="Own funds in USD; 0: the record's.")] = 0,
+    desk: Annotated[
+        str, typer.Option(help="Venue of a node's record; none: the network's own tasks.")
+    ] = "",
+    html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
+    export: Annotated[
+        Path | None,
+        typer.Option(help="Write every close, and every decision beside it: .csv or .parquet."),
+    ] = None,
+    as_json: JsonFlag = False,
+) -> None:
+    """Run policies over a record: executed, profit after costs, bad debt left, regret.
+
+    A converted record is a world that answers, with rivals that bid. A node's record is what
+    happened: a policy wins what it would have won against the bids that were revealed.
+    """
+    settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * MICRO)
+    with plain_errors():
+        if export is not None:
+            tabular.check_path(export)
+        if html is not None and not html.parent.is_dir():
+            raise FileNotFoundError(2, "there is no such folder", str(html.parent))
+        if html is not None and html.is_dir():
+            raise IsADirectoryError(21, "the report needs the name of a file", str(html))
+        specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
+        found = with_progress(
+            None,
+            as_json,
+            lambda step: run(
+                scenario or record,
+                *specs,
+                rivals=others,
+                seeds=seeds,
+                settings=settings,
+                decisions=export is not None,
+                how=reading(market, decimal, dates, skip_bad),
+                data=data,
+                accounts=accounts,
+                desk=desk,
+                progress=step,
+            ),
+        )
+        if html is not None:
+            html.write_text(found.page(), encoding="utf-8")
+        if export is not None:
+            found.save(export)
+            tabular.save(found.decisions, _beside(export))
+    print_prints(found.scores)
+    if as_json:
+        print_json(found.as_json())
+        return
+    firsts = [score[0] for score in found.scores]
+    title = f"{found.source}: {report.how(firsts[0], found.settings)}; money in USD"
+    print_table(
+        ("", *(first.policy for first in firsts)), report.rows(found.scores, found.settings), title
+    )
+    for first in firsts:
+        console().print(
+            f"{first.policy} decided in {first.decide_p50_us} µs (p50),"
+            f" {first.decide_p99_us} µs (p99)"
+        )
+    for hint in (*found.notes, *report.hints(found.scores, found.settings)):
+        console().print(hint)
+    if html is not None:
+        console().print(f"report: {html}")
+    if export is not None:
+        console().print(f"closes: {export}, decisions: {_beside(export)}")
+
+
+def _beside(export: Path) -> Path:
+    return export.with_name(f"{export.stem}-decisions{export.suffix}")
+
+
+def sweep(
+    record: Annotated[Path, typer.Argument(help="A record of `convert`, or any price file.")],
+    choices: Annotated[
+        list[str],
+        typer.Option("--set", help="NAME=1,2,3 or NAME=FROM..TO..STEP; repeat."),
+    ],
+    policy: Annotated[str, typer.Option(help="Policy whose settings are tried.")] = "closer",
+    scenario: ScenarioOption = "",
+    data: DataOption = Path(),
+    accounts: AccountsOption = "0",
+    market: MarketOption = "",
+    decimal: DecimalOption = None,
+    dates: DatesOption = None,
+    skip_bad: SkipBad = False,
+    draw: Annotated[
+        int, typer.Option("--random", min=0, help="Draw so many combinations; 0: try all.")
+    ] = 0,
+    seeds: Annotated[int, typer.Option(min=1, help="Worlds per combination.")] = 1,
+    stretches: Annotated[
+        int,
+        typer.Option(
+            "--walk-forward",
+            min=1,
+            help="Parts of the record: the best on one is tried on the next.",
+        ),
+    ] = 1,
+    others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "crowd",
+    seed: Annotated[int, typer.Option(help="Of what is drawn, and of the first world.")] = 1,
+    at_once: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one a core.")] = 0,
+    on: ClusterOption = "",
+    out: Annotated[
+        Path | None,
+        typer.Option(help="Write a row per run, .csv or .parquet; a sweep with it can be resumed."),
+    ] = None,
+    top: Annotated[int, typer.Option(min=1, help="How many of the best to show.")] = 10,
+    as_json: JsonFlag = False,
+) -> None:
+    """Try many settings of a policy, over all cores or a cluster, and show what earns most."""
+    with plain_errors():
+        found = with_progress(
+            None,
+            as_json,
+            lambda step: search.sweep(
+                scenario or record,
+                policy,
+                [search.choice_of(choice) for choice in choices],
+                draw=draw,
+                seeds=seeds,
+                stretches=stretches,
+                rivals=others,
+                settings=Settings(seed=seed),
+                how=reading(market, decimal, dates, skip_bad),
+                data=data,
+                accounts=accounts,
+                out=out,
+                on=on,
+                at_once=at_once,
+                progress=lambda done, every: step("runs", done, every),
+            ),
+        )
+    best, forward = found.best()[:top], found.forward()
+    if as_json:
+        print_json({"runs": len(found.rows), "best": best, "forward": forward})
+        return
+    print_table(
+        (*found.names, "runs", "net profit", "deepest fall", "awards won", "bad debt"),
+        [
+            (
+                *(row[name] for name in found.names),
+                row["runs"],
+                report.money(row["net"]),
+                report.money(row["drawdown"]),
+                report.share(row["win_ppm"]),
+                report.money(row["bad_debt"]),
+            )
+            for row in best
+        ],
+        f"{len(found.rows)} runs of {policy}; means in USD",
+    )
+    if forward:
+        print_table(
+            ("part", *found.names, "earned there", "best possible there"),
+            [
+                (
+                    row["stretch"] + 1,
+                    *(row[name] for name in found.names),
+                    report.money(row["net"]),
+                    report.money(row["best"]),
+                )
+                for row in forward
+            ],
+            "the best settings of each part, on the next",
+        )
+    if out is not None:
+        console().print(f"all runs: {out}")
+
+
+def days(
+    save: Annotated[str, typer.Option(help="Write the prices of this one as CSV.")] = "",
+    out: Annotated[Path, typer.Option(help="Where to.")] = Path("series.csv"),
+    data: DataOption = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """List the days that `--scenario` knows, or write the prices of one."""
+    if save:
+        with plain_errors():
+            named.save_day(save, out, data)
+        facts: dict[str, Any] = {"scenario": save, "prices": str(out)}
+        print_json(facts) if as_json else print_rows("written", list(facts.items()))
+        return
+    rows = [(name, day.about) for name, day in named.DAYS.items()]
+    if as_json:
+        print_json([{"name": name, "about": about} for name, about in rows])
+    else:
+        print_table(("name", "what happened"), rows)
+
+
+def rivals_of(
+    record: Annotated[Path, typer.Argument(help="Record of a node.")],
+    out: Annotated[Path | None, typer.Option(help="Write them for `backtest --rivals`.")] = None,
+    as_json: JsonFlag = False,
+) -> None:
+    """Fit rivals to the bids that a node heard: what share, how late, how often."""
+    with plain_errors():
+        found = rivals.fit(record, recorded.best_of)
+        text = rivals.written(found)
+        if out is not None:
+            out.write_text(text, encoding="utf-8")
+    if as_json:
+        print_json(rivals.plain(found))
+        return
+    print_table(
+        ("rival", "bids", "give or take", "waits at most", "misses"),
+        [
+            (
+                rival.name,
+                report.share(rival.share_ppm),
+                report.share(rival.spread_ppm),
+                f"{rival.delay} views",
+                report.share(rival.missed_ppm),
+            )
+            for rival in found
+        ],
+    )

@@ -1,0 +1,70 @@
+"""`keeper policy convert`: price files in, one record for backtests out."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
+from keeper.cli.policy.options import (
+    DatesOption,
+    DecimalOption,
+    MarketOption,
+    SkipBad,
+    plain_errors,
+    reading,
+)
+from policies.data import convert as converter
+from policies.data.series import read
+from policies.data.sources import notes_in, own_or_count
+from policies.records.format import head_of
+
+
+def convert(
+    series: Annotated[
+        Path, typer.Argument(help="Prices: CSV, packed or not, or parquet; see docs/workbench.md.")
+    ],
+    out: Annotated[Path, typer.Argument(help="Record to write.")],
+    accounts: Annotated[int, typer.Option(help="How many accounts to open.")] = 200,
+    seed: Annotated[int, typer.Option(help="Seed of their sizes and leverage.")] = 1,
+    step_s: Annotated[int, typer.Option(min=1, help="Seconds between two views.")] = 10,
+    own: Annotated[
+        Path | None,
+        typer.Option(help="Open your own instead: a CSV, JSON, or a node's record."),
+    ] = None,
+    also: Annotated[
+        list[Path] | None, typer.Option(help="More files: other markets, or later days; repeat.")
+    ] = None,
+    market: MarketOption = "",
+    decimal: DecimalOption = None,
+    dates: DatesOption = None,
+    skip_bad: SkipBad = False,
+    as_json: JsonFlag = False,
+) -> None:
+    """Make a record for backtests out of price series.
+
+    Rows may come in any order and twice; gaps are cut out. What was mended is said.
+    """
+    how = reading(market, decimal, dates, skip_bad)
+    with plain_errors():
+        files = (series, *(also or ()))
+        found = converter.joined([series for file in files for series in read(file, how)])
+        opened = own_or_count(own or accounts, how.decimal)
+        if not opened:
+            raise ValueError("a backtest needs an account at least")
+        ticks = converter.write(found, out, opened, seed, step_s * 1000, series.name)
+    notes = notes_in(out)
+    facts = {
+        "record": str(out),
+        "markets": [series.market for series in found],
+        "ticks": ticks,
+        "accounts": head_of(out)["accounts"],
+        "bytes": out.stat().st_size,
+    }
+    if as_json:
+        print_json({**facts, "notes": notes})
+        return
+    shown = {**facts, "markets": ", ".join(series.market for series in found)}
+    print_rows("record", list(shown.items()))
+    for note in notes:
+        console().print(note)

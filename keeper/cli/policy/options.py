@@ -1,0 +1,109 @@
+"""What the verbs of `keeper policy` share: arguments, plain errors, progress."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, Any, Literal, Protocol, TypeVar
+
+import typer
+from rich.progress import Progress
+
+from keeper.cli.common.output import console
+from keeper.common.errors import ConfigError, LocalError
+from policies.backtest.score import Score
+from policies.data.series import Reading
+from policies.records.format import RecordError
+from policies.sandbox.discovery import read_settings
+from policies.sandbox.host import PolicyFault
+
+T = TypeVar("T")
+
+
+class Step(Protocol):
+    """Told how far something is, and of how much where that is known."""
+
+    def __call__(self, label: str, done: int, all_of: int | None = None, /) -> None:
+        """Show it."""
+        ...
+
+
+PolicyName = Annotated[
+    str, typer.Argument(help="An installed name, module:Class, or path/to/file.py:Class.")
+]
+ConfigFile = Annotated[
+    Path | None, typer.Option("--config", help="JSON or TOML file with the policy's settings.")
+]
+DataOption = Annotated[
+    Path,
+    typer.Option("--data", help="Folder with the files of real days, which you have saved."),
+]
+MarketOption = Annotated[
+    str,
+    typer.Option(
+        "--market", help="What the file is of, such as BTC-USD; or the one to take of many."
+    ),
+]
+DecimalOption = Annotated[
+    Literal["point", "comma"] | None,
+    typer.Option("--decimal", help="How fractions are written."),
+]
+DatesOption = Annotated[
+    Literal["day-first", "month-first"] | None,
+    typer.Option("--dates", help="How 3/4/2024 is meant."),
+]
+SkipBad = Annotated[
+    bool, typer.Option("--skip-bad", help="Leave out rows without a price or a time.")
+]
+
+
+def reading(market: str, decimal: str | None, dates: str | None, skip_bad: bool) -> Reading:
+    """Return how a price file is to be read."""
+    return Reading(market, decimal or "", dates or "", skip_bad)
+
+
+@contextmanager
+def plain_errors() -> Iterator[None]:
+    """Turn what a plug-in, a record or a name did wrong into one line with a remedy."""
+    try:
+        yield
+    except PolicyFault as fault:
+        raise LocalError(f"the policy failed: {fault}") from fault
+    except RecordError as error:
+        raise LocalError(str(error)) from error
+    except OSError as error:
+        where = str(error.filename or "")
+        raise ConfigError(error.strerror or str(error), where=where) from error
+    except (LookupError, ValueError) as error:
+        raise ConfigError(str(error)) from error
+
+
+def read_config(path: Path | None) -> dict[str, Any]:
+    """Return a policy's configuration from a JSON or TOML file, or an empty one."""
+    return {} if path is None else read_settings(path)
+
+
+def with_progress(total: int | None, as_json: bool, work: Callable[[Step], T]) -> T:
+    """Run `work`, showing progress and time left on stderr unless a machine reads.
+
+    `total` is how far it goes where a step does not say so itself.
+    """
+    if as_json:
+        return work(lambda _label, _done, _total=None: None)
+    bars: dict[str, Any] = {}
+    with Progress(
+        *Progress.get_default_columns(), console=console(err=True), transient=True
+    ) as shown:
+
+        def step(label: str, done: int, all_of: int | None = None) -> None:
+            if label not in bars:
+                bars[label] = shown.add_task(label, total=all_of or total)
+            shown.update(bars[label], completed=done)
+
+        return work(step)
+
+
+def print_prints(scores: Sequence[Sequence[Score]]) -> None:
+    """Show on stderr what policies printed, so that it never mixes with the result."""
+    for first, *_ in scores:
+        if first.prints:
+            typer.echo(f"printed by {first.policy}:\n{first.prints.rstrip()}", err=True)

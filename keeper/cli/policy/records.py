@@ -1,0 +1,390 @@
+"""`keeper policy` over records and copies: backtest, replay, shadow, explain, drill.
+
+a converted series ─▶ backtest            a node's record ─▶ backtest, replay, shadow, explain
+a copy of its chains ─▶ drill
+"""
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import asdict
+from functools import partial
+from itertools import groupby, islice
+from pathlib import Path
+from typing import Annotated, Any
+
+import structlog
+import trio
+import typer
+from rich.pretty import pretty_repr
+
+from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
+from keeper.cli.policy.options import (
+    ConfigFile,
+    DataOption,
+    DatesOption,
+    DecimalOption,
+    MarketOption,
+    PolicyName,
+    SkipBad,
+    Step,
+    plain_errors,
+    read_config,
+    reading,
+    with_progress,
+)
+from keeper.common.errors import ConfigError
+from keeper.devnet.drill.report import Drill
+from keeper.settings.config import load as load_config
+from keeper.settings.network import load as load_network
+from policies.api import Decision
+from policies.backtest import report
+from policies.backtest.recorded import need_decisions
+from policies.data.sources import as_record
+from policies.records import replay
+from policies.records.format import Decided, Entry, RecordReader, files_in
+from policies.records.pretty import readable, views_in
+from policies.sandbox import discovery
+from policies.sandbox.host import PolicySpec
+
+
+def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[Step], Drill]:
+    """Return the drill of a node's network."""
+    from keeper.devnet.drill import network as drills
+
+    loaded = load_config(home)
+    network = load_network(loaded.network_file)
+    endpoints = {chain.id: loaded.endpoints[chain.id][0] for chain in network.chains}
+    parent = drills.newest_of(loaded.store_file)
+    return lambda step: trio.run(
+        partial(drills.drill, network, endpoints, spec, cache, parent, step)
+    )
+
+
+def drill_pool(
+    rpc: str,
+    chain: int,
+    contracts: tuple[str, str, str],
+    token: list[str],
+    falls: str,
+    from_block: int,
+    spec: PolicySpec,
+    cache: Path,
+) -> Callable[[Step], Drill]:
+    """Return the drill of an Aave v3 pool."""
+    from keeper.devnet.drill import aave as drills
+
+    if not rpc:
+        raise ValueError("name a node with --home, or an Aave v3 pool with --rpc and --pool")
+    tokens = {}
+    for one in token:
+        name, _, address = one.partition("=")
+        if not name or not address:
+            raise ValueError(f"{one!r} is no reserve; write --token SYMBOL=ADDRESS")
+        tokens[name] = address
+    target = drills.target_of(rpc, chain, contracts, tokens, falls, from_block)
+    return lambda step: trio.run(partial(drills.drill, target, spec, cache, step))
+
+
+def follow(record: Path, seconds: float) -> Iterator[Entry]:
+    """Yield a record's entries, and those a node appends until `seconds` have passed."""
+    until = time.monotonic() + seconds
+    newest, seen = "", 0
+    while True:
+        for file in files_in(record):  # a node begins new ones, and drops the oldest
+            if file.name < newest:
+                continue
+            newest, seen = file.name, seen if file.name == newest else 0
+            for entry in islice(RecordReader(file), seen, None):
+                seen += 1
+                yield entry
+        if time.monotonic() >= until:
+            return
+        time.sleep(min(0.5, max(0.0, until - time.monotonic())))
+
+
+def drill(
+    home: Annotated[
+        Path | None, typer.Option(help="Node whose network is copied; or name an Aave pool below.")
+    ] = None,
+    policy: Annotated[str, typer.Option(help="Policy to drill.")] = "liquidation",
+    config: ConfigFile = None,
+    rpc: Annotated[str, typer.Option(help="Endpoint of the pool's chain.")] = "",
+    chain: Annotated[int, typer.Option(help="Id of that chain.")] = 1,
+    pool: Annotated[str, typer.Option(help="Aave v3 Pool.")] = "",
+    data: Annotated[str, typer.Option(help="Aave v3 protocol data provider.")] = "",
+    oracle: Annotated[str, typer.Option(help="Aave v3 oracle.")] = "",
+    token: Annotated[
+        list[str] | None, typer.Option(help="SYMBOL=ADDRESS of a reserve; repeat.")
+    ] = None,
+    falls: Annotated[str, typer.Option(help="Symbol of the collateral whose price falls.")] = "",
+    from_block: Annotated[int, typer.Option(help="Look for borrowers from here.")] = 0,
+    cache: Annotated[Path, typer.Option(help="Where the local chain's binary is kept.")] = Path(
+        ".cache/anvil"
+    ),
+    as_json: JsonFlag = False,
+) -> None:
+    """Make every account liquidatable on a local copy, and liquidate each.
+
+    With --home the whole network of a node is copied, and prices move down and up until every
+    position was closed through a certified award. With --rpc and --pool it is one Aave v3 pool,
+    whose collateral falls. Nothing is sent to what was copied. Ends with status 1 when an account
+    was not liquidated.
+    """
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+    with plain_errors():
+        spec = discovery.spec_of(policy, read_config(config), budget_ms=5_000)
+        if home is not None:
+            work = drill_network(home, spec, cache)
+        else:
+            work = drill_pool(
+                rpc, chain, (pool, data, oracle), token or [], falls, from_block, spec, cache
+            )
+        found = with_progress(None, as_json, work)
+    if as_json:
+        print_json(found.as_json())
+    else:
+        rows = [
+            (
+                line.account,
+                "yes" if line.liquidated else "NO",
+                line.closes,
+                report.money(line.realised),
+                line.why,
+            )
+            for line in found.lines
+        ]
+        print_table(("account", "liquidated", "closes", "realised USD", "why"), rows)
+        console().print(f"{found.liquidated} of {found.accounts} accounts liquidated")
+    if not found.complete:
+        raise typer.Exit(1)
+
+
+def shadow(
+    policy: PolicyName,
+    record: Annotated[Path, typer.Argument(help="Record that a running node writes.")],
+    seconds: Annotated[float, typer.Option(min=0, help="How long to follow it.")] = 0.0,
+    config: ConfigFile = None,
+    as_json: JsonFlag = False,
+) -> None:
+    """Decide on a node's live snapshots without bond or key, and compare with the winners."""
+    with plain_errors():
+        spec = discovery.spec_of(policy, read_config(config))
+        need_decisions(record, awaited=seconds > 0)
+        found = trio.run(replay.compare, spec, follow(record, seconds))
+    if as_json:
+        print_json(asdict(found))
+        return
+    rows = [
+        ("views seen", found.views),
+        ("tasks it would bid on", found.bids),
+        ("awards given", found.awarded),
+        ("it would have won", found.would_win),
+        ("it would have lost", found.would_lose),
+        ("it did not bid on", found.unseen),
+        ("profit of those it would have won", f"{report.money(found.profit)} USD"),
+    ]
+    print_rows(f"{policy} in the shadow", rows)
+
+
+def replay_(
+    context: typer.Context,
+    record: Annotated[Path, typer.Argument(help="Record of a node, of this machine or another.")],
+    policy: Annotated[
+        str, typer.Option(help="Policy that decided, if not the one that the record names.")
+    ] = "liquidation",
+    config: ConfigFile = None,
+    desk: Annotated[str, typer.Option(help="Venue; none: the network's own tasks.")] = "",
+    as_json: JsonFlag = False,
+) -> None:
+    """Ask a policy everything a node asked it, and compare the decisions byte for byte.
+
+    Ends with status 1 at the first difference: another policy, another configuration, or one that
+    is not pure.
+    """
+    with plain_errors():
+        named = context.get_parameter_source("policy")
+        if named is None or named.name == "DEFAULT":
+            policy = _installed(replay.decider_of(record, desk), record)
+        spec = discovery.spec_of(policy, read_config(config))
+        found = trio.run(replay.replay, spec, record, desk)
+    facts = {**asdict(found), "same": not found.different}
+    if as_json:
+        print_json(facts)
+    else:
+        differ = len(found.different)
+        said = f"{differ} of {found.views} views differ" if differ else "every decision is the same"
+        console().print(f"{policy} over {found.views} views of {record}: {said}")
+        rows = [
+            (change.view, change.task.hex()[:12], change.then, change.now)
+            for change in found.changes
+        ]
+        if rows:
+            print_table(("view", "task", "then", "now"), rows[:20])
+    if found.different:
+        raise typer.Exit(1)
+
+
+def _installed(policy: str, record: Path) -> str:
+    """Return the policy that a record names, if it can be found by that name alone."""
+    try:
+        discovery.spec_of(policy)
+    except LookupError as error:
+        raise ConfigError(
+            f"{policy} decided, which is not installed here",
+            where=str(record),
+            remedy="say what it is with --policy: module:Class or path/to/file.py:Class",
+        ) from error
+    return policy
+
+
+def explain(
+    task: Annotated[str, typer.Argument(help="Task id in hex, or its first digits.")],
+    record: Annotated[Path, typer.Argument(help="Record of the node that decided, or its folder.")],
+    policy: Annotated[str | None, typer.Option(help="Ask this policy again and compare.")] = None,
+    config: ConfigFile = None,
+    as_json: JsonFlag = False,
+) -> None:
+    """Tell what was decided about a task, on which view, and what came of it."""
+    with plain_errors():
+        need_decisions(record)
+        found = replay.tasks_like(record, task)
+        if len(found) != 1:
+            raise ConfigError(
+                f"{len(found)} tasks start with {task!r}",
+                where=str(record),
+                remedy="give more of its digits; `keeper policy tasks` lists all"
+                if found
+                else "`keeper policy tasks` lists all",
+            )
+        story = replay.story_of(record, found[0])
+        again = None
+        if policy is not None:
+            spec = discovery.spec_of(policy, read_config(config))
+            desk = story.decisions[0][0].desk
+            again = trio.run(replay.replay, spec, record, desk, story.task)
+    if as_json:
+        print_json(_plain(story, again))
+        return
+    for line in _told(story):
+        console().print(line, highlight=False)
+    if again is not None:
+        console().print(_said_again(policy, story, again))
+
+
+def _said_again(policy: str | None, story: replay.Story, again: replay.Replay) -> str:
+    if all(entry.source == "fallback" for entry, _ in story.decisions):
+        return f"{policy} was not asked again: only the safe built-in had decided on it."
+    if not again.changes:
+        return f"Asked again, {policy} says the same."
+    return f"Asked again, {policy} says at view {again.changes[0].view}: {again.changes[0].now}"
+
+
+def _plain(story: replay.Story, again: replay.Replay | None) -> dict[str, Any]:
+    return {
+        "task": story.task,
+        "decisions": [_line(entry, decision) for entry, decision in story.decisions],
+        "views": [{"view": view, "hash": digest} for view, digest in story.views],
+        "bids": [bid.price for bid in story.bids],
+        "awards": [{"price": award.price, "ranks": list(award.ranks)} for award in story.awards],
+        "transactions": [sending.hash for sending in story.sent],
+        "receipts": [
+            {
+                "status": receipt.status,
+                "gas_used": receipt.gas_used,
+                "predicted": receipt.predicted,
+                "realised": receipt.realised,
+            }
+            for receipt in story.received
+        ],
+        "replay": None if again is None else asdict(again),
+    }
+
+
+def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
+    return {
+        "view": entry.view,
+        "by": entry.source,
+        "what": type(decision).__name__.lower(),
+        "why": decision.why,
+        "fault": entry.fault,
+    }
+
+
+def _told(story: replay.Story) -> Iterator[str]:
+    """Yield the story of a task in sentences; equal answers in a row are told once."""
+    yield f"Task {story.task.hex()}"
+    for said, group in groupby(story.decisions, key=lambda one: (one[0].source, one[1])):
+        entries = [entry for entry, _ in group]
+        first, last = entries[0].view, entries[-1].view
+        when = f"View {first}" if first == last else f"Views {first} to {last}"
+        yield f"{when}: {said[0]} {replay.sentence(said[1])}"
+        if entries[0].fault:
+            yield f"  because the policy had failed: {entries[0].fault}"
+    for who, price in dict.fromkeys((bid.bidder, bid.price) for bid in story.bids):
+        name = who.hex() or "this keeper"
+        yield f"Bid of {name}: {report.money(price)} USD"
+    for award in story.awards:
+        won = award.ranks[0].hex() if award.ranks else "nobody"
+        yield f"View {award.view}: awarded to {won} for {report.money(award.price)} USD"
+    for sent in story.sent:
+        yield f"Sent {sent.step} on chain {sent.chain}: 0x{sent.hash.hex()}"
+    for one in story.received:
+        ended = "went through" if one.status else "failed"
+        yield (
+            f"{one.step} {ended} with {one.gas_used:,} gas; predicted"
+            f" {report.money(one.predicted)} USD, realised {report.money(one.realised)}"
+        )
+
+
+def tasks(
+    record: Annotated[Path, typer.Argument(help="Record of a node, or its folder.")],
+    as_json: JsonFlag = False,
+) -> None:
+    """List every task a node decided on, for `explain`."""
+    with plain_errors():
+        found = replay.tasks_of(record)
+    if as_json:
+        print_json([asdict(listing) for listing in found])
+        return
+    print_table(
+        ("task", "view", "decisions", "the last", "award USD", "realised USD"),
+        [
+            (
+                listing.task.hex()[:12],
+                listing.first_view,
+                listing.decisions,
+                listing.last,
+                "-" if listing.price is None else report.money(listing.price),
+                "-" if listing.realised is None else report.money(listing.realised),
+            )
+            for listing in found
+        ],
+    )
+
+
+def view(
+    record: Annotated[Path, typer.Argument(help="A record, any price file, or a named day.")],
+    data: DataOption = Path(),
+    market: MarketOption = "",
+    decimal: DecimalOption = None,
+    dates: DatesOption = None,
+    skip_bad: SkipBad = False,
+    number: Annotated[int, typer.Option(min=0, help="Which view; 0: the first with a task.")] = 0,
+    as_json: JsonFlag = False,
+) -> None:
+    """Print one view as a policy is given it."""
+    how = reading(market, decimal, dates, skip_bad)
+    with plain_errors(), as_record(str(record), how, data=data) as path:
+        found = next(
+            (view for view in views_in(path) if (view.view == number if number else view.tasks)),
+            None,
+        )
+        if found is None:
+            what = f"view {number}" if number else "view with a task"
+            raise ConfigError(f"no {what}", where=str(record))
+    plain = readable(found)
+    if as_json:
+        print_json(plain)
+    else:
+        console().print(pretty_repr(plain, max_length=12, max_width=100), highlight=False)

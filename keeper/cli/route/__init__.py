@@ -1,0 +1,1 @@
+"""`keeper route`: quote routes and inspect bridges, pools and shipments."""

@@ -1,0 +1,65 @@
+"""`keeper route lanes`: the configured bridges' lanes as their contracts have them now."""
+
+from pathlib import Path
+
+import trio
+
+from keeper.bridges.port import UNBOUNDED, Bridge, LaneTerms
+from keeper.bridges.reader import read_lanes
+from keeper.bridges.settings import bridges_of
+from keeper.chain.evm.connect import over_all
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId, symbol_text
+from keeper.route.files import plain_lane
+from keeper.route.graph import Lane
+from keeper.settings import config, network
+
+
+def lanes(
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Ask every configured bridge what it takes now, and whether it is sound.
+
+    With --json this is a graph file for `keeper route quote --graph`.
+    """
+    settings = config.load(home.resolve())
+    where = str(settings.home / "keeper.toml")
+    spec = network.load(settings.network_file)
+    bridges = bridges_of(settings.bridges, spec.id, where)
+    if not bridges:
+        raise ConfigError(
+            "no bridges are configured", where=where, remedy="docs/routing.md shows a section"
+        )
+    joined = sorted({crossing.origin for bridge in bridges for crossing in bridge.crossings()})
+    missing = [chain for chain in joined if chain not in settings.endpoints]
+    if missing:
+        raise ConfigError(
+            f"no endpoint for chain {missing[0]}", where=where, remedy=f"add [chains.{missing[0]}]"
+        )
+    found = trio.run(_read, settings, bridges, joined)
+    if as_json:
+        print_json({"lanes": [plain_lane(lane) for lane, _ in found]})
+        return
+    names = [bridge.name for bridge in bridges for _ in bridge.crossings()]
+    rows = [(name, *_row(lane, terms)) for name, (lane, terms) in zip(names, found, strict=True)]
+    columns = ("bridge", "asset", "from", "to", "fee", "coin (wei)", "room", "p95", "state")
+    print_table(columns, rows, "Lanes")
+
+
+async def _read(
+    settings: config.Config, bridges: tuple[Bridge, ...], joined: list[ChainId]
+) -> tuple[tuple[Lane, LaneTerms], ...]:
+    endpoints = {chain: settings.endpoints[chain] for chain in joined}
+    return await over_all(endpoints, lambda chains: read_lanes(chains, bridges))
+
+
+def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:
+    room = "no limit" if lane.room >= UNBOUNDED else lane.room
+    fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed}"
+    state = f"cursed: {terms.fault}" if terms.fault else "sound"
+    return (
+        symbol_text(lane.asset), lane.origin, lane.destination, fee, terms.value, room,
+        f"{lane.p95_ms / 1000:g} s", state,
+    )  # fmt: skip

@@ -1,0 +1,132 @@
+"""`keeper snapshot`: look at certified views, prove an account, check a proof, bring decisions."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
+from keeper.cli.snapshot import bring
+from keeper.cli.status import fetch
+from keeper.common.errors import ConfigError
+from keeper.common.files import read_text
+from keeper.common.hex_input import read_bytes
+from keeper.common.store import Store
+from keeper.margin.proof import fault, loads
+from keeper.settings import config
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.seals import is_sealed
+from keeper.snapshot.summary import summary
+
+app = typer.Typer(no_args_is_help=True, help="Certified margin snapshots.")
+app.command("bring")(bring.bring)
+
+
+@app.command()
+def show(
+    view: Annotated[
+        int | None, typer.Argument(help="Which view; the newest sealed if not.")
+    ] = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Show one certified view: blocks it is cut at, totals, roots, decisions."""
+    settings = config.load(home.resolve())
+    if not settings.store_file.exists():
+        raise ConfigError(
+            "this home has no archive yet", where=str(settings.store_file), remedy="keeper run"
+        )
+    store = Store(settings.store_file, read_only=True)
+    try:
+        archive = Archive(store)
+        archived = archive.newest_sealed() if view is None else archive.get(view)
+    finally:
+        store.close()
+    if archived is None:
+        raise ConfigError(
+            "there is no such view here", where=str(settings.store_file), remedy="try another view"
+        )
+    value = summary(archived)
+    if as_json:
+        print_json(value)
+        return
+    plain = {
+        name: "0x" + item.hex() if isinstance(item, bytes) else item for name, item in value.items()
+    }
+    cut = {chain: ref["number"] for chain, ref in value["cut"].items()}
+    kinds = [decision["kind"] for decision in value["decisions"]]
+    counted = ", ".join(f"{kinds.count(kind)} {kind}" for kind in sorted(set(kinds))) or "none"
+    print_rows("Snapshot", (plain | {"cut": cut, "decisions": counted}).items())
+
+
+@app.command()
+def prove(
+    account: Annotated[str, typer.Argument(help="Account id, 0x and 64 hex digits.")],
+    home: Home = Path(),
+    out: Annotated[Path | None, typer.Option(help="Where to write the proof files.")] = None,
+    as_json: JsonFlag = False,
+) -> None:
+    """Prove what the newest sealed snapshot says of an account; needs the running node.
+
+    Writes ACCOUNT.state.proof.json, and ACCOUNT.watch.proof.json for an account near its limit.
+    """
+    settings = config.load(home.resolve())
+    try:
+        name = read_bytes(account, 32).hex()
+    except ValueError as error:
+        remedy = "the node's page and `keeper auction list --json` have whole ids"
+        raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
+    texts = fetch(settings.http.host, settings.http.port, f"/proof?id={name}")
+    if not texts:
+        raise ConfigError(
+            f"the newest sealed snapshot does not know account {account}",
+            where=f"http://{settings.http.host}:{settings.http.port}",
+            remedy="check the id, and whether the node is a member: `keeper status`",
+        )
+    folder = out or Path()
+    written = []
+    for text in texts:
+        fact = loads(text)
+        path = folder / f"{name[:12]}.{fact.tree}.proof.json"
+        path.write_text(text)
+        written.append(str(path))
+    if as_json:
+        print_json({"written": written})
+    else:
+        print_rows("Proofs", [(Path(name).name, name) for name in written])
+
+
+@app.command()
+def verify(
+    file: Annotated[Path, typer.Argument(help="A proof file.")],
+    group_key: Annotated[
+        str, typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits.")
+    ],
+    as_json: JsonFlag = False,
+) -> None:
+    """Check a proof offline against a group key read from a chain you trust; status 1 if wrong."""
+    try:
+        trusted = int(group_key, 16)
+    except ValueError as error:
+        raise ConfigError("the key is no hex", where="--group-key") from error
+    try:
+        fact = loads(read_text(file))
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"cannot read the proof: {error}", where=str(file)) from error
+    wrong = fault(fact, is_sealed)
+    if wrong is None and fact.group_key != trusted:
+        wrong = "it is sealed by another key than the one you trust"
+    names = [] if wrong is not None else [name for _, name in fact.fact.fields()]
+    values = dict(zip(names, fact.fact.values, strict=False))
+    if as_json:
+        print_json({"valid": wrong is None, "fault": wrong, "view": fact.view, "fact": values})
+    elif wrong is None:
+        shown = {
+            name: "0x" + item.hex() if isinstance(item, bytes) else item
+            for name, item in values.items()
+        }
+        print_rows(f"proven in view {fact.view}", shown.items())
+    else:
+        console(err=True).print(f"[red]not proven[/]: {wrong}")
+    if wrong is not None:
+        raise typer.Exit(1)

@@ -1,0 +1,112 @@
+"""`keeper snapshot bring`: certified decisions to their contracts, by anyone.
+
+archive, newest book ─▶ decisions that no chain has shown yet ─▶ seal and proof ─▶ one transaction
+
+Members of the committee bring them by themselves. This is for when they do not, or not fast enough.
+"""
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from keeper.cli.common.onchain import read_secret, send
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    moment,
+    print_json,
+    print_sent,
+    print_table,
+    until,
+)
+from keeper.common.errors import ConfigError
+from keeper.common.store import Store
+from keeper.flows.certified_state import open_archive
+from keeper.node.duties.authorization import call_of, needs_votes
+from keeper.node.duties.relayer import CARRIED
+from keeper.settings.config import Config
+from keeper.settings.network import NetworkSpec
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.seals import SealedView, voted_view
+from keeper.transactions.batch_sender import Send
+from p2p.consensus.wal import StoreLog
+
+GAS = 1_500_000
+
+
+def waiting(archive: Archive) -> list[Decision]:
+    """Return what is decided, and not yet seen on its chain."""
+    held = archive.newest_book()
+    found = () if held is None else held[1].outstanding
+    return [decision for decision in found if decision.kind in CARRIED]
+
+
+def bring(
+    name: Annotated[str, typer.Argument(help="A decision's leaf, or how it begins.")] = "",
+    key: Annotated[Path | None, typer.Option(help="Key file of whoever pays the gas.")] = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Bring a certified decision to its chain; without a key, list what waits for that.
+
+    Contracts take a decision from anybody: the seal is what counts.
+    """
+    settings, spec, archive = open_archive(home)
+    prefix = name.removeprefix("0x").lower()
+    found = [decision for decision in waiting(archive) if decision.leaf.hex().startswith(prefix)]
+    if key is None:
+        _show(archive, found, as_json)
+        return
+    if not prefix or len(found) != 1:
+        raise ConfigError(
+            f"{len(found)} decisions that wait begin with {name!r}",
+            where="LEAF",
+            remedy="keeper snapshot bring, without a key, lists them",
+        )
+    (decision,) = found
+    view = _view(settings, spec, archive, decision)
+    if view is None:
+        raise ConfigError(
+            "no seal or votes for it are here yet",
+            where=str(home),
+            remedy="wait for it: keeper status",
+        )
+    call = call_of(spec, decision, view)
+    sent = send(settings, call.chain, read_secret(key), [Send(call.to, call.data, gas=GAS)])
+    if as_json:
+        print_json({"leaf": decision.leaf, "transactions": sent})
+        return
+    print_sent(sent, f"Brought {decision.kind}")
+
+
+def _view(
+    settings: Config, spec: NetworkSpec, archive: Archive, decision: Decision
+) -> SealedView | None:
+    """Return a view that decided this, with what its contract asks for."""
+    if needs_votes(spec, decision):
+        log = StoreLog(Store(settings.store_file, read_only=True))
+        return voted_view(spec.id, archive, log, decision.leaf)
+    archived = archive.find_leaf(decision.leaf, 0)
+    return None if archived is None else SealedView(spec.id, archived)
+
+
+def _show(archive: Archive, found: list[Decision], as_json: bool) -> None:
+    rows: list[dict[str, Any]] = [
+        {
+            "leaf": decision.leaf,
+            "kind": decision.kind,
+            "chain": decision.chain,
+            "sealed": archive.find_leaf(decision.leaf, 0) is not None,
+            **until(decision.expiry),
+        }
+        for decision in found
+    ]
+    if as_json:
+        print_json(rows)
+        return
+    cells = [
+        (leaf.hex()[:16], *rest, moment(at)) for leaf, *rest, at in (row.values() for row in rows)
+    ]
+    print_table(("leaf", "kind", "chain", "sealed", "until"), cells, "Waiting")

@@ -1,0 +1,89 @@
+"""The issuer of a local CCTP: signs burns that it sees, and serves what it attests as the real one.
+
+DevCctp's MessageSent ─▶ nonce, fee and finality filled in, signed ─▶ GET /v2/messages/DOMAIN
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+from urllib.parse import parse_qs
+
+import trio
+
+from keeper.bridges.cctp.lane import SENT
+from keeper.bridges.cctp.message import BODY, FAST, HEAD
+from keeper.common.abi import answers
+from keeper.common.ecdsa import sign
+from keeper.common.hashing import keccak
+from keeper.common.units import ceil_div
+from keeper.devnet.contract_harness import Contract
+from keeper.web.server import Response, Route, Server
+
+POLL_S = 0.25
+SLOW_S = 2.0
+"""From a burn to its attestation; the real one takes 8 to 20 s."""
+FEE_PPM = 100
+
+
+@dataclass
+class Issuer:
+    """Attests the burns of some chains.
+
+    Args:
+        key: of the attester whom all contracts trust.
+        places: contracts by the chain's number in CCTP.
+    """
+
+    key: bytes
+    places: Mapping[int, Contract]
+    attested: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
+
+    async def run(self, port: int) -> None:
+        """Serve until cancelled."""
+        routes: dict[str, Route] = {
+            f"/v2/messages/{domain}": partial(self._answer) for domain in self.places
+        }
+        async with trio.open_nursery() as nursery:
+            await nursery.start(Server("127.0.0.1", port, routes).run)
+            for contract in self.places.values():
+                nursery.start_soon(self._follow, contract)
+
+    def _answer(self, query: str) -> Response:
+        transaction = parse_qs(query).get("transactionHash", [""])[0].lower()
+        found = self.attested.get(transaction)
+        if found is None:
+            return Response(b'{"error": "Message not found"}', 404)
+        return Response(json.dumps({"messages": found}).encode())
+
+    async def _follow(self, contract: Contract) -> None:
+        rpc, seen = contract.chain.anvil.rpc, set[tuple[str, str]]()
+        query = {"address": contract.address, "topics": ["0x" + SENT.hex()], "fromBlock": "0x0"}
+        while True:
+            logs = [
+                log
+                for log in await rpc.call("eth_getLogs", [query])
+                if (log["transactionHash"], log["logIndex"]) not in seen
+            ]
+            seen |= {(log["transactionHash"], log["logIndex"]) for log in logs}
+            await trio.sleep(SLOW_S if logs else POLL_S)
+            self._attest(logs)
+
+    def _attest(self, logs: Sequence[Mapping[str, str]]) -> None:
+        for log in logs:
+            (raw,) = answers(("bytes",), bytes.fromhex(log["data"][2:]))
+            message = bytearray(raw)
+            name = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
+            amount = int.from_bytes(raw[HEAD + 68 : HEAD + 100], "big")
+            fee = ceil_div(amount * FEE_PPM, 10**6)
+            message[12:44] = name
+            message[144:148] = FAST.to_bytes(4, "big")
+            message[HEAD + 164 : HEAD + 196] = fee.to_bytes(32, "big")
+            assert len(message) == HEAD + BODY
+            seal = sign(self.key, keccak(bytes(message)))
+            row = {
+                "message": "0x" + message.hex(), "eventNonce": "0x" + name.hex(),
+                "attestation": "0x" + seal.hex(), "cctpVersion": 2, "status": "complete",
+            }  # fmt: skip
+            self.attested.setdefault(log["transactionHash"].lower(), []).append(row)

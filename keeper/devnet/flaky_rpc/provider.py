@@ -1,0 +1,178 @@
+"""One provider: JSON-RPC over HTTP in front of a local chain, with a profile's limits and moods.
+
+    POST ─▶ too many? 429 ─▶ now and then 429, 502 ─▶ batch too large? refused as a whole
+         ─▶ each call: range too wide? refused; `finalized` is where the profile says ─▶ the chain
+
+What goes wrong is counted, not drawn, so that a run can be repeated.
+"""
+
+import json
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import h11
+import trio
+
+from keeper.chain.rpc import Rpc, RpcError
+from keeper.common.errors import RemoteFault
+from keeper.devnet.flaky_rpc.profile import Profile
+
+_MOST = 8 << 20
+"""Bytes of one request."""
+
+
+class Provider:
+    """What it answers; the sockets are `serve`'s."""
+
+    def __init__(self, profile: Profile, chain: Rpc) -> None:
+        self.profile, self.chain = profile, chain
+        self._requests, self._asked = 0, deque[float]()
+        self.refused: dict[str, int] = {
+            "limited": 0,
+            "broken": 0,
+            "stale": 0,
+            "batch": 0,
+            "range": 0,
+        }
+
+    async def answer(self, body: Any) -> tuple[int, Any]:
+        """Return HTTP status and JSON for one request."""
+        await trio.sleep(self.profile.latency_s)
+        self._requests += 1
+        calls = body if isinstance(body, list) else [body]
+        if self._every(self.profile.limited_every) or self._over(len(calls)):
+            self.refused["limited"] += 1
+            return 429, _error(None, -32005, "too many requests per second")
+        if self._every(self.profile.broken_every):
+            self.refused["broken"] += 1
+            return 502, None
+        if len(calls) > self.profile.batch:
+            self.refused["batch"] += 1
+            return 200, _error(None, -32600, f"batch size exceeds {self.profile.batch}")
+        stale = self._every(self.profile.stale_every)
+        self.refused["stale"] += stale
+        found = await self._all(calls, stale)
+        return 200, found if isinstance(body, list) else found[0]
+
+    def _every(self, count: int) -> bool:
+        return count > 0 and self._requests % count == 0
+
+    def _over(self, calls: int) -> bool:
+        now = trio.current_time()
+        while self._asked and self._asked[0] < now - 1:
+            self._asked.popleft()
+        if len(self._asked) + calls > max(self.profile.calls_per_s, calls):
+            return True
+        self._asked.extend([now] * calls)
+        return False
+
+    async def _all(self, calls: Sequence[Any], stale: bool) -> list[Any]:
+        head = None
+        if any(_tag(call) for call in calls):
+            head = int(await self.chain.call("eth_blockNumber"), 16)
+        asked = [(call["method"], self._params(call, head, stale)) for call in calls]
+        wide = [self._too_wide(method, params) for method, params in asked]
+        known = [one for one, bad in zip(asked, wide, strict=True) if not bad]
+        results = iter(await self.chain.batch(known) if known else [])
+        found = []
+        for call, bad in zip(calls, wide, strict=True):
+            if bad:
+                self.refused["range"] += 1
+                found.append(_error(call["id"], -32602, bad))
+                continue
+            one = next(results)
+            if isinstance(one, RpcError):
+                answer = _error(call["id"], one.code, one.message)
+                answer["error"]["data"] = one.data
+                found.append(answer)
+            else:
+                found.append({"jsonrpc": "2.0", "id": call["id"], "result": one})
+        return found
+
+    def _params(self, call: Any, head: int | None, stale: bool) -> list[Any]:
+        """Return the parameters with a final block as old as the profile's."""
+        params = list(call.get("params") or [])
+        tag = _tag(call)
+        if tag is None or head is None:
+            return params
+        number = head - (stale and tag == "latest")
+        if tag != "latest":
+            number = head - self.profile.final_blocks
+            number -= number % min(self.profile.final_step, self.profile.final_blocks)
+        return [hex(max(number, 0)), *params[1:]]
+
+    def _too_wide(self, method: str, params: Sequence[Any]) -> str:
+        query = params[0] if method == "eth_getLogs" and params else {}
+        try:
+            width = int(query["toBlock"], 16) - int(query["fromBlock"], 16) + 1
+        except (KeyError, TypeError, ValueError):
+            return ""
+        most = self.profile.log_range
+        return f"range {width} exceeds limit of {most}" if width > most else ""
+
+
+def _tag(call: Any) -> str | None:
+    """Return the tag that a call asks a block by."""
+    params = call.get("params") or [None]
+    known = call.get("method") == "eth_getBlockByNumber"
+    return params[0] if known and params[0] in ("latest", "safe", "finalized") else None
+
+
+def _error(number: object, code: int, message: str) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": number, "error": {"code": code, "message": message}}
+
+
+@asynccontextmanager
+async def serve(provider: Provider) -> AsyncIterator[str]:
+    """Serve a provider on loopback for the length of the block; yield its address."""
+
+    async def one(stream: trio.SocketStream) -> None:
+        async with stream:
+            connection = h11.Connection(h11.SERVER)
+            try:
+                while await _exchange(provider, stream, connection):
+                    connection.start_next_cycle()
+            except (trio.BrokenResourceError, h11.RemoteProtocolError):
+                return
+
+    async with trio.open_nursery() as nursery:
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        nursery.start_soon(trio.serve_listeners, one, listeners)
+        yield f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+        nursery.cancel_scope.cancel()
+
+
+async def _exchange(
+    provider: Provider, stream: trio.SocketStream, connection: h11.Connection
+) -> bool:
+    """Answer one request; return whether the connection stays open."""
+    body = bytearray()
+    while True:
+        event = connection.next_event()
+        if event is h11.NEED_DATA:
+            connection.receive_data(await stream.receive_some(65536))
+        elif isinstance(event, h11.Data):
+            body += event.data
+            if len(body) > _MOST:
+                return False
+        elif isinstance(event, h11.EndOfMessage):
+            break
+        elif isinstance(event, h11.ConnectionClosed):
+            return False
+    try:
+        status, answer = await provider.answer(json.loads(body))
+    except (RemoteFault, ValueError, KeyError, TypeError):
+        status, answer = 502, None
+    raw = b"<html>Bad Gateway</html>" if answer is None else json.dumps(answer).encode()
+    headers = [("Content-Length", str(len(raw))), ("Content-Type", "application/json")]
+    if status == 429:
+        headers.append(("Retry-After", "1"))
+    out = [
+        connection.send(h11.Response(status_code=status, headers=headers)),
+        connection.send(h11.Data(data=raw)),
+        connection.send(h11.EndOfMessage()),
+    ]
+    await stream.send_all(b"".join(piece for piece in out if piece))
+    return connection.our_state is h11.DONE and connection.their_state is h11.DONE

@@ -1,0 +1,205 @@
+"""A ledger of coins on this machine: `litecoind -regtest`, on the loopback and nowhere else.
+
+    run_litecoind(folder)             ─▶ a daemon with a wallet
+    run_litecoind(folder, beside=it)  ─▶ a second one, linked to it
+
+It mines when it is told to. Litecoin's extension block begins at height 432 and wants somebody to
+move coins there first, so a ledger begins above it.
+"""
+
+import secrets
+import shutil
+import subprocess
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from keeper.chain.bitcoin.daemons import amount_of
+from keeper.chain.http import HttpRpc
+from keeper.common.errors import RemoteFault, UnreachableError
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId, symbol
+from keeper.devnet.chains import free_port
+from keeper.devnet.reaper import Guard
+from keeper.settings.network import ChainSpec, Token
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.margin import (
+    AssetParameters,
+    BridgeClass,
+    ChainParameters,
+    RiskGroup,
+    UnderlyingParameters,
+)
+
+COIN = 10**8
+LEDGER = "litecoin-regtest"
+CHAIN = ChainId(31_601)
+LTC = symbol("LTC")
+FIRST_PRICE = 80 * 10**8
+_EXTENSION = 432
+_START_S, _STOP_S = 30.0, 20.0
+
+
+def ledger_spec() -> ChainSpec:
+    """Return the ledger's part of a descriptor."""
+    vault, token = (keccak(name)[12:] for name in (b"vault of coins", b"litecoin"))
+    return ChainSpec(CHAIN, (("Vault", vault),), (Token(LTC, token, 8),), folds=True, ledger=LEDGER)
+
+
+def with_coins(parameters: Parameters) -> Parameters:
+    """Return a devnet's numbers with litecoin as collateral."""
+    margin = parameters.margin
+    jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)
+    underlying = UnderlyingParameters(LTC, RiskGroup.ALT, jumps, 700, 1_500, 5_000, 10**13)
+    chain = ChainParameters(CHAIN, 6, 30, 10, BridgeClass.CANONICAL)
+    return replace(
+        parameters,
+        margin=replace(
+            margin,
+            underlyings=tuple(sorted((*margin.underlyings, underlying), key=lambda u: u.symbol)),
+            assets=tuple(
+                sorted(
+                    (*margin.assets, AssetParameters(LTC, LTC, 8, 100_000)),
+                    key=lambda asset: asset.symbol,
+                )
+            ),
+            chains=(*margin.chains, chain),
+        ),
+    )
+
+
+@dataclass(slots=True)
+class Litecoind:
+    """A running daemon with a wallet that holds what it mined; `port` takes other daemons."""
+
+    url: str
+    process: trio.Process
+    rpc: HttpRpc
+    port: int
+    wallet: str = ""
+
+    async def ask(self, method: str, *params: Any) -> Any:
+        """Return what a method of the daemon answers."""
+        return await self.rpc.call(method, params)
+
+    async def mine(self, blocks: int = 1) -> None:
+        """Mine blocks now."""
+        await self.ask("generatetoaddress", blocks, self.wallet)
+
+    async def pay(self, address: str, amount: int) -> str:
+        """Send units from the wallet to an address; return the transaction's id."""
+        return str(await self.ask("sendtoaddress", address, str(Decimal(amount) / COIN)))
+
+    async def received(self, address: str) -> int:
+        """Return the units that an address of the wallet got in blocks."""
+        return amount_of(await self.ask("getreceivedbyaddress", address, 1))
+
+    async def stop(self) -> None:
+        """End the process: politely, then not."""
+        self.process.terminate()
+        with trio.move_on_after(_STOP_S):
+            await self.process.wait()
+            return
+        self.process.kill()
+        await self.process.wait()
+
+
+def find_litecoind() -> Path:
+    """Return the daemon.
+
+    Raises:
+        UnreachableError: it is not installed.
+    """
+    found = shutil.which("litecoind")
+    if found is None:
+        raise UnreachableError(
+            "there is no litecoind here",
+            where="PATH",
+            remedy="install it: apt-get install litecoind (Debian, Ubuntu)",
+        )
+    return Path(found)
+
+
+@asynccontextmanager
+async def run_litecoind(
+    folder: Path, guard: Guard | None = None, *extra: str, beside: Litecoind | None = None
+) -> AsyncIterator[Litecoind]:
+    """Run a daemon for the length of the block, with coins to spend if it is the first.
+
+    Args:
+        folder: where it keeps its chain; made if need be.
+        guard: told its process, so that it ends with ours.
+        extra: further flags.
+        beside: a daemon whose chain it follows.
+
+    Raises:
+        UnreachableError: it is not installed, or does not come up.
+    """
+    binary, port, password = find_litecoind(), free_port(), secrets.token_hex(16)
+    links = free_port()
+    other = "0" if beside is None else f"127.0.0.1:{beside.port}"
+    await trio.Path(folder).mkdir(parents=True, exist_ok=True)
+    command = [
+        str(binary), "-regtest", f"-datadir={folder}", "-server", "-listen=1",
+        f"-bind=127.0.0.1:{links}", f"-connect={other}", "-listenonion=0",
+        "-dnsseed=0", "-discover=0", "-upnp=0", "-rpcbind=127.0.0.1", "-rpcallowip=127.0.0.1",
+        f"-rpcport={port}", "-rpcuser=devnet", f"-rpcpassword={password}", "-printtoconsole=0",
+        "-fallbackfee=0.0001", "-acceptnonstdtxn=0", "-rpcthreads=8", "-rpcworkqueue=128",
+        "-rpcservertimeout=3600", "-keypool=10", *extra,
+    ]  # fmt: skip
+    process = await trio.lowlevel.open_process(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
+    url = f"http://devnet:{password}@127.0.0.1:{port}"
+    daemon = Litecoind(url, process, HttpRpc(url), links)
+    try:
+        if guard is not None:
+            await guard(process.pid)
+        await _answers(daemon)
+        if beside is not None:
+            await _follows(daemon, beside)
+        elif await daemon.ask("getblockcount") == 0:
+            await _begin(daemon)
+        yield daemon
+    finally:
+        with trio.CancelScope(shield=True):
+            await daemon.rpc.aclose()
+            await daemon.stop()
+
+
+async def _answers(daemon: Litecoind) -> None:
+    with trio.move_on_after(_START_S):
+        while daemon.process.poll() is None:
+            try:
+                await daemon.ask("getblockcount")
+            except RemoteFault:
+                await trio.sleep(0.05)
+            else:
+                return
+    raise UnreachableError("litecoind does not answer", where=daemon.rpc.name)
+
+
+async def _follows(daemon: Litecoind, other: Litecoind) -> None:
+    with trio.move_on_after(_START_S):
+        wanted = await other.ask("getblockcount")
+        await daemon.ask("waitforblockheight", wanted, int(1000 * _START_S))
+        return
+    raise UnreachableError("a second litecoind does not follow the first", where=daemon.rpc.name)
+
+
+async def _begin(daemon: Litecoind) -> None:
+    """Mine past the first coins' maturity and the extension block, some hours ago."""
+    await daemon.ask("createwallet", "devnet")
+    daemon.wallet = await daemon.ask("getnewaddress")
+    await daemon.ask("setmocktime", int(time.time()) - 4 * 3600)
+    await daemon.mine(_EXTENSION - 1)
+    await daemon.pay(await daemon.ask("getnewaddress", "", "mweb"), 50 * COIN)
+    await daemon.mine(10)
+    await daemon.ask("setmocktime", 0)
+    await daemon.mine()

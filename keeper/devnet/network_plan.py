@@ -1,0 +1,376 @@
+"""A network on chains that others use too: one TOML file says which, and what must hold there.
+
+    network.toml ─▶ read ─▶ Plan ─▶ every endpoint measured ─▶ Pace ─▶ faults? ─▶ deploy.py
+                                                                └▶ both numbers are named
+
+What a chain cannot give is refused before anything is paid for: decisions that would expire before
+a block is final, prices that would always be stale, contracts that cannot tell their own chain's
+blocks.
+"""
+
+import dataclasses
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.index.watcher import LATEST_ROUND
+from keeper.chain.port import Call, Level
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.hashing import keccak
+from keeper.common.hex_input import read_address
+from keeper.common.reasons import Reason
+from keeper.common.units import PPM, ChainId, ceil_div, symbol, symbol_text
+from keeper.devnet.deploy import FILL_FEE, GAP_PPM, MOST_GAP_PPM, THRESHOLD_PPM
+from keeper.settings.parameters import ChainParameters, Parameters
+from keeper.settings.parameters.json_format import parse
+
+SETS = ("main", "devnet")
+_SPAN = 1_000
+"""Blocks over which a chain's pace is measured."""
+_MARGIN_S = 120
+"""A decision is sealed, carried and mined in this time once its block is final."""
+_ARB_SYS = "0x" + (bytes(19) + b"\x64").hex()
+"""Arbitrum's own contract: where it is, `BLOCKHASH` tells blocks of the parent chain."""
+_HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
+"""The history contract of EIP-2935, which keeper/contracts/heads.vy asks."""
+
+TEMPLATE = """\
+# A Flowkeeper network. `keeper network verify` says what would not work, `deploy` puts the
+# contracts on these chains and writes the descriptor that keepers and traders get.
+
+name = "{name}"
+# Numbers that all keepers share: "main", "devnet", or a file that `keeper parameters show --json`
+# wrote and you edited.
+set = "main"
+tick_ms = 1000
+committee_size = 4
+# The chain that holds the bonds. Perps are traded on the others.
+hub = {hub}
+{chains}"""
+HEARTBEAT_S = 86_400
+"""Of a feed where nobody says another: the longest that is common."""
+MOST_HEARTBEAT_S = 2 * 86_400
+"""After three days of silence a venue takes a feed for retired."""
+_CHAIN = """
+[chains.{chain}]
+rpc = ["{url}"]
+# Where markets are traded on a rollup: the feed that says whether its sequencer is up. And what an
+# order pays to whoever fills it, in millionths of a dollar: about 130,000 gas.
+# sequencer = "0x…"
+# fill_fee = 100_000
+# Collateral that the vault takes, with the feed of its price in dollars.
+# Heartbeat: the seconds after which a feed publishes though its price stands still, as whoever runs
+# it says. For so long nobody notices that it is dead: prefer a short one.
+[chains.{chain}.tokens]
+# USDC = {{ address = "0x…", feed = "0x…", heartbeat_s = 86_400 }}
+# Markets traded here, each with its feed; none on the hub. Threshold: the move of the price at
+# which the feed publishes, in ppm. A trade in a still market costs that much: prefer a small one.
+# Gap: the jump of the price, in ppm, that the house must be able to pay for, however much is open.
+[chains.{chain}.markets]
+# ETH-USD = {{ feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 500, gap_ppm = 500_000 }}
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class TokenPlan:
+    """A token of somebody else's, the feed of its price, and the heartbeat of that."""
+
+    symbol: str
+    address: bytes
+    feed: bytes
+    heartbeat_s: int
+
+
+@dataclass(frozen=True, slots=True)
+class MarketPlan:
+    """A perp market, its feed, when and at which move in ppm that publishes, the largest jump."""
+
+    symbol: bytes
+    feed: bytes
+    heartbeat_s: int
+    threshold_ppm: int
+    gap_ppm: int
+
+
+@dataclass(frozen=True, slots=True)
+class ChainPlan:
+    """What a network has on one chain."""
+
+    id: ChainId
+    rpc: tuple[str, ...]
+    tokens: tuple[TokenPlan, ...]
+    markets: tuple[MarketPlan, ...]
+    sequencer: bytes
+    fill_fee: int
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkPlan:
+    """A network to be made."""
+
+    name: str
+    set: str
+    tick_ms: int
+    committee_size: int
+    hub: ChainId
+    chains: tuple[ChainPlan, ...]
+    folder: Path
+
+    @property
+    def id(self) -> bytes:
+        """The network's id: of its name and where its first contract goes, so no two are alike."""
+        return keccak(b"flowkeeper network " + self.name.encode())
+
+
+@dataclass(frozen=True, slots=True)
+class ChainPace:
+    """How a chain goes: time of a block, age of the newest final one, if contracts know blocks.
+
+    And how long each feed has been silent, or None where there is no feed.
+    """
+
+    block_ms: int
+    final_s: int
+    tells_blocks: bool = True
+    silent_s: Mapping[bytes, int | None] = field(default_factory=dict)
+
+
+def _address(text: object, what: str) -> bytes:
+    try:
+        return read_address(text)
+    except ValueError as error:
+        raise ValueError(f"{what}: {error}") from None
+
+
+def _token(name: str, row: Any) -> TokenPlan:
+    if not isinstance(row, dict) or not {"address", "feed"} <= set(row):
+        raise ValueError(f"token {name} needs an address and a feed")
+    return TokenPlan(
+        name,
+        _address(row["address"], f"token {name}"),
+        _address(row["feed"], f"feed of token {name}"),
+        _heartbeat(row, name),
+    )
+
+
+def _whole(value: object, what: str) -> int:
+    if type(value) is not int or not 0 <= value <= 100 * PPM:
+        raise ValueError(f"{what} {value!r} is no number from 0 to {100 * PPM}")
+    return value
+
+
+def _heartbeat(row: Mapping[str, Any], name: str) -> int:
+    found = _whole(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
+    if found > MOST_HEARTBEAT_S:
+        raise ValueError(f"heartbeat_s of {name} is {found}: at most {MOST_HEARTBEAT_S}")
+    return found
+
+
+def _market(name: str, row: object) -> MarketPlan:
+    """Return a market; an address alone is a feed with the usual threshold."""
+    given = row if isinstance(row, Mapping) else {"feed": row}
+    if odd := set(given) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
+        raise ValueError(f"unknown key {min(odd)!r} of market {name}")
+    threshold = _whole(given.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}")
+    gap = _whole(given.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
+    if not 0 < gap <= MOST_GAP_PPM:
+        raise ValueError(f"gap_ppm of {name} is {gap}: a jump is from 1 to {MOST_GAP_PPM}")
+    feed = _address(given.get("feed"), f"feed of {name}")
+    return MarketPlan(symbol(name), feed, _heartbeat(given, name), threshold, gap)
+
+
+def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
+    unknown = set(row) - {"rpc", "tokens", "markets", "sequencer", "fill_fee"}
+    if unknown:
+        raise ValueError(f"unknown key {min(unknown)!r} in [chains.{chain}]")
+    rpc = row["rpc"]
+    if not isinstance(rpc, list) or not rpc:
+        raise ValueError(f'chains.{chain}.rpc is a list with an endpoint: ["https://…"]')
+    return ChainPlan(
+        ChainId(int(chain)),
+        tuple(map(str, rpc)),
+        tuple(_token(name, one) for name, one in sorted(row.get("tokens", {}).items())),
+        tuple(_market(name, one) for name, one in sorted(row.get("markets", {}).items())),
+        _address(row["sequencer"], "sequencer") if "sequencer" in row else bytes(20),
+        _whole(row.get("fill_fee", FILL_FEE), "fill_fee"),
+    )
+
+
+def read(path: Path) -> NetworkPlan:
+    """Read a network's file.
+
+    Raises:
+        ConfigError: it says the impossible, or lacks something.
+    """
+    try:
+        raw = tomllib.loads(read_text(path))
+        known = {field.name for field in dataclasses.fields(NetworkPlan)} - {"folder"}
+        if set(raw) != known:
+            odd = min(set(raw) ^ known)
+            raise ValueError(f"{odd!r} is {'unknown' if odd in raw else 'missing'}")
+        chains = tuple(_chain(chain, row) for chain, row in sorted(raw["chains"].items()))
+        plan = NetworkPlan(
+            str(raw["name"]),
+            str(raw["set"]),
+            int(raw["tick_ms"]),
+            int(raw["committee_size"]),
+            ChainId(int(raw["hub"])),
+            tuple(sorted(chains, key=lambda one: one.id)),
+            path.parent,
+        )
+        hub = next((chain for chain in plan.chains if chain.id == plan.hub), None)
+        if hub is None or hub.markets:
+            raise ValueError(f"the hub {plan.hub} must be one of the chains, without markets")
+        if plan.tick_ms < 100 or not 4 <= plan.committee_size <= 31:
+            raise ValueError("a tick has at least 100 ms, a committee 4 to 31 seats")
+        if not any(chain.tokens for chain in plan.chains):
+            raise ValueError("no chain takes collateral: name a token")
+    except (tomllib.TOMLDecodeError, KeyError, TypeError, ValueError, AttributeError) as error:
+        raise ConfigError(
+            f"cannot read the network's plan: {error}",
+            where=str(path),
+            remedy="compare with what `keeper network new` writes",
+        ) from error
+    return plan
+
+
+async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> ChainPace:
+    """Return a chain's pace, and that of its feeds, as its endpoints show them.
+
+    Raises:
+        RemoteFault: too few endpoints answer, or they serve another chain.
+    """
+    for endpoint in chain.endpoints.health:
+        served = int(await endpoint.rpc.call("eth_chainId"), 16)
+        if served != chain.id:
+            detail = f"it serves chain {served}, not {chain.id}"
+            raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_LIED, detail)
+    head, final = await chain.head(), await chain.head(Level.FINAL)
+    span = min(_SPAN, int(head.ref.number))
+    (old,) = await chain.by_number([head.ref.number - span])
+    block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
+    tells = await _tells_blocks(chain, int(old.ref.number), old.ref.hash)
+    rounds = (
+        await chain.calls([Call(feed, LATEST_ROUND) for feed in feeds], head.ref) if feeds else ()
+    )
+    silent_s = {
+        feed: head.timestamp - int.from_bytes(one.output[96:128], "big")
+        if one.ok and len(one.output) == 160
+        else None
+        for feed, one in zip(feeds, rounds, strict=True)
+    }
+    return ChainPace(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s)
+
+
+async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool:
+    """Return whether contracts there know a block as its hash is known to keepers."""
+    ask = chain.endpoints.call
+    if await ask("eth_getCode", [_HISTORY, "latest"]) == "0x":
+        return bool(await ask("eth_getCode", [_ARB_SYS, "latest"]) == "0x")
+    asked = {"to": _HISTORY, "data": "0x" + number.to_bytes(32, "big").hex()}
+    return bool(await ask("eth_call", [asked, "latest"]) == "0x" + block_hash.hex())
+
+
+def parameters(plan: NetworkPlan, paces: Mapping[ChainId, ChainPace]) -> Parameters:
+    """Return the numbers that the network's keepers share.
+
+    Raises:
+        ConfigError: the set's file cannot be used.
+    """
+    base = Parameters.devnet([chain.id for chain in plan.chains])
+    if plan.set == "devnet":
+        return base
+    if plan.set == "main":
+        return main_set(base, paces)
+    path = plan.folder / plan.set
+    try:
+        return parse(tomllib.loads(read_text(path)) if path.suffix == ".toml" else _json(path))
+    except ValueError as error:
+        raise ConfigError(f"cannot use the set: {error}", where=str(path)) from error
+
+
+def _json(path: Path) -> Any:
+    found = json_of(read_text(path), any_figure)
+    return found.get("set", found) if isinstance(found, dict) else found
+
+
+def main_set(base: Parameters, paces: Mapping[ChainId, ChainPace]) -> Parameters:
+    """Return a set whose times fit the chains: nothing is stale only because finality is slow."""
+    slowest = max(pace.final_s for pace in paces.values())
+    life, outage = 2 * slowest + 600, 4 * slowest + 1_800
+    chains = tuple(
+        ChainParameters(
+            chain.chain,
+            ceil_div(3 * paces[chain.chain].final_s, 2),
+            ceil_div(3 * slowest, 2),
+            max(30, ceil_div(3 * paces[chain.chain].block_ms, 1000)),
+            chain.bridge_class,
+        )
+        for chain in base.margin.chains
+    )
+    return dataclasses.replace(
+        base,
+        margin=dataclasses.replace(base.margin, chains=chains),
+        breakers=dataclasses.replace(
+            base.breakers,
+            state_soft_age_s=2 * slowest + 300,
+            state_hard_age_s=outage,
+            negative_gate_blocks=600,
+        ),
+        liquidation=dataclasses.replace(
+            base.liquidation, window_blocks=300, public_after_blocks=outage
+        ),
+        clearing=dataclasses.replace(
+            base.clearing, credit_blocks=life, release_blocks=life, transfer_blocks=life
+        ),
+    )
+
+
+def faults(
+    plan: NetworkPlan, paces: Mapping[ChainId, ChainPace], numbers: Parameters
+) -> Iterator[str]:
+    """Yield what cannot work on these chains, naming both numbers."""
+    limits, clearing = numbers.breakers, numbers.clearing
+    for chain in plan.chains:
+        pace = paces[chain.id]
+        where = f"chain {chain.id}"
+        final = f"its blocks are final after {pace.final_s} s"
+        if not pace.tells_blocks:
+            yield (
+                f"{where}: contracts there cannot tell its blocks (EIP-2935): no member could be"
+                " held to a false one"
+            )
+        for name in ("credit", "release", "transfer"):
+            life = getattr(clearing, f"{name}_blocks")
+            if life < pace.final_s + _MARGIN_S:
+                yield f"{where}: a {name} lives {life} s, and {final}"
+        if limits.state_soft_age_s < pace.final_s + _MARGIN_S:
+            yield f"{where}: state is old after {limits.state_soft_age_s} s, and {final}"
+        declared = numbers.margin.chain_of[chain.id].finality_s
+        if declared < pace.final_s:
+            yield f"{where}: margins count with finality after {declared} s, and {final}"
+        known = numbers.margin.asset_of
+        for token in chain.tokens:
+            if symbol(token.symbol) not in known:
+                yield f"{where}: the set has no collateral {token.symbol}"
+        for market in chain.markets:
+            if market.symbol not in numbers.margin.market_of:
+                yield f"{where}: the set has no market {symbol_text(market.symbol)}"
+        feeds = [(one.symbol, one.feed, one.heartbeat_s) for one in chain.tokens]
+        feeds += [(symbol_text(one.symbol), one.feed, one.heartbeat_s) for one in chain.markets]
+        for name, feed, heartbeat in feeds:
+            silent = pace.silent_s.get(feed, 0)
+            if silent is None:
+                yield f"{where}: 0x{feed.hex()} is no feed of {name}"
+            elif silent > heartbeat + limits.oracle_age_s:
+                yield f"{where}: the feed of {name} said nothing for {silent} s, not {heartbeat}"
+
+
+def template(name: str, hub: int, chains: Sequence[tuple[int, str]]) -> str:
+    """Return a commented file to begin from."""
+    rows = "".join(_CHAIN.format(chain=chain, url=url) for chain, url in chains)
+    return TEMPLATE.format(name=name, hub=hub, chains=rows)

@@ -1,0 +1,327 @@
+"""Coins of their own ledger as collateral: from the deposit to the way back, while keepers change.
+
+an owner's key on the hub ─▶ address ─▶ coins ─▶ certified credit ─▶ a position at the venue
+one more keeper joins ─▶ another committee, another key: coins move under it, payments go on
+prices fall ─▶ liquidation ─▶ the loss is paid in coins ─▶ the rest is asked for and paid out
+
+The sums are those of the daemons and the chains, not what a keeper says.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+import trio
+from coincurve import PrivateKey
+
+from keeper.chain.bitcoin.daemons import amount_of
+from keeper.chain.bitcoin.encoding import locking_script
+from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
+from keeper.chain.bitcoin.ledger import COINS, VAULT_KEY, Coin, decode_coins
+from keeper.chain.bitcoin.networks import NETWORKS
+from keeper.chain.bitcoin.vault import NOBODY, home
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.units import PPM, symbol
+from keeper.contracts import encode_call
+from keeper.contracts.records.committee import installed
+from keeper.contracts.records.events import signed
+from keeper.contracts.records.perps import POSITION
+from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.vault import balance
+from keeper.devnet.chains import free_port
+from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.launch import address_of_peer, fund, join, make_home
+from keeper.devnet.litecoind import COIN, FIRST_PRICE, LEDGER
+from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
+from keeper.devnet.scenarios.liquidation import (
+    MARKET,
+    QUIET_POLLS,
+    all_sealed,
+    cut_passed,
+    until,
+)
+from keeper.devnet.scenarios.report import conserved
+from keeper.devnet.traders import Trader, TradersDesk, make_trader, venue_chain
+from keeper.flows.certified_state import CertifiedState, load_state
+from keeper.flows.deposits import deposit_of
+from keeper.transactions.batch_sender import Send, Wallet
+
+Say = Callable[[str], None]
+
+DEPOSIT = 200 * COIN
+LEVERAGE_PPM = 5_000_000
+"""Of the coins' whole value: their haircut leaves room for no more than six."""
+SHOCK_PPM = -140_000
+BLOCK_S = 2.0
+"""A block every so often; the ledger's own rules would take 150 s."""
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    """What the daemon's blocks say of the vault's coins, in units."""
+
+    paid_in: int
+    paid_out: int
+    fees: int
+    left: int
+
+
+async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
+    """Play the scenario on a running cluster with a ledger of coins; return its report."""
+    async with telling(cluster) as (feeds, nursery):
+        nursery.start_soon(_mine, cluster)
+        return await _Play(cluster, feeds, say).play()
+
+
+async def _mine(cluster: Cluster) -> None:
+    while True:
+        await cluster.coins[0].mine()
+        await trio.sleep(BLOCK_S)
+
+
+class _Play:
+    """One owner, `trader`, who has nothing but coins."""
+
+    def __init__(self, cluster: Cluster, feeds: Feeds, say: Say) -> None:
+        self.cluster, self.feeds, self.say = cluster, feeds, say
+        self.spec = next(chain for chain in cluster.spec.chains if chain.ledger)
+        self.vault = self.spec.contract("Vault") or b""
+        self.rules, self.daemon = NETWORKS[LEDGER], cluster.coins[0]
+        worth = DEPOSIT * FIRST_PRICE // 10**10
+        made = make_trader(cluster, 0, worth, LEVERAGE_PPM, feeds.prices[MARKET])
+        self.trader: Trader = replace(made, on_hub=0)
+        self.exit_key = PrivateKey().public_key.format()[1:]
+        self.house = house_account(cluster.spec, venue_chain(cluster).id)
+        self.members, self.begin = list(cluster.keepers), 0
+
+    async def play(self) -> dict[str, Any]:
+        """Tell the whole story."""
+        cluster, say = self.cluster, self.say
+        await cluster.wait("a sealed view", all_sealed, 90)
+        self.begin = await self.daemon.ask("getblockcount")
+        desk = TradersDesk(cluster, [self.trader])
+        await desk.fund()
+        await self._ask(EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner)
+        say("the owner's key is named on the hub; waiting for the address")
+        address = await self._address()
+        await self.daemon.pay(address, DEPOSIT)
+        say(f"{DEPOSIT // COIN} LTC are on their way to {address}")
+        await desk.deposit_and_ask()
+        await until("credit for coins", lambda: _credited(desk), 120)
+        last = await desk.open()
+        await cluster.wait("a cut with the position", cut_passed(desk.venue.id, last), 60)
+        say("credit is certified, a position is open; one more keeper joins")
+        await self._one_more()
+        await self.feeds.move(MARKET, SHOCK_PPM)
+        say(f"{MARKET} moves by {SHOCK_PPM * 100 / PPM:+.1f} %")
+        await until("a loss paid in coins", lambda: self._coins(self.house), 240)
+        await self._quiet()
+        say("keepers liquidated, and the loss is paid in coins; the trader closes what is left")
+        await self._close(desk)
+        await self._quiet()
+        first = await self._leave(2)
+        say(f"{first / COIN:g} LTC are paid out; waiting for the next committee's key")
+        await self._swept()
+        say("all coins lie under the next key; the rest is asked for")
+        second = await self._leave(1)
+        await self._quiet()
+        return await self._report(first + second)
+
+    async def _quiet(self) -> None:
+        """Wait until the first committee's members have nothing open."""
+        calm = 0
+        names = ("unhealthy", "tasks", "awards", "outstanding", "unsettled")
+
+        def idle(seen: Mapping[int, dict[str, Any]]) -> bool:
+            nonlocal calm
+            busy = any(value.get(name, 1) for value in seen.values() for name in names)
+            calm = 0 if busy else calm + 1
+            return calm >= QUIET_POLLS
+
+        await self.cluster.wait("everything cleared", idle, 240, self.members)
+
+    async def _close(self, desk: TradersDesk) -> None:
+        """Close what keepers left of the position."""
+        table = (await self._state()).tables[desk.venue.id]
+        perps, market = desk.venue.contract("Perps") or b"", symbol(MARKET)
+        data = table.get(perps, POSITION, self.trader.account, market) or bytes(32)
+        size = signed(data, 0)
+        if size:
+            closed = await desk.close([replace(self.trader, size=size)])
+            passed = cut_passed(desk.venue.id, closed)
+            await self.cluster.wait("a cut with the close", passed, 60, self.members)
+
+    async def _ask(self, token: bytes, amount: int, to: bytes) -> None:
+        hub = self.cluster.spec.chain(self.cluster.spec.hub)
+        vault, rpc = hub.contract("Vault"), self.cluster.hub.rpc
+        data = encode_call("Vault", "request_withdraw", 0, token, amount, to)
+        await Wallet(rpc, hub.id, self.trader.secret).send(Send(vault, data))
+
+    async def _state(self) -> CertifiedState:
+        """Return what the first keeper holds as certified, as `keeper account` reads it."""
+        home_, tries = self.cluster.keepers[0].home, 5
+        while True:
+            try:
+                return await trio.to_thread.run_sync(load_state, home_)
+            except RemoteFault:  # a view may be newer than what its own chains show yet
+                tries -= 1
+                if not tries:
+                    raise
+                await trio.sleep(1.0)
+
+    async def _address(self) -> str:
+        found: list[str] = []
+
+        async def known() -> bool:
+            try:
+                found.append(
+                    deposit_of(await self._state(), self.spec, self.trader.account).address
+                )
+            except ConfigError:
+                return False
+            return True
+
+        await until("an address to pay in", known, 90)
+        return found[0]
+
+    async def _coins(self, account: bytes) -> tuple[Coin, ...]:
+        table = (await self._state()).tables[self.spec.id]
+        return decode_coins(table.get(self.vault, COINS, account) or b"")
+
+    async def _one_more(self) -> None:
+        """Start another keeper, as `keeper join` does: the next committee has it."""
+        cluster = self.cluster
+        one = KeeperProcess(
+            len(cluster.keepers),
+            cluster.folder / "keeper-more",
+            free_port(),
+            free_port(),
+            guard=cluster.guard,
+        )
+        make_home(cluster, one, (address_of_peer(cluster.keepers[0]),))
+        await fund(cluster, [one])
+        await join(cluster, [one])
+        await one.start()
+        cluster.keepers.append(one)
+
+    async def _swept(self) -> None:
+        """Wait until a later committee's key is installed and all coins lie under it."""
+
+        async def moved() -> bool:
+            table = (await self._state()).tables[self.spec.id]
+            word = table.get(self.vault, VAULT_KEY) or bytes(64)
+            rows = table.records(self.vault, COINS)
+            keys = {coin.committee for _, data in rows for coin in decode_coins(data)}
+            return int.from_bytes(word[32:], "big") > 1 and keys == {word[:32]}
+
+        await until("coins under the next key", moved, 300)
+
+    async def _leave(self, share: int) -> int:
+        """Ask for a share of what the trader has, wait until it is paid, return the units."""
+        payee = await self.daemon.ask("getnewaddress", "", "bech32")
+        token = self.spec.tokens[0].address
+
+        async def held() -> int:
+            table = (await self._state()).tables[self.spec.id]
+            return balance(self.spec, table, self.trader.account, token)
+
+        before = await held()
+        amount = before // share
+        await self._ask(token, amount, locking_script(self.rules, payee)[2:])
+
+        async def paid() -> bool:
+            return await self.daemon.received(payee) >= amount
+
+        await until(f"{amount} units paid out", paid, 300)  # the credit has to run out first
+        assert await self.daemon.received(payee) == amount, "more than was asked for"
+
+        async def seen() -> bool:
+            return await held() <= before - amount
+
+        await until("the payout in an agreed view", seen, 60)
+        return amount
+
+    # what must be true afterwards
+
+    async def _report(self, withdrawn: int) -> dict[str, Any]:
+        state = await self._state()
+        facts = await read_chains(self.cluster)
+        facts[self.spec.id] = ChainFacts(self.spec, table=state.tables[self.spec.id])
+        stores = [await read_store(keeper) for keeper in self.cluster.keepers]
+        best = max(stores, key=lambda store: len(store.views))
+        moved = await self._moved(state)
+        loss = sum(coin.value for coin in await self._coins(self.house))
+        report: dict[str, Any] = {
+            "ok": False,
+            "keepers": len(self.cluster.keepers),
+            "daemons": len(self.cluster.coins),
+            "committees": int.from_bytes(self._key(state)[32:], "big"),
+            "liquidated": len(executions(facts[venue_chain(self.cluster).id])),
+            "units": {
+                "paid_in": moved.paid_in,
+                "loss": loss,
+                "withdrawn": withdrawn,
+                "fees": moved.fees,
+                "left": moved.left,
+            },
+            "conserved": conserved(self.cluster, facts, best),
+        }
+        checks = {
+            "coins add up": moved.paid_in == withdrawn + moved.fees + moved.left,
+            "the daemons agree": moved.paid_out == withdrawn,
+            "conserved over all ledgers": report["conserved"],
+            "the position was liquidated": report["liquidated"] > 0,
+            "the loss was paid in coins": loss > 0,
+            "the committee changed": report["committees"] > 1,
+        }
+        report["failed"] = [name for name, holds in checks.items() if not holds]
+        report["ok"] = not report["failed"]
+        return report
+
+    def _key(self, state: CertifiedState) -> bytes:
+        return state.tables[self.spec.id].get(self.vault, VAULT_KEY) or bytes(64)
+
+    async def _moved(self, state: CertifiedState) -> Moved:
+        """Follow every coin of the vault through the second daemon's blocks."""
+        daemon, table = self.cluster.coins[-1], state.tables[self.spec.id]
+        epochs = [
+            installed(
+                self.cluster.spec.chain(self.cluster.spec.hub),
+                state.tables[self.cluster.spec.hub],
+                number,
+            )
+            for number in (1, 2, 3)
+        ]
+        keys = [epoch.group_key.to_bytes(32, "big") for epoch in epochs if epoch is not None]
+        accounts = {account for (account,), _ in table.records(self.vault, COINS)}
+        scripts = {
+            home(self.rules, key, account, owner).locking.hex()
+            for key in keys
+            for account in accounts
+            for owner in (NOBODY, self.exit_key)
+        }
+        ours, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
+        for height in range(self.begin + 1, await daemon.ask("getblockcount") + 1):
+            block = await daemon.ask("getblock", await daemon.ask("getblockhash", height), 2)
+            for transaction in block["tx"][1:]:
+                places = [
+                    (spent.get("txid", ""), spent.get("vout", 0)) for spent in transaction["vin"]
+                ]
+                spent = sum(ours.pop(place, 0) for place in places)
+                kept = total = 0
+                for output in transaction["vout"]:
+                    value = amount_of(output["value"])
+                    total += value
+                    if output["scriptPubKey"]["hex"] in scripts:
+                        ours[transaction["txid"], output["n"]] = value
+                        kept += value
+                if spent:
+                    paid_out, fees = paid_out + total - kept, fees + spent - total
+                else:
+                    paid_in += kept
+        return Moved(paid_in, paid_out, fees, sum(ours.values()))
+
+
+async def _credited(desk: TradersDesk) -> bool:
+    return await desk.credited() == len(desk.traders)

@@ -1,0 +1,178 @@
+"""The state that keepers certified, read again by whoever holds a home and endpoints.
+
+    newest final view ─ cut ─▶ logs up to exactly these blocks ─▶ tables, roots as in the cut?
+
+A running node is not disturbed. Where a root differs from the cut, the endpoint does not tell what
+the keepers agreed on, and `differing` names the chain.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.evm import codec
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over
+from keeper.chain.index.successors import take_up
+from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.port import BlockRef, Log
+from keeper.common.errors import ConfigError
+from keeper.common.hex_input import read_address, read_bytes
+from keeper.common.legs import Leg
+from keeper.common.store import Store
+from keeper.common.units import BlockNumber, ChainId, ceil_div
+from keeper.contracts.records.positions import funding
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.marks import Marks, Unpriced
+from keeper.settings import config, network
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot import governance
+from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.decisions import CutBlock
+from keeper.snapshot.state import Book
+
+SPAN = 5_000
+"""Blocks asked of an endpoint at once: what public endpoints allow."""
+
+
+@dataclass(frozen=True, slots=True)
+class CertifiedState:
+    """The newest final view with everything it was derived from."""
+
+    spec: NetworkSpec
+    view: Archived
+    book: Book
+    tables: dict[ChainId, Table]
+    differing: tuple[ChainId, ...]
+
+    @property
+    def parameters(self) -> Parameters:
+        """The set in force at the view."""
+        state = self.book.rules.get(governance.STATE, b"")
+        return governance.in_force(Parameters.decode(self.spec.parameters), state)
+
+    @property
+    def prices(self) -> dict[bytes, int]:
+        """The agreed price of every market, 10**-8 USD."""
+        return {market: price.price_e8 for market, price in self.book.prices.items()}
+
+    def engine(self) -> Engine:
+        """Return the margin model at the view's marks."""
+        now_ms = self.spec.genesis_time_ms + self.view.header.tick * self.spec.tick_ms
+        ages = {
+            ref.chain: max(0, ceil_div(now_ms - ref.timestamp * 1000, 1000))
+            for ref in self.view.header.cut
+        }
+        marks = Marks(self.prices, funding(self.spec, self.tables), self.parameters.margin, ages)
+        return Engine(marks)
+
+    def margin(self, legs: tuple[Leg, ...]) -> AccountMargin | None:
+        """Return the margin of legs at the view's marks, or None where a price is missing."""
+        engine = self.engine()
+        try:
+            return engine.margin(engine.rows(legs))
+        except Unpriced:
+            return None
+
+
+def open_archive(home: Path) -> tuple[config.Config, NetworkSpec, Archive]:
+    """Return settings, descriptor and the archive of a home, read only.
+
+    Raises:
+        ConfigError: the home has no archive yet.
+    """
+    settings = config.load(home.resolve())
+    path = settings.store_file
+    if not path.exists():
+        raise ConfigError("this home has no archive yet", where=str(path), remedy="keeper run")
+    archive = Archive(Store(path, read_only=True))
+    return settings, network.load(settings.network_file), archive
+
+
+def account_id(spec: NetworkSpec, name: str, index: int) -> bytes:
+    """Return the account a name means.
+
+    Raises:
+        ConfigError: it is neither an account id nor an address, or a letter of it was mistyped.
+    """
+    try:
+        return read_bytes(name, 32)
+    except ValueError:
+        pass
+    try:
+        return spec.account(read_address(name), index)
+    except ValueError as error:
+        remedy = "give an owner's address, or the 64 digits of an account"
+        raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
+
+
+async def _table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Table:
+    chain = spec.chain(ref.chain)
+    known = tuple(address for _, address in chain.contracts)
+    table, first = first_table(folds=chain.folds), chain.start_block
+
+    async def past(heir: bytes, at: BlockRef) -> list[Log]:
+        spans = range(chain.start_block, at.number + 1, SPAN)
+        return [log for span in spans for log in await _logs(rpc, (heir,), span, at)]
+
+    while first <= ref.number:
+        at = BlockRef(ref.chain, BlockNumber(ref.number), ref.hash)
+        last = min(ref.number, first + SPAN - 1)
+        last, logs, known = await take_up(last, await _logs(rpc, known, first, at), known, past)
+        table = table.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
+        first = last + 1
+    return table
+
+
+async def _logs(
+    rpc: Endpoints, contracts: Iterable[bytes], first: int, last: BlockRef
+) -> tuple[Log, ...]:
+    """Return what an endpoint has of one span, which ends at `last` if that is not too far."""
+    query = {
+        "address": ["0x" + address.hex() for address in contracts],
+        "fromBlock": hex(first),
+        "toBlock": hex(min(last.number, first + SPAN - 1)),
+    }
+    return codec.logs(last.chain, await rpc.call("eth_getLogs", [query]))
+
+
+async def _tables(
+    settings: config.Config, spec: NetworkSpec, cut: tuple[CutBlock, ...]
+) -> dict[ChainId, Table]:
+    tables = {}
+    for ref in cut:
+        if spec.chain(ref.chain).ledger:
+            from keeper.chain.bitcoin.client import table_at  # others need not load it
+
+            store = Store(settings.store_file, read_only=True)
+            tables[ref.chain] = table_at(store, spec.chain(ref.chain), ref.number)
+            store.close()
+            continue
+
+        async def read(port: EvmChain, ref: CutBlock = ref) -> Table:
+            return await _table(port.endpoints, spec, ref)
+
+        tables[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
+    return tables
+
+
+def load_state(home: Path) -> CertifiedState:
+    """Return the newest final state of a home.
+
+    Raises:
+        ConfigError: there is no final view yet.
+        RemoteFault: an endpoint does not answer.
+    """
+    settings, spec, archive = open_archive(home)
+    view, held = archive.newest(), archive.newest_book()
+    if view is None or held is None:
+        raise ConfigError("no view is final here yet", where=str(home), remedy="keeper status")
+    tables = trio.run(_tables, settings, spec, view.header.cut)
+    differing = tuple(
+        ref.chain for ref in view.header.cut if tables[ref.chain].root != ref.account_root
+    )
+    return CertifiedState(spec, view, held[1], tables, differing)

@@ -1,0 +1,1 @@
+"""Adapters that connect the guard to a protocol, one module per protocol."""

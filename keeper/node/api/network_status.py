@@ -1,0 +1,135 @@
+"""What a keeper in a network says of itself: its epoch, its chains, its peers, and its health."""
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from keeper.chain.light_client.service import LightClientService
+from keeper.common import hashing
+from keeper.common.units import ChainId
+from keeper.node.api import status
+from keeper.node.components import Parts
+from keeper.node.epoch.manager import Epochs
+from keeper.node.epoch.member import MemberWork
+from keeper.node.epoch.rule_versions import ending, outdated
+from keeper.snapshot.competition.cooldown import Rest, rest_of
+from keeper.transactions.accounts import account_of
+from keeper.transactions.request import Lane
+from p2p.identity import peer_id_text
+from p2p.port import PeerView
+from p2p.transport.host import Libp2pNetwork
+
+
+class NetworkStatus:
+    """Looks at the parts of a running node.
+
+    Args:
+        parts: what the node has.
+        p2p: the host that links it with others.
+        epochs: which epoch is at work, and how.
+        light_clients: what proves the finality of a chain, where it is proven.
+        desks: what the keeper's own funds are doing.
+        equivocations: how many were proven here.
+    """
+
+    def __init__(
+        self,
+        parts: Parts,
+        p2p: Libp2pNetwork,
+        epochs: Epochs,
+        light_clients: Mapping[ChainId, LightClientService],
+        desks: Callable[[], Any],
+        equivocations: Callable[[], int],
+    ) -> None:
+        self._parts, self._p2p, self._epochs = parts, p2p, epochs
+        self._light_clients, self.desks, self._proven = light_clients, desks, equivocations
+
+    def health(self) -> status.Health:
+        """Return whether this node does its work, and why not."""
+        linked = sum(row.connected and row.role.value == "committee" for row in self._p2p.peers())
+        work = self._epochs.work
+        needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
+        held_back = outdated(self._parts.network, self._epochs)
+        if work and not held_back:
+            held_back = (work.session if isinstance(work, MemberWork) else work.state).trouble
+        health = status.judge(
+            self._epochs.phase,
+            {chain: self.trouble(chain) for chain in self._parts.watchers},
+            status.now(),
+            work.state.final_at if work else None,
+            work.state.sealed_at if work else None,
+            linked,
+            needed,
+            held_back,
+        )
+        rest = self.rest()
+        notes = {
+            "outdated": ending(self._parts.network, self._epochs),
+            "behind": rest.text if rest else "",
+        }
+        return replace(health, notes=tuple((code, text) for code, text in notes.items() if text))
+
+    def rest(self) -> Rest | None:
+        """Return what holds this keeper back from competing now, or None."""
+        newest = None if self._epochs.shown is None else self._epochs.shown.newest
+        if newest is None:
+            return None
+        return rest_of(self._parts.network, newest.book, self._parts.keys.address, int(time.time()))
+
+    def trouble(self, chain: ChainId) -> str:
+        """Return what is wrong with a chain: its endpoints, or the proof of its finality."""
+        client = self._light_clients.get(chain)
+        return self._parts.watchers[chain].trouble or (client.trouble if client else "")
+
+    def status(self) -> dict[str, Any]:
+        """Return this keeper's part of /status."""
+        parts, epochs = self._parts, self._epochs
+        finals, seals = parts.archive.counts()
+        value: dict[str, Any] = {
+            "address": parts.keys.address,
+            "peer": peer_id_text(parts.keys.peer_id),
+            "listening": list(self._p2p.addresses),
+            "phase": epochs.phase,
+            "keccak": hashing.BACKEND,
+            "generated": epochs.generated,
+            "missing": epochs.missing(),
+            "next_committee": epochs.calling.status(),
+            "finals": finals,
+            "seals": seals,
+            "lanes": {lane.value: account_of(parts.keys, lane) for lane in Lane},
+            "chains": {str(chain): self._chain(chain) for chain in parts.watchers},
+            "desks": self.desks(),
+            "evidence": self._proven(),
+            "peers": [peer(row) for row in self._p2p.peers()],
+        }
+        if epochs.work is not None:
+            value |= epochs.work.status()
+        return value
+
+    def _chain(self, chain: ChainId) -> dict[str, Any]:
+        watcher = self._parts.watchers[chain]
+        newest = watcher.index.newest
+        return {
+            "final": newest.number if newest else None,
+            "records": len(newest.table) if newest else 0,
+            "trouble": self.trouble(chain),
+            "unproven": watcher.unproven,
+            "calls_a_day": watcher.chain.calls_a_day,
+        }
+
+
+def peer(row: PeerView) -> dict[str, Any]:
+    """Return one peer as /status shows it."""
+    return {
+        "peer": peer_id_text(row.peer),
+        "role": row.role.value,
+        "connected": row.connected,
+        "round_trip_ms": None if row.round_trip_s is None else row.round_trip_s * 1000,
+        "lateness_ms": None if row.lateness_s is None else row.lateness_s * 1000,
+        "score": row.score,
+        "standing": row.standing.value,
+        "received": row.received_bytes,
+        "sent": row.sent_bytes,
+        "drops": {reason.value: count for reason, count in row.drops},
+    }

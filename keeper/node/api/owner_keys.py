@@ -1,0 +1,109 @@
+"""Which public key owns which account, so that a trader can hide among others (docs/standing.md).
+
+    AccountOwner(account, owner) ─▶ its transaction ─▶ who signed it ─▶ hashes to the owner? ─▶ kept
+
+Each account is looked up once in its life. Nobody is believed: a key counts only if the account's
+id is made of its address. An account whose first deposit somebody else sent, or that belongs to a
+contract, has no key here.
+"""
+
+from collections.abc import Mapping
+
+import structlog
+
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import BlockRef, Chain, Log
+from keeper.common.aligned_sleep import rest
+from keeper.common.errors import RemoteFault
+from keeper.common.store import Store
+from keeper.common.units import BlockNumber, ChainId
+from keeper.contracts.records.events import address as address_in
+from keeper.contracts.records.vault import ACCOUNT_OWNER, vaults
+from keeper.flows.standing.margin_table import SheetOwner, address_of, index_of
+from keeper.settings.network import NetworkSpec
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 10.0
+"""Between two looks; one costs a request a chain, and only where blocks are new."""
+BATCH = 20
+"""Transactions asked for at once: what providers take over any transport."""
+
+
+class OwnerBook:
+    """The keys of accounts' owners, on disk.
+
+    Args:
+        network: the descriptor.
+        store: the node's database.
+        chains, watchers: one of each a chain.
+    """
+
+    def __init__(
+        self,
+        network: NetworkSpec,
+        store: Store,
+        chains: Mapping[ChainId, Chain],
+        watchers: Mapping[ChainId, Watcher],
+    ) -> None:
+        self._network, self._store = network, store
+        self._chains, self._watchers = chains, watchers
+        store.table(
+            "account_owner",
+            1,
+            "CREATE TABLE account_owner (account BLOB PRIMARY KEY, key BLOB NOT NULL,"
+            " number INTEGER NOT NULL)",
+            "CREATE TABLE account_owner_seen (vault BLOB PRIMARY KEY, block INTEGER NOT NULL)",
+        )
+        self.owners = {
+            account: SheetOwner(key, number)
+            for account, key, number in store.read("SELECT account, key, number FROM account_owner")
+        }
+
+    async def run(self) -> None:
+        """Look for new accounts until cancelled."""
+        while True:
+            for spec in self._network.chains:
+                newest = self._watchers[spec.id].index.newest
+                if newest is None:
+                    continue
+                ref = BlockRef(spec.id, BlockNumber(newest.number), newest.hash)
+                for vault in vaults(spec, newest.table):
+                    try:
+                        await self._look(vault.vault, spec.start_block, ref)
+                    except RemoteFault as error:
+                        log.debug("owners_not_read", chain=spec.id, why=str(error))
+            await rest(LOOK_S)
+
+    async def _look(self, vault: bytes, start: int, last: BlockRef) -> None:
+        seen = self._store.read("SELECT block FROM account_owner_seen WHERE vault = ?", (vault,))
+        first = BlockNumber(seen[0][0] + 1 if seen else start)
+        if first > last.number:
+            return
+        chain = self._chains[last.chain]
+        logs = await chain.history([vault], first, last, [ACCOUNT_OWNER])
+        new = {row.topics[1]: row for row in logs if row.topics[1] not in self.owners}
+        rows = list(new.values())
+        found: dict[bytes, SheetOwner] = {}
+        for at in range(0, len(rows), BATCH):
+            part = rows[at : at + BATCH]
+            keys = await chain.signers([row.transaction for row in part])
+            for row, key in zip(part, keys, strict=True):
+                owner = None if key is None else self._owner(row, key)
+                if owner is not None:
+                    found[row.topics[1]] = owner
+        with self._store.cached() as table:
+            table.executemany(
+                "INSERT OR REPLACE INTO account_owner VALUES (?, ?, ?)",
+                [(account, owner.key, owner.index) for account, owner in found.items()],
+            )
+            table.execute(
+                "INSERT OR REPLACE INTO account_owner_seen VALUES (?, ?)", (vault, last.number)
+            )
+        self.owners |= found
+
+    def _owner(self, row: Log, key: bytes) -> SheetOwner | None:
+        """Return the owner that a log names, if this is its key."""
+        account, owner = row.topics[1], address_in(row.topics[2])
+        index = index_of(self._network.id, owner, account) if address_of(key) == owner else None
+        return None if index is None else SheetOwner(key, index)

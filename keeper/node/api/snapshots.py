@@ -1,0 +1,79 @@
+"""The newest snapshots of a node, as it shows them: the final one, and the sealed one to prove."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from keeper.flows.standing.margin_table import Row, Sheet, SheetOwner
+from keeper.margin.proof import dumps
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.derive import Setting, Snapshot, watched
+from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
+
+WAITING = 8
+"""Final snapshots kept until their seal comes: a seal is late by a view or two."""
+
+
+class Shown:
+    """Answers questions about accounts from the newest sealed snapshot."""
+
+    def __init__(self, setting: Setting, archive: Archive, group_key: int) -> None:
+        self._setting, self._archive, self._group_key = setting, archive, group_key
+        self.newest: Snapshot | None = None
+        self.sealed: Snapshot | None = None
+        self._waiting: dict[int, Snapshot] = {}
+
+    def on_final(self, snapshot: Snapshot) -> None:
+        """Take the newest final snapshot."""
+        self.newest = snapshot
+        self._waiting[snapshot.header.view] = snapshot
+        while len(self._waiting) > WAITING:
+            del self._waiting[next(iter(self._waiting))]
+
+    def on_seal(self, view: int) -> None:
+        """Note that a view is sealed and archived."""
+        snapshot = self._waiting.get(view)
+        if snapshot is not None:
+            self.sealed = snapshot
+
+    def account(self, account: bytes) -> dict[str, Any] | None:
+        """Return what the newest sealed snapshot says of an account."""
+        return None if self.sealed is None else account_of(self.sealed, account)
+
+    def sheet(self, owners: Mapping[bytes, SheetOwner]) -> Sheet | None:
+        """Return every margin of the newest sealed snapshot, or None where none is sealed."""
+        sealed = self.sealed
+        archived = None if sealed is None else self._archive.get(sealed.header.view)
+        if sealed is None or archived is None or archived.seal is None:
+            return None
+        setting, margins = self._setting, sealed.margins
+        accounts = watched(sealed.parameters(setting), margins)
+        if not accounts:
+            return None
+        rows = tuple(
+            Row(account, m.equity, m.imr, m.mmr, max(0, m.health_ppm))
+            for account in accounts
+            for m in (margins[account],)
+        )
+        known = {row.account: owners[row.account] for row in rows if row.account in owners}
+        fact = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
+        return Sheet(fact, rows, known, ())
+
+    def proof_at(self, at_ms: int) -> list[str]:
+        """Return the proof file of the view that was the newest at a time; none if unsealed."""
+        archived = self._archive.at(at_ms)
+        if (
+            archived is None
+            or archived.seal is None
+            or archived.header.epoch != self._setting.epoch
+        ):
+            return []
+        return [dumps(prove_decisions(self._setting, archived, self._group_key))]
+
+    def proofs(self, account: bytes) -> list[str]:
+        """Return proof files of an account in the newest sealed snapshot; none if unknown."""
+        sealed = self.sealed
+        archived = None if sealed is None else self._archive.get(sealed.header.view)
+        if sealed is None or archived is None or account not in sealed.book.registry:
+            return []
+        facts = prove_account(self._setting, sealed, archived, self._group_key, account)
+        return [dumps(fact) for fact in facts]

@@ -1,0 +1,41 @@
+"""The parts of a node that only a network with a ledger of coins needs; imported for such alone."""
+
+from collections.abc import Mapping, Sequence
+
+from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.port import Chain
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.node.components import Parts
+from keeper.node.duties.bitcoin_payments import Payer, Seat
+from keeper.settings.network import NetworkSpec
+from keeper.transactions.bitcoin_lock import CoinLock
+from keeper.transactions.request import Mode
+
+
+def coin_chains(
+    network: NetworkSpec, endpoints: Mapping[ChainId, Sequence[str]], store: Store, hub: Chain
+) -> dict[ChainId, Chain]:
+    """Return the ledgers of coins of a network.
+
+    Raises:
+        ConfigError: this release does not know one, or it is described wrongly.
+    """
+    hub_spec = network.chain(network.hub)
+    return {
+        spec.id: CoinChain(spec, endpoints[spec.id], store, hub, hub_spec)
+        for spec in network.chains
+        if spec.ledger
+    }
+
+
+def payer_of(parts: Parts, seats: Sequence[Seat]) -> Payer:
+    """Return what pays out of the vaults of coins, for committees that this keeper sat in."""
+    chains = {
+        chain: watcher.chain
+        for chain, watcher in parts.watchers.items()
+        if isinstance(watcher.chain, CoinChain)
+    }
+    lock = CoinLock(parts.store, parts.home / "keys")
+    sends = parts.executor.mode is Mode.LIVE
+    return Payer(parts.network, chains, lock, parts.p2p, seats, parts.random_bytes, sends=sends)

@@ -1,0 +1,63 @@
+"""What a node has once it is started: the concrete parts that an epoch is composed of."""
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO
+
+from keeper.chain.index.watcher import Watcher
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.policy_runtime.recorder import CompetitionRecorder
+from keeper.settings.keys import Keys
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.archive import Archive
+from keeper.snapshot.derive import Snapshot
+from keeper.transactions.executor import Executor
+from p2p.consensus.voting import Evidence
+from p2p.port import Network
+
+
+@dataclass(frozen=True, slots=True)
+class Parts:
+    """The long-lived parts of one node.
+
+    Args:
+        home: the node's directory.
+        network: the descriptor.
+        parameters: what governance set.
+        keys: this keeper's own keys.
+        store: the database.
+        archive: final snapshots.
+        metrics: the instruments.
+        p2p: the peer-to-peer network.
+        watchers: one per chain.
+        executor: sends transactions.
+        on_evidence: what to do with a proven equivocation.
+        recorder: writes the record of the competition.
+        record: opens where an epoch's inputs are recorded for `keeper replay`; None for nowhere.
+        random_bytes: where nonces come from.
+    """
+
+    home: Path
+    network: NetworkSpec
+    parameters: Parameters
+    keys: Keys
+    store: Store
+    archive: Archive
+    metrics: Metrics
+    p2p: Network
+    watchers: Mapping[ChainId, Watcher]
+    executor: Executor
+    on_evidence: Callable[[Evidence], None]
+    recorder: CompetitionRecorder
+    record: Callable[[int], BinaryIO] | None = None
+    random_bytes: Callable[[int], bytes] = os.urandom
+
+    def agree(self, snapshot: Snapshot) -> None:
+        """Tell the watchers what a final snapshot has taken in."""
+        for ref in snapshot.header.cut:
+            self.watchers[ref.chain].agree(ref.number)

@@ -1,0 +1,230 @@
+"""The accounts on a keeper's page: rows by health, each with its past and what falls would do.
+
+    newest final snapshot ─ every look ─▶ healths of all accounts (one small array) ─▶ lines
+    marks of the newest risk report ────▶ health after a fall of prices, for the rows asked for
+
+Ten thousand accounts cost one pass over their margins a look; everything else is done for the rows
+on somebody's screen.
+"""
+
+from array import array
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Protocol
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, symbol_text
+from keeper.contracts.records.positions import system_accounts
+from keeper.margin.engine import Engine
+from keeper.margin.marks import Marks, Unpriced
+from keeper.node.api.snapshots import Shown
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.formatting import MOST_HEALTH, chain_name, count, dollars, short, title
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters, RiskGroup
+from keeper.snapshot.derive import Snapshot
+
+LINE = 100
+"""Points of a line: what its 400 pixels can show."""
+FALLS_PPM = (100_000, 200_000, 300_000)
+ABSENT = -1
+KINDS = {LegKind.COLLATERAL: "held", LegKind.DEBT: "owed", LegKind.PERP: "position"}
+UNSETTLED = "result on its way"
+
+
+class Accounts(Protocol):
+    """Accounts that a page shows; whoever watches some gives them."""
+
+    title: str
+    """What they are to the reader: "My positions"."""
+
+    def say(self) -> str:
+        """Return one sentence over all of them."""
+        ...
+
+    def find(self, text: str) -> Sequence[str]:
+        """Return the ids of accounts with this text in their name or id, lowest health first."""
+        ...
+
+    def row(self, account: str) -> dict[str, Any] | None:
+        """Return all that a row shows, or None where the account is gone."""
+        ...
+
+
+class NetworkAccounts:
+    """Every trader's account in the state that keepers agree on.
+
+    Args:
+        network: whose system accounts are left out.
+        parameters: where decimals of markets and assets stand.
+        shown: the newest snapshots.
+        marks: the newest marks, or None before the first.
+        diary: what happened to an account last.
+    """
+
+    title = "Accounts of the network"
+
+    def __init__(
+        self,
+        network: NetworkSpec,
+        parameters: Parameters,
+        shown: Callable[[], Shown | None],
+        marks: Callable[[], Marks | None],
+        diary: Diary,
+    ) -> None:
+        self._parameters, self._shown, self._marks, self._diary = parameters, shown, marks, diary
+        self._apart = system_accounts(network)
+        self._names = {
+            (spec.id, address): name for spec in network.chains for name, address in spec.contracts
+        }
+        self._lines: deque[tuple[float, array[int]]] = deque(maxlen=LINE)
+        self._order: list[str] = []
+        self._seen: Snapshot | None = None
+
+    def look(self, now: float) -> None:
+        """Note how every account stands now."""
+        shown = self._shown()
+        newest = None if shown is None else shown.newest
+        if newest is None or newest is self._seen:
+            return
+        self._seen = newest
+        registry = newest.book.registry
+        line = array("i", [ABSENT]) * len(registry)
+        found = []
+        for account, margin in newest.margins.items():
+            entry = registry.get(account)
+            if entry is not None and account not in self._apart:
+                line[entry.index] = max(0, min(MOST_HEALTH, margin.health_ppm))
+                found.append((margin.health_ppm, account))
+        found.sort()
+        self._order = ["0x" + account.hex() for _, account in found]
+        self._lines.append((now, line))
+
+    def say(self) -> str:
+        """Return how many there are and how many are unhealthy."""
+        newest = self._seen
+        if newest is None or not self._order:
+            return "None yet. Once somebody deposits, the account's health stands here."
+        worth = dollars(newest.header.totals.equity)
+        below = sum(
+            not newest.margins[bytes.fromhex(account[2:])].healthy for account in self._order[:99]
+        )
+        risky = f" {count(below, 'is', 'are')} unhealthy." if below else ""
+        return (
+            f"{count(len(self._order), 'account')}, {worth} in all.{risky} The lowest health first."
+        )
+
+    def find(self, text: str) -> Sequence[str]:
+        """Return ids that hold this text; all where it is empty."""
+        wanted = text.strip().lower()
+        if "…" in wanted:
+            first, _, last = wanted.partition("…")
+            return [one for one in self._order if one.startswith(first) and one.endswith(last)]
+        return [one for one in self._order if wanted in one] if wanted else self._order
+
+    def lowest(self, account: bytes) -> int | None:
+        """Return the lowest health of an account that is remembered."""
+        line = self._line(account)
+        return min(line) if line else None
+
+    def _line(self, account: bytes) -> list[int]:
+        entry = None if self._seen is None else self._seen.book.registry.get(account)
+        if entry is None:
+            return []
+        at = entry.index
+        return [line[at] for _, line in self._lines if at < len(line) and line[at] != ABSENT]
+
+    def row(self, account: str) -> dict[str, Any] | None:
+        """Return one account."""
+        newest, raw = self._seen, b""
+        with suppress(ValueError):
+            raw = bytes.fromhex(account.removeprefix("0x"))
+        margin = None if newest is None else newest.margins.get(raw)
+        if newest is None or margin is None:
+            return None
+        legs = newest.legs.get(raw, ())
+        last = self._diary.last_about(account)
+        chains = sorted({leg.chain for leg in legs})
+        passed = max(1, round((self._lines[-1][0] - self._lines[0][0]) / 60))
+        shown = self._shown()
+        sealed = None if shown is None else shown.sealed
+        return {
+            "id": account,
+            "name": short(raw),
+            "where": title(", ".join(map(chain_name, chains))),
+            "state": "fine" if margin.healthy else "act",
+            "standing": "healthy" if margin.healthy else "too low",
+            "health_ppm": max(0, min(MOST_HEALTH, margin.health_ppm)),
+            "floor_ppm": PPM,
+            "target_ppm": None,
+            "line": self._line(raw),
+            "span": f"last {passed} min",
+            "falls": self._falls(legs),
+            "last": last["text"] if last else None,
+            "last_at": last["at"] if last else None,
+            "next": "Below 1.00 keepers close its positions"
+            if margin.healthy
+            else "Keepers bid to close its positions",
+            "legs": [self._leg(at, leg) for at, leg in enumerate(legs)],
+            "proven": sealed is not None and raw in sealed.book.registry,
+        }
+
+    def _falls(self, legs: Sequence[Leg]) -> list[dict[str, Any]]:
+        marks = self._marks()
+        if marks is None or not legs:
+            return []
+        rows = []
+        for fall in FALLS_PPM:
+            engine = Engine(fallen(marks, fall))
+            try:
+                margin = engine.margin(engine.rows(legs))
+            except Unpriced:
+                return []
+            rows.append(
+                {
+                    "fall_ppm": fall,
+                    "health_ppm": max(0, min(MOST_HEALTH, margin.health_ppm)),
+                    "state": "fine" if margin.healthy else "act",
+                    "then": "fine" if margin.healthy else "liquidated",
+                }
+            )
+        return rows
+
+    def _leg(self, at: int, leg: Leg) -> dict[str, Any]:
+        table, marks = self._parameters.margin, self._marks()
+        perp = leg.kind is LegKind.PERP
+        known = table.market_of.get(leg.market) if perp else table.asset_of.get(leg.market)
+        unit = symbol_text(leg.market).removesuffix("-USD")
+        amount = leg.size / 10 ** (known.decimals if known else 0)
+        kind = UNSETTLED if perp and not leg.size else KINDS[leg.kind]
+        value = None
+        if marks is not None:
+            try:
+                rate = marks.rate(leg)
+                value = leg.size * rate.price // rate.divisor + leg.quote
+            except Unpriced:
+                value = None
+        venue = self._names.get((leg.chain, leg.venue), short(leg.venue))
+        return {
+            "id": at,
+            "chain": title(chain_name(leg.chain)),
+            "venue": f"{venue}, {kind}",
+            "amount": f"{amount:,.4f} {unit}" if leg.size else None,
+            "uusd": -value if value is not None and leg.kind is LegKind.DEBT else value,
+        }
+
+
+def fallen(marks: Marks, fall_ppm: int) -> Marks:
+    """Return marks after a fall of all prices but those of stable coins."""
+    table = marks.parameters
+    stable = {
+        asset.symbol
+        for asset in table.assets
+        if table.underlying_of[asset.underlying].group == RiskGroup.STABLE
+    }
+    prices: Mapping[bytes, int] = {
+        market: price if market in stable else price * (PPM - fall_ppm) // PPM
+        for market, price in marks.prices.items()
+    }
+    return Marks(prices, marks.funding, table, marks.ages)

@@ -1,0 +1,200 @@
+"""What happened to this keeper, kept over restarts: one numbered list, and what was earned.
+
+happenings   id counts up by one · key: the same thing is written once      newest KEPT
+told         troubles whose end is still to be told
+earned       µUSD a transaction or a fine, by what it was for               newest BOOKED, and sums
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from keeper.common.store import Store
+from keeper.node.monitoring.alerts import KINDS, Remedy, Trouble, Urgency
+
+KEPT = 10_000
+"""Happenings kept: months of a quiet keeper, about 5 MB."""
+BOOKED = 4_096
+"""Transactions and fines told apart, so that none counts twice: a start tells the last ones again.
+The page adds them up every few seconds."""
+_EARNED = (
+    "CREATE TABLE earned (id INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, what TEXT NOT NULL,"
+    " uusd INTEGER NOT NULL, chain INTEGER NOT NULL, gas_gwei INTEGER NOT NULL)",
+    "CREATE TABLE earned_before (what TEXT NOT NULL, chain INTEGER NOT NULL,"
+    " times INTEGER NOT NULL, uusd INTEGER NOT NULL, gas_gwei INTEGER NOT NULL,"
+    " PRIMARY KEY (what, chain)) WITHOUT ROWID",
+)
+_ALL_EARNED = (
+    "(SELECT what, chain, 1 AS times, uusd, gas_gwei FROM earned UNION ALL"
+    " SELECT what, chain, times, uusd, gas_gwei FROM earned_before)"
+)
+_COLUMNS = "id, at, state, text, why, uusd, account, facts"
+
+
+@dataclass(frozen=True, slots=True)
+class Happening:
+    """One line of the history.
+
+    Args:
+        key: names it for ever: whoever tells it again, after a restart say, adds nothing.
+        state: its mark.
+        text: who did what to whom.
+        why: a sentence or two below it.
+        uusd: what it earned or cost.
+        account: whom it is about, 0x text.
+        facts: names and values below it.
+    """
+
+    key: str
+    state: Urgency
+    text: str
+    why: str = ""
+    uusd: int | None = None
+    account: str | None = None
+    facts: tuple[tuple[str, str], ...] = field(default=())
+
+
+class Diary:
+    """The stored list."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        store.table(
+            "operator",
+            2,
+            "CREATE TABLE happenings (id INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE,"
+            " at INTEGER NOT NULL, state TEXT NOT NULL, text TEXT NOT NULL, why TEXT NOT NULL,"
+            " uusd INTEGER, account TEXT, facts TEXT NOT NULL)",
+            "CREATE INDEX happenings_account ON happenings (account, id)",
+            "CREATE TABLE told (key TEXT PRIMARY KEY, trouble TEXT NOT NULL) WITHOUT ROWID",
+            *_EARNED,
+            steps={(1, 2): _number_earned},
+        )
+
+    def tell(self, happening: Happening, at_ms: int) -> bool:
+        """Write something down; return whether it is new."""
+        facts = json.dumps(happening.facts)
+        with self._store.cached() as rows:
+            added = rows.execute(
+                "INSERT INTO happenings (key, at, state, text, why, uusd, account, facts)"
+                " SELECT ?, ?, ?, ?, ?, ?, ?, ? WHERE NOT EXISTS"
+                " (SELECT 1 FROM happenings WHERE key = ?1)",
+                (
+                    *(happening.key, at_ms, happening.state.value, happening.text),
+                    *(happening.why, happening.uusd, happening.account, facts),
+                ),
+            ).rowcount
+            rows.execute(
+                "DELETE FROM happenings WHERE id <= (SELECT max(id) FROM happenings) - ?", (KEPT,)
+            )
+        return added == 1
+
+    def newest(self, count: int, before: int = 0, until_ms: int = 0) -> list[dict[str, Any]]:
+        """Return the newest rows: of all, before an id, or up to a time."""
+        found = self._store.read(
+            f"SELECT {_COLUMNS} FROM happenings WHERE (?1 = 0 OR id < ?1) AND (?2 = 0 OR at <= ?2)"  # noqa: S608 constant text
+            " ORDER BY id DESC LIMIT ?3",
+            (before, until_ms, count),
+        )
+        return [_row(one) for one in found]
+
+    def since_ms(self) -> int:
+        """Return from when on nothing that was told is forgotten, or 0 if nothing ever was."""
+        found = self._store.read("SELECT id, at FROM happenings ORDER BY id LIMIT 1")
+        return found[0][1] if found and found[0][0] > 1 else 0
+
+    def last_about(self, account: str) -> dict[str, Any] | None:
+        """Return the newest row about an account."""
+        found = self._store.read(
+            f"SELECT {_COLUMNS} FROM happenings WHERE account = ? ORDER BY id DESC LIMIT 1",  # noqa: S608 constant text
+            (account,),
+        )
+        return _row(found[0]) if found else None
+
+    # troubles that were told
+
+    def told(self) -> list[Trouble]:
+        """Return the troubles whose end is still to be told."""
+        found = []
+        for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):
+            kind, about, why, todo = json.loads(raw)
+            if kind in KINDS:
+                found.append(Trouble(kind, about, why, tuple(Remedy(*step) for step in todo)))
+        return found
+
+    def keep_told(self, began: Iterable[Trouble], over: Iterable[Trouble] = ()) -> None:
+        """Remember troubles that are told now, and forget those whose end is."""
+        with self._store.cached() as rows:
+            for trouble in began:
+                steps = [(step.text, step.command) for step in trouble.todo]
+                raw = json.dumps([trouble.kind, trouble.about, trouble.why, steps])
+                rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (trouble.key, raw))
+            rows.executemany("DELETE FROM told WHERE key = ?", [(trouble.key,) for trouble in over])
+
+    # money
+
+    def earn(self, key: bytes, what: str, uusd: int, chain: int = 0, gas_gwei: int = 0) -> None:
+        """Book once what a transaction or a fine brought.
+
+        Args:
+            key: the transaction's hash, or what else names it.
+            what: what it was for.
+            uusd: after its gas.
+            chain: where it was mined, if it was.
+            gas_gwei: what it paid for gas there, so that nobody counts it twice.
+        """
+        with self._store.cached() as rows:
+            rows.execute(
+                "INSERT OR IGNORE INTO earned (key, what, uusd, chain, gas_gwei)"
+                " VALUES (?, ?, ?, ?, ?)",
+                (key, what, uusd, chain, gas_gwei),
+            )
+            old = "FROM earned WHERE id <= (SELECT max(id) FROM earned) - ?"
+            rows.execute(
+                f"INSERT INTO earned_before SELECT what, chain, 1, uusd, gas_gwei {old}"
+                " ON CONFLICT (what, chain) DO UPDATE SET times = times + 1,"
+                " uusd = uusd + excluded.uusd, gas_gwei = gas_gwei + excluded.gas_gwei",
+                (BOOKED,),
+            )
+            rows.execute(f"DELETE {old}", (BOOKED,))
+
+    def earned(self) -> list[tuple[str, int, int]]:
+        """Return (what for, how often, µUSD) of everything booked."""
+        return self._store.read(
+            f"SELECT what, sum(times), sum(uusd) FROM {_ALL_EARNED} GROUP BY what"  # noqa: S608 constant text
+            " ORDER BY sum(uusd) DESC"
+        )
+
+    def gas_booked(self) -> dict[int, tuple[int, int]]:
+        """Return per chain how many transactions are booked, and the gwei they paid for gas."""
+        found = self._store.read(
+            f"SELECT chain, sum(times), sum(gas_gwei) FROM {_ALL_EARNED} WHERE chain > 0"  # noqa: S608 constant text
+            " GROUP BY chain"
+        )
+        return {chain: (count, gwei) for chain, count, gwei in found}
+
+
+def _number_earned(rows: sqlite3.Connection) -> None:
+    """Version 2 knows in which order things were earned, and adds up the old ones."""
+    rows.execute("ALTER TABLE earned RENAME TO earned_once")
+    for statement in _EARNED:
+        rows.execute(statement)
+    columns = "key, what, uusd, chain, gas_gwei"
+    rows.execute(f"INSERT INTO earned ({columns}) SELECT {columns} FROM earned_once")  # noqa: S608 constant text
+    rows.execute("DROP TABLE earned_once")
+
+
+def _row(row: tuple[Any, ...]) -> dict[str, Any]:
+    number, at, state, text, why, uusd, account, facts = row
+    return {
+        "id": number,
+        "at": at,
+        "state": state,
+        "text": text,
+        "why": why,
+        "uusd": uusd,
+        "account": account,
+        "facts": [{"name": name, "value": value} for name, value in json.loads(facts)],
+    }

@@ -1,0 +1,160 @@
+"""What the network decided about this keeper and its accounts, as happenings.
+
+archive ─ decisions since the last look ─▶ Award, Penalty ─┐
+recorder ─ receipts ─▶ liquidations, other work ───────────┴─▶ Diary
+"""
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+
+from keeper.common.units import ChainId, ceil_div
+from keeper.node.dashboard.accounts import NetworkAccounts
+from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
+from keeper.node.dashboard.receipts import book, tell_act
+from keeper.node.monitoring.alerts import Urgency
+from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.competition.task import Target
+from keeper.snapshot.decisions import Decision
+from policies.lib.view_index import WEI_PRICE
+from policies.records.format import Entry, Received
+
+LOOK_BACK = 500
+"""Views read again after a start: what happened while nobody wrote it down."""
+KEPT = 4_096
+"""Subjects remembered: as many as the record remembers awards."""
+
+CoinPrice = Callable[[ChainId], int]
+"""The agreed price of a chain's coin in 10**-8 USD, or 0."""
+
+
+class Tale:
+    """Tells what concerns this keeper.
+
+    Args:
+        me: this keeper's address.
+        archive: the final views.
+        accounts: how accounts stood.
+        diary: where it is written.
+        coin: what gas and bonds are worth.
+        member: the name of a keeper by its address.
+    """
+
+    def __init__(
+        self,
+        me: bytes,
+        archive: Archive,
+        accounts: NetworkAccounts,
+        diary: Diary,
+        coin: CoinPrice,
+        member: Callable[[bytes], str],
+    ) -> None:
+        self._me, self._archive, self._accounts = me, archive, accounts
+        self._diary, self._coin, self._member = diary, coin, member
+        self._view: int | None = None
+        self._targets: OrderedDict[bytes, Target] = OrderedDict()
+
+    def look(self) -> None:
+        """Tell the decisions of every view that is final since the last look."""
+        if self._view is None:
+            newest = self._archive.newest()
+            self._view = max(0, newest.header.view - LOOK_BACK) if newest else 0
+        for archived in self._archive.since(self._view):
+            for decision in archived.decisions:
+                if decision.kind == "Award":
+                    self._award(archived, decision)
+                elif decision.kind == "Penalty":
+                    self._penalty(archived, decision)
+            self._view = archived.header.view
+
+    def _award(self, archived: Archived, decision: Decision) -> None:
+        task, account, venue, market, _, price, ranks = decision.fields[:7]
+        assert isinstance(task, bytes), "the fields of an Award, as its leaf has them"
+        assert isinstance(account, bytes)
+        assert isinstance(venue, bytes)
+        assert isinstance(market, bytes)
+        assert isinstance(price, int)
+        assert isinstance(ranks, tuple)
+        target = Target(decision.chain, account, venue, market)
+        self._targets[target.subject] = target
+        while len(self._targets) > KEPT:
+            self._targets.popitem(last=False)
+        who = "Your keeper" if ranks[0] == self._me else self._member(ranks[0])
+        lowest = self._accounts.lowest(account)
+        ill = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
+        self._diary.tell(
+            Happening(
+                f"award {task.hex()}",
+                Urgency.INFO,
+                f"{who} won the right to liquidate {short(account)}",
+                f"Below 1.00 an account is liquidated.{ill}",
+                account="0x" + account.hex(),
+                facts=(
+                    ("Price of the right", dollars(price)),
+                    ("View", str(archived.header.view)),
+                    ("Chain", title(chain_name(decision.chain))),
+                ),
+            ),
+            archived.final_ms,
+        )
+
+    def _penalty(self, archived: Archived, decision: Decision) -> None:
+        task, keeper, amount = decision.fields[:3]
+        if keeper != self._me or not isinstance(amount, int) or not isinstance(task, bytes):
+            return
+        cost = ceil_div(amount * self._coin(decision.chain), WEI_PRICE)
+        if cost:
+            self._diary.earn(decision.leaf, "Fines", -cost)
+        self._diary.tell(
+            Happening(
+                f"penalty {decision.leaf.hex()}",
+                Urgency.SOON,
+                "Your keeper was fined",
+                "It had won a task or committed to a bid and did not follow in time. "
+                "If this repeats, look at the latency of your keeper.",
+                uusd=-cost or None,
+                facts=(
+                    (
+                        "Taken from the bond",
+                        f"{gas(amount, decision.chain)} on {chain_name(decision.chain)}",
+                    ),
+                    ("View", str(archived.header.view)),
+                    ("Task or bid", "0x" + task.hex()),
+                ),
+            ),
+            archived.final_ms,
+        )
+
+    def hear(self, entry: Entry) -> None:
+        """Take an entry of the record: receipts are what was done, and what it brought."""
+        if not isinstance(entry, Received):
+            return
+        if entry.step != "execute":
+            book(self._diary, entry, "Other work")
+            tell_act(self._diary, entry)
+            return
+        book(self._diary, entry)
+        target = self._targets.get(entry.task)
+        whom = short(target.account) if target else "an account"
+        done = bool(entry.status)
+        self._diary.tell(
+            Happening(
+                f"receipt {entry.hash.hex()}",
+                Urgency.FINE if done else Urgency.SOON,
+                f"Your keeper liquidated {whom}"
+                if done
+                else f"Your keeper tried to liquidate {whom}, and failed",
+                "It closed the position, took the bonus and paid for the right and for gas."
+                if done
+                else "The transaction was mined and reverted: nothing happened, the gas is paid.",
+                uusd=entry.realised,
+                account="0x" + target.account.hex() if target else None,
+                facts=(
+                    ("Transaction", "0x" + entry.hash.hex()),
+                    ("Chain", title(chain_name(entry.chain))),
+                    ("Expected", dollars(entry.predicted)),
+                ),
+            ),
+            int(time.time() * 1000),
+        )

@@ -1,0 +1,186 @@
+"""Fills traders' orders at the reference venues, for the fee that each pays.
+
+    Ordered, Filled up to the head ─▶ what waits ─▶ would its fee come, if filled now?
+                                                      │ yes: whose turn? ─▶ Perps.fill
+                                                      └ no: its price is yet to come, look again
+
+An order has one price, which nobody knew when it was asked for, and anyone may fill it. Members do
+so at once: an order that cannot be carried out must end before its price becomes a gift. What pays
+less than the whole fee, as closing a few dollars does, is left to whom it belongs.
+"""
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+import structlog
+import trio
+
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import Call
+from keeper.common.aligned_sleep import rest
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.metrics import Metrics
+from keeper.common.round_robin import Turns, turn_of
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.contracts.port import Call as Sending
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.perps import FILLED, ORDERED, lines
+from keeper.flows.fill_fee import fill_fee
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import TRADE
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 2.0
+"""Between two looks at a venue's new blocks."""
+READ_AGAIN_S = 600.0
+"""After so long orders are read from final blocks again: a reorg may have taken some away."""
+AT_ONCE = 64
+"""Orders looked at in one go, those first that were not looked at for longest."""
+
+Order = tuple[bytes, int]
+"""Account, and the number of its oldest order that waits."""
+
+
+def waiting(found: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
+    """Return the accounts of which an order is not over."""
+    return {account: line for account, line in found.items() if line[0] < line[1]}
+
+
+@dataclass(slots=True)
+class _Venue:
+    """What waits at one venue, as far as its chain's blocks are read here."""
+
+    spec: ChainSpec
+    watcher: Watcher
+    address: bytes
+    turns: Turns[Order]
+    fee: int | None = None
+    until: int = 0
+    """Newest block read."""
+    again: float = 0.0
+    """When all is read anew."""
+    lines: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+    """Account → (orders that are over, orders), where one waits."""
+    looked: dict[Order, tuple[float, bool]] = field(default_factory=dict)
+    """When an order was looked at last, and whether it could be filled then."""
+
+    async def read(self, now: float) -> bool:
+        """Take the events up to the head; return whether there was a new one."""
+        head, newest = self.watcher.head, self.watcher.index.newest
+        if head is None or newest is None:
+            return False
+        if now >= self.again:
+            self.fee = await fill_fee(self.watcher.chain, self.address)
+            self.lines = waiting(lines(self.spec, newest.table))
+            self.until = newest.number
+            self.again = now + READ_AGAIN_S
+        if self.fee is None or head.number <= self.until:
+            return False
+        while self.until < head.number:
+            until, logs = await self.watcher.chain.span(
+                [self.address], self.until + 1, head, [ORDERED, FILLED]
+            )
+            for log in logs:
+                account, number = log.topics[1], unsigned(log.data, 0)
+                over, placed = self.lines.get(account, (number - 1, number - 1))
+                if log.topics[0] == FILLED:
+                    over = max(over, number)
+                self.lines[account] = over, max(placed, number)
+            self.until = until
+        self.lines = waiting(self.lines)
+        oldest = [(account, over + 1) for account, (over, _) in self.lines.items()]
+        self.looked = {one: self.looked.get(one, (0.0, False)) for one in oldest}
+        return bool(oldest)
+
+    async def judge(self, purse: bytes, now: float) -> None:
+        """Ask the venue which orders would pay now."""
+        chosen = sorted(self.looked, key=lambda one: (self.looked[one][0], one))[:AT_ONCE]
+        calls = [Call(self.address, encode_call("Perps", "fill", who, purse)) for who, _ in chosen]
+        head = await self.watcher.chain.head()
+        answers = await self.watcher.chain.calls(calls, head.ref)
+        for one, answer in zip(chosen, answers, strict=True):
+            pays = answer.ok and unsigned(answer.output, 0) >= (self.fee or 0)
+            self.looked[one] = now, pays
+        self.turns.keep((one for one, (_, pays) in self.looked.items() if pays), now)
+
+
+class TradeFiller:
+    """Fills as member `me` of `size`; the fees go to the margin account `purse`."""
+
+    def __init__(
+        self,
+        network: NetworkSpec,
+        watchers: Mapping[ChainId, Watcher],
+        executor: Executor,
+        purse: bytes,
+        me: int,
+        size: int,
+        metrics: Metrics,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._executor, self._purse, self._clock = executor, purse, clock
+        self._me, self._size = me, size
+        self._venues = [
+            _Venue(spec, watchers[spec.id], address, Turns(size))
+            for spec in network.chains
+            for address in (spec.contract("Perps"),)
+            if address is not None
+        ]
+        self._busy: set[tuple[ChainId, Order]] = set()
+        self._filled = metrics.counter(
+            "keeper_trades_filled_total", "Traders' orders this keeper tried to fill.", ("status",)
+        )
+
+    async def run(self) -> None:
+        """Fill what is due until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for venue in self._venues:
+                nursery.start_soon(self._follow, venue, nursery)
+
+    async def _follow(self, venue: _Venue, nursery: trio.Nursery) -> None:
+        while True:
+            try:
+                await self.look(venue, nursery)
+            except RemoteFault as fault:
+                log.warning("orders_not_read", chain=venue.spec.id, error=str(fault))
+            await rest(LOOK_S)
+
+    async def look(self, venue: _Venue, nursery: trio.Nursery) -> None:
+        """Begin to fill the orders whose price is there and whose turn is this member's."""
+        now = self._clock()
+        if not await venue.read(now):
+            return
+        await venue.judge(self._purse, now)
+        for order, (_, pays) in venue.looked.items():
+            busy = (venue.spec.id, order) in self._busy
+            if pays and not busy and now >= venue.turns.at(order, self._turn(order)):
+                venue.turns.tried(order, now)
+                self._busy.add((venue.spec.id, order))
+                nursery.start_soon(self._fill, venue, order)
+
+    def _turn(self, order: Order) -> int:
+        account, number = order
+        return turn_of(self._me, self._size, int.from_bytes(account[:4], "big") + number)
+
+    async def _fill(self, venue: _Venue, order: Order) -> None:
+        account, number = order
+        deadline = venue.watcher.time + TRADE.life_s
+        place = venue.spec.id.to_bytes(8, "big") + venue.address  # one address on many chains
+        key = keccak(b"trade" + place + account + bytes(f"{number} {deadline}", "ascii"))
+        data = encode_call("Perps", "fill", account, self._purse)
+        call = Sending(venue.spec.id, venue.address, data)
+        intent = TRADE.intent(key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}")
+        try:
+            outcome = await self._executor.submit(intent, settled=False)
+        except RemoteFault as fault:
+            log.warning("order_not_filled", chain=venue.spec.id, error=str(fault))
+            return
+        finally:
+            self._busy.discard((venue.spec.id, order))
+        self._filled.labels(outcome.status.value).inc()
+        log.debug("order_filled", status=outcome.status.value, detail=outcome.detail)

@@ -1,0 +1,212 @@
+"""Brings sealed decisions to their chains.
+
+    final + sealed ─▶ outstanding decisions ─▶ whose turn? ─▶ intent (key = leaf) ─▶ executor
+                                 ▲                                                     │
+                                 └── still outstanding after a while: the next one ◄───┘
+
+Anyone may bring a decision, so the members take turns: the leaf says who is first, and after every
+`TURN_S` without effect the next one brings it too. A second copy costs nothing: it is simulated
+first and refused. A header goes to every chain once in a while, so that a contract or a light
+reader always finds a recent one.
+
+After a shock hundreds of decisions are outstanding at once. So a sealed view is read once for all
+that it decided, what is not sealed costs one look, and few are tried at a time.
+"""
+
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import structlog
+import trio
+
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.metrics import Metrics
+from keeper.common.round_robin import Turns, turn_of
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.contracts.port import Call
+from keeper.node.duties.authorization import Warrants, call_of, named
+from keeper.settings.network import NetworkSpec
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.seals import SealedView
+from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import SETTLE
+from keeper.transactions.request import Intent
+
+log = structlog.get_logger(__name__)
+
+HEADER_S = 6 * 3600.0
+"""How often a header is posted to each chain, for light readers: none of our contracts needs it."""
+AT_ONCE = 32
+"""Decisions simulated, signed and sent at one time: a chain takes about as many in a block."""
+LOOKED_AT = 64
+"""Decisions looked at before other work has its turn: a look is one query by key."""
+CARRIED = frozenset(
+    {
+        *("Credit", "Release", "Transfer", "Penalty", "Attestation", "BreakerChange"),
+        *("FlowOutcome", "Filled", "Unfilled", "Stop", "Stay"),
+        *("CommitteeChange", "Revocation"),
+    }
+)
+"""Awards are run by their winners (keeper/node/duties/awards.py)."""
+
+
+@dataclass(slots=True)
+class _Item:
+    decision: Decision
+    busy: bool = False
+
+
+class Carrier:
+    """Brings decisions of one epoch, as member `me` of `size`."""
+
+    def __init__(
+        self,
+        network: NetworkSpec,
+        warrants: Warrants,
+        executor: Executor,
+        me: int,
+        size: int,
+        metrics: Metrics,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._network, self._executor = network, executor
+        self._warrants = warrants
+        self._me, self._size, self._clock = me, size, clock
+        self._items: dict[bytes, _Item] = {}
+        self._turns = Turns[bytes](size)
+        self._slots = trio.CapacityLimiter(AT_ONCE)
+        self._wake = trio.Event()
+        self._mine = 0
+        """The newest sealed view whose header is this member's to post."""
+        self._posted: dict[ChainId, float] = {}
+        self._brought = metrics.counter(
+            "keeper_decisions_brought_total", "Decisions brought to a chain.", ("kind", "status")
+        )
+        self._waiting = metrics.gauge(
+            "keeper_decisions_outstanding", "Decisions sealed and not yet seen on their chain."
+        )
+
+    def on_final(self, snapshot: Snapshot) -> None:
+        """Take note of what is outstanding after a final view."""
+        current = {
+            d.leaf: d
+            for d in snapshot.book.outstanding
+            if d.kind in CARRIED and not self._network.chain(d.chain).ledger
+        }
+        self._items = {
+            leaf: self._items.get(leaf) or _Item(decision) for leaf, decision in current.items()
+        }
+        self._turns.keep(self._items, self._clock())
+        self._waiting.set(len(self._items))
+        self._wake.set()
+
+    def on_seal(self, view: int) -> None:
+        """Take note of a view that is sealed and archived here."""
+        if view % self._size == self._me:
+            self._mine = max(self._mine, view)
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Bring what is due until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._wake = trio.Event()
+                self._post_headers(nursery)
+                await self._bring_due(nursery)
+                with trio.move_on_after(1.0 if self._items else math.inf):
+                    await self._wake.wait()
+
+    async def _bring_due(self, nursery: trio.Nursery) -> None:
+        """Begin with every decision whose turn it is, as soon as there is room for it."""
+        due = [item for item in self._items.values() if self._due(item)]
+        for number, item in enumerate(due, 1):
+            leaf = item.decision.leaf
+            view = self._warrants.of(item.decision)
+            if view is not None:
+                await self._slots.acquire_on_behalf_of(leaf)
+                if leaf not in self._items:  # done by another while there was no room
+                    self._slots.release_on_behalf_of(leaf)
+                    continue
+                item.busy = True
+                self._turns.tried(leaf, self._clock())
+                nursery.start_soon(self._carry, item, view)
+            elif number % LOOKED_AT == 0:
+                await trio.lowlevel.checkpoint()
+
+    def _due(self, item: _Item) -> bool:
+        if item.busy:
+            return False
+        leaf = item.decision.leaf
+        turn = turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big"))
+        return self._clock() >= self._turns.at(leaf, turn)
+
+    async def _carry(self, item: _Item, view: SealedView) -> None:
+        try:
+            intent = self._bringing(item.decision, view)
+            try:
+                await self._warrants.prepare(item.decision, view, intent.deadline)
+                outcome = await self._executor.submit(intent, settled=False)
+            finally:
+                self._slots.release_on_behalf_of(item.decision.leaf)
+            if outcome.transaction:  # mined: it may wait for finality beside many others
+                outcome = await self._executor.submit(intent)
+            self._brought.labels(item.decision.kind, outcome.status.value).inc()
+            log.debug("brought", kind=item.decision.kind, status=outcome.status.value)
+        except RemoteFault as fault:
+            log.warning("bring_failed", kind=item.decision.kind, error=str(fault))
+        finally:
+            item.busy = False
+
+    def _bringing(self, decision: Decision, view: SealedView) -> Intent:
+        call = call_of(self._network, decision, view)
+        # sealed again later, it is another task
+        key = keccak(named(decision.leaf + view.archived.root, view))
+        deadline = decision.expiry or _deadline(self._network, view)
+        return SETTLE.intent(key, call, deadline, f"bring {decision.kind}")
+
+    # headers
+
+    def _post_headers(self, nursery: trio.Nursery) -> None:
+        if not self._mine:
+            return
+        now = self._clock()
+        for chain in self._network.chains:
+            if now - self._posted.get(chain.id, -math.inf) >= HEADER_S * self._size:
+                self._posted[chain.id] = now
+                nursery.start_soon(self._post_header, chain.id, self._mine)
+
+    async def _post_header(self, chain: ChainId, number: int) -> None:
+        snapshots, view = (
+            self._network.chain(chain).contract("Snapshots"),
+            self._warrants.view(number),
+        )
+        if snapshots is None or view is None:
+            return
+        data = encode_call(
+            "Snapshots",
+            "record_header",
+            view.seal,
+            list(view.header_proof()),
+            view.archived.header.hash(),
+        )
+        key = keccak(b"header" + chain.to_bytes(8, "big") + view.archived.root)
+        call = Call(chain, snapshots, data)
+        intent = SETTLE.intent(key, call, _deadline(self._network, view), "post a header")
+        try:
+            await self._executor.submit(intent)
+        except RemoteFault as fault:
+            log.warning("header_not_posted", chain=chain, error=str(fault))
+
+
+def _deadline(network: NetworkSpec, view: SealedView) -> int:
+    """Return the last second for what does not expire: fixed by its view, so a retry is the same.
+
+    Counted from the agreed present, not from the cut: a final block may be half an hour old.
+    """
+    present_ms = network.genesis_time_ms + view.archived.header.tick * network.tick_ms
+    return present_ms // 1000 + SETTLE.life_s

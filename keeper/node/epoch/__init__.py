@@ -1,0 +1,1 @@
+"""The work of one epoch: key generation, consensus sessions and committee handover."""

@@ -1,0 +1,315 @@
+"""A member's work in one epoch: the session, and what follows from its final views."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from keeper.common.legs import LegKind
+from keeper.contracts.records.positions import system_accounts
+from keeper.node.api.snapshots import Shown
+from keeper.node.components import Parts
+from keeper.node.duties.activation import Activator
+from keeper.node.duties.authorization import Warrants
+from keeper.node.duties.awards import AwardRunner
+from keeper.node.duties.bridges import Couriers
+from keeper.node.duties.false_heads import HeadWatch
+from keeper.node.duties.order_fills import TradeFiller
+from keeper.node.duties.relayer import Carrier
+from keeper.node.duties.vault_upkeep import VaultTender
+from keeper.node.epoch.catch_up import Chase
+from keeper.node.epoch.next_committee import Calling
+from keeper.node.epoch.registry import Registry
+from keeper.node.epoch.session import Listeners, Session
+from keeper.node.monitoring.risk import RiskWork
+from keeper.policy_runtime.auction.runner import Bidding
+from keeper.policy_runtime.deleverage import own_work
+from keeper.policy_runtime.filling.wiring import filler_of
+from keeper.policy_runtime.hedging import hedger_of
+from keeper.policy_runtime.routing.runner import routing_of
+from keeper.settings.config import Config
+from keeper.settings.network import NetworkSpec
+from keeper.snapshot.clearing.breakers import BreakerRule
+from keeper.snapshot.clearing.credit import CreditRule
+from keeper.snapshot.clearing.exit_challenge import StayRule
+from keeper.snapshot.clearing.release import ReleaseRule
+from keeper.snapshot.clearing.transfer import TransferRule
+from keeper.snapshot.clearing.veto import StopRule
+from keeper.snapshot.competition.award import AwardRule
+from keeper.snapshot.competition.payout import PayoutRule
+from keeper.snapshot.competition.state import AwardState
+from keeper.snapshot.competition.state import decode as decode_state
+from keeper.snapshot.decisions import DecisionRule
+from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.rotation import CommitteeRule
+from keeper.snapshot.settlement.attest import AttestationRule
+from keeper.snapshot.settlement.flow import FlowRule
+from keeper.transactions.request import Mode
+from p2p.consensus.wal import StoreLog
+from p2p.frost.keys import KeyShare
+from p2p.port import Topic
+from p2p.service import Channel
+from p2p.types import Committee
+from policies.sandbox.discovery import spec_of
+
+if TYPE_CHECKING:
+    from keeper.node.duties.bitcoin_payments import Payer
+
+
+def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
+    """Return the decision rules in order: breakers, clearing, competition, settlement, rotation.
+
+    A network with a ledger of coins has one more, which sees what all others decide.
+    """
+    if network is None or not network.has_coins:
+        return _RULES
+    from keeper.snapshot.settlement.bitcoin import CoinRule  # others need not load it
+
+    return (*_RULES, CoinRule())
+
+
+_RULES: tuple[DecisionRule, ...] = (
+    BreakerRule(),
+    TransferRule(),
+    PayoutRule(),
+    ReleaseRule(),
+    CreditRule(),
+    AwardRule(),
+    FlowRule(),
+    AttestationRule(),
+    CommitteeRule(),
+    StayRule(),
+    StopRule(),
+)
+
+
+class MemberWork:
+    """Everything a committee member runs in one epoch."""
+
+    def __init__(
+        self,
+        parts: Parts,
+        config: Config,
+        committee: Committee,
+        share: KeyShare,
+        registry: Registry,
+        calling: Calling,
+        earlier: Sequence[tuple[Committee, KeyShare]] = (),
+    ) -> None:
+        """Compose the epoch's work.
+
+        Args:
+            parts: what the node has.
+            config: its settings.
+            committee: the members.
+            share: this member's part of their key.
+            registry: which committees there are.
+            calling: makes the next one's key.
+            earlier: committees whose coins this keeper still helps to move.
+        """
+        self.parts, self._calling = parts, calling
+        self.payer: Payer | None = None
+        if parts.network.has_coins:
+            from keeper.node.bitcoin import payer_of  # others need not load it
+
+            self.payer = payer_of(parts, ((committee, share), *earlier))
+        self._apart = system_accounts(parts.network)
+        self.session = Session(
+            parts,
+            committee,
+            share,
+            rules(parts.network),
+            Listeners(
+                lambda most: self.trader.hearing.seen(most),
+                self._on_final,
+                self._on_seal,
+                calling.named,
+                {
+                    Topic.BIDS: lambda peer, frame: self.trader.take(peer, frame),
+                    Topic.MESSAGES: lambda peer, frame: self.couriers.take(peer, frame),
+                    Channel.CEREMONY: calling.take,
+                    **({} if self.payer is None else {Channel.COINS: self.payer.take}),
+                },
+                lambda observations: self.heads.look(observations),
+            ),
+        )
+        self.state = self.session.state
+        self.heads = HeadWatch(parts.network, parts.executor, parts.watchers, self.session.me)
+        self._chase = Chase(
+            committee,
+            parts.p2p,
+            registry.newest_committee,
+            lambda: self.state.view,
+            self.session.follow,
+        )
+        name = config.policies.get("liquidation", "liquidation")
+        self.trader = Bidding(
+            parts,
+            self.session.setting,
+            spec_of(name, config.settings_of("liquidation")),
+            self.session.application.offer,
+            self._on_awards,
+            config.coins,
+            Mode(config.mode_of("liquidation")),
+        )
+        setting = self.session.setting
+        self.filler = filler_of(parts, config, setting, self.trader.costs, self.session.me)
+        self.own = own_work(parts, config, self.session.setting, self.trader.costs)
+        self.hedger = hedger_of(parts, config, setting, self.trader.costs)
+        self.couriers = Couriers(parts, config)
+        promised = dict if self.filler is None else self.filler.promised
+        traffic = self.couriers.traffic
+        self.routing = routing_of(parts, config, setting, self.trader.costs, promised, traffic)
+        if self.filler is not None and self.routing is not None:
+            self.filler.spoken_for = self.routing.follower.leaving
+        warrants = Warrants(
+            parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
+        )
+        self.carrier = Carrier(
+            parts.network,
+            warrants,
+            parts.executor,
+            self.session.me,
+            committee.size,
+            parts.metrics,
+        )
+        self.trades = TradeFiller(
+            parts.network,
+            parts.watchers,
+            parts.executor,
+            parts.network.account(parts.keys.address),
+            self.session.me,
+            committee.size,
+            parts.metrics,
+        )
+        self.activator = Activator(
+            parts.network, parts.watchers, parts.executor, self.session.me, committee.size
+        )
+        self.tender = VaultTender(
+            parts.network,
+            parts.parameters,
+            parts.watchers,
+            parts.executor,
+            self.session.me,
+            committee.size,
+        )
+        self.runner = AwardRunner(
+            parts.network,
+            warrants,
+            parts.executor,
+            parts.watchers,
+            parts.keys.address,
+            parts.metrics,
+            self.trader.on_award_run,
+        )
+
+        group_key = int.from_bytes(share.group.x_only, "big")
+        self.shown = Shown(self.session.setting, parts.archive, group_key)
+        self.risk = RiskWork(parts, lambda: self.shown.newest)
+
+    async def run(self) -> bool:
+        """Work until the epoch is over; return False if it went on without this keeper."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.trader.run)
+            if self.own is not None:
+                nursery.start_soon(self.own.run)
+            if self.hedger is not None:
+                nursery.start_soon(self.hedger.run)
+            nursery.start_soon(self.carrier.run)
+            nursery.start_soon(self.couriers.run)
+            nursery.start_soon(self.heads.run)
+            nursery.start_soon(self.activator.run)
+            nursery.start_soon(self.trades.run)
+            nursery.start_soon(self.tender.run)
+            if self.payer is not None:
+                nursery.start_soon(self.payer.run)
+            if self.filler is not None:
+                nursery.start_soon(self.filler.run)
+            if self.routing is not None:
+                nursery.start_soon(self.routing.run)
+            nursery.start_soon(self.runner.run)
+            nursery.start_soon(self.risk.run)
+            nursery.start_soon(self._chase.end, nursery.cancel_scope)
+            await self.session.run()
+            nursery.cancel_scope.cancel()
+        return self.state.last is not None
+
+    def _on_final(self, snapshot: Snapshot) -> None:
+        self.parts.agree(snapshot)
+        self._calling.on_final(snapshot)
+        self.activator.on_final(snapshot)
+        self.tender.on_final(snapshot)
+        self.shown.on_final(snapshot)
+        self.parts.recorder.on_final(snapshot)
+        self.carrier.on_final(snapshot)
+        if self.payer is not None:
+            self.payer.on_final(snapshot)
+        if self.filler is not None:
+            self.filler.on_final(snapshot)
+        self.trader.on_final(snapshot)
+        if self.routing is not None:
+            self.routing.on_final(snapshot)
+        if self.own is not None:
+            self.own.on_final(snapshot)
+        if self.hedger is not None:
+            self.hedger.on_final(snapshot)
+
+    def _on_seal(self, view: int) -> None:
+        self.shown.on_seal(view)
+        self.parts.recorder.on_seal(view)
+        self.carrier.on_seal(view)
+        self.runner.poke()
+
+    def _on_awards(self, state: AwardState) -> None:
+        self.runner.on_state(state)
+
+    def _unsettled(self, snapshot: Snapshot) -> int:
+        """Return how many accounts have a result at a venue that is worth moving and has not."""
+        least = self.parts.parameters.clearing.transfer_minimum
+        return sum(
+            leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= least
+            for account, legs in snapshot.legs.items()
+            if account not in self._apart
+            for leg in legs
+        )
+
+    def status(self) -> dict[str, Any]:
+        """Return this epoch's part of the status page."""
+        session, newest = self.session, self.shown.newest
+        value: dict[str, Any] = {
+            "epoch": session.committee.epoch,
+            "rule_set": session.setting.rule_set,
+            "began": session.begins.view,
+            "member": session.me,
+            "members": session.committee.size,
+            "view": session.core.view,
+            "final_view": session.state.view,
+            "sealed_view": session.state.sealed_view,
+            "evidence": session.evidence,
+            "policy_faults": dict(self.trader.seat.host.faults),
+            "policy_fault": self.trader.seat.host.last_fault,
+            "bids": self.trader.bids,
+            "routing": None if self.routing is None else self.routing.status(),
+            "hedging": None if self.hedger is None else self.hedger.status(),
+        }
+        if newest is not None:
+            state = decode_state(newest.book.rules["award"])
+            value |= {
+                "accounts": newest.header.totals.accounts,
+                "equity_uusd": newest.header.totals.equity,
+                "unhealthy": sum(
+                    not margin.healthy
+                    for account, margin in newest.margins.items()
+                    if account not in self._apart
+                ),
+                "outstanding": len(newest.book.outstanding),
+                "unsettled": self._unsettled(newest),
+                "tasks": len(state.tasks),
+                "awards": len(state.awards),
+                "cut": {str(ref.chain): ref.number for ref in newest.header.cut},
+                "prices": {
+                    market.rstrip(b"\0").decode(): price.price_e8
+                    for market, price in newest.book.prices.items()
+                },
+            }
+        return value

@@ -1,0 +1,103 @@
+"""Once a tick: what the watchers saw becomes one signed observation.
+
+a third of a tick before ─▶ prices, until it starts ───┐
+indexes ─▶ recent final blocks ────────────────────────┼─▶ body ─▶ signature ─▶ gossip
+bids heard since, the next committee's key ────────────┘             └──▶ own agreement
+"""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+
+import trio
+
+from keeper.chain.index import observation
+from keeper.chain.index.observation import (
+    MAX_SEEN,
+    SEEN_BYTES,
+    NextKey,
+    ObservationBody,
+    SeenCommitment,
+    SeenPrice,
+)
+from keeper.chain.index.watcher import Watcher
+from keeper.common.units import ChainId
+from keeper.settings.network import NetworkSpec
+from p2p.consensus.signing import VoteSigner, sign_observation
+from p2p.types import Committee, SignedObservation
+from p2p.wire import MAX_BODY
+
+Seen = Callable[[int], tuple[Sequence[SeenCommitment], Sequence[bytes]]]
+"""Returns bid commitments and hashes of reveals heard, at most so many each."""
+
+
+class Observer:
+    """Makes this keeper's observations."""
+
+    def __init__(
+        self,
+        network: NetworkSpec,
+        committee: Committee,
+        signer: VoteSigner,
+        watchers: Mapping[ChainId, Watcher],
+        seen: Seen,
+        named: Callable[[], NextKey | None],
+        emit: Callable[[SignedObservation], None],
+        newer: int = 0,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        """Compose; `newer` is the set of rules that this release has, and the committee not yet."""
+        self._network, self._committee, self._signer = network, committee, signer
+        self._watchers, self._seen, self._named, self._emit = watchers, seen, named, emit
+        self._newer, self._clock = newer, clock
+
+    async def run(self) -> None:
+        """Observe at the start of every tick until cancelled."""
+        lead_s = self._network.tick_ms / 3000
+        while True:
+            elapsed = self._clock() * 1000 - self._network.genesis_time_ms
+            tick = max(0, int((elapsed + lead_s * 1000) // self._network.tick_ms) + 1)
+            start = (self._network.genesis_time_ms + tick * self._network.tick_ms) / 1000
+            await trio.sleep(max(0.0, start - lead_s - self._clock()))
+            prices = await self._prices(lead_s)
+            await trio.sleep(max(0.0, start - self._clock()))
+            self._emit(self.observe(tick, prices))
+
+    async def _prices(self, patience_s: float) -> tuple[SeenPrice, ...]:
+        """Return the newest price per market; a chain that is late counts by what it said last."""
+        late = [watcher for watcher in self._watchers.values() if not watcher.is_priced]
+        if late:
+            with trio.move_on_after(patience_s):
+                async with trio.open_nursery() as nursery:
+                    for watcher in late:
+                        nursery.start_soon(watcher.refresh)
+        newest: dict[bytes, SeenPrice] = {}
+        for watcher in self._watchers.values():
+            for price in watcher.prices:
+                known = newest.get(price.market)
+                if known is None or price.published_at > known.published_at:
+                    newest[price.market] = price
+        return tuple(newest[market] for market in sorted(newest))
+
+    def observe(self, tick: int, prices: tuple[SeenPrice, ...]) -> SignedObservation:
+        """Return the signed observation of a tick."""
+        heads = [head for _, w in sorted(self._watchers.items()) for head in w.index.recent()]
+        body = ObservationBody(
+            tick,
+            tuple(sorted(heads, key=lambda head: (head.chain, head.number))),
+            prices,
+            next_key=self._named(),
+            rule_set=self._newer,
+        )
+        room = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES
+        commitments, reveals = self._seen(max(0, min(room, MAX_SEEN)))
+        body = replace(
+            body, commitments=tuple(sorted(commitments)), reveals=tuple(sorted(set(reveals)))
+        )
+        return sign_observation(
+            self._committee,
+            self._signer,
+            tick,
+            body.roots(),
+            observation.encode(body),
+        )

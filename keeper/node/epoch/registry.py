@@ -1,0 +1,90 @@
+"""Which committees there are, as this node's own index of the chains has them; its only judge.
+
+Committee records of every chain ─▶ epochs ─┐
+Bonds records of the hub ─▶ peers ──────────┴─▶ Committee, if its config is the registered one
+journal: committees seen before ────────────┘   (a member may have changed its peer since)
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
+
+from keeper.chain.index.table import Table
+from keeper.chain.index.watcher import Watcher
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.contracts.records import bonds
+from keeper.contracts.records.committee import (
+    Epoch,
+    bonded_peers,
+    registered,
+    registered_as,
+    registered_committee,
+)
+from keeper.settings.network import NetworkSpec
+from p2p.consensus.journal import Journal
+from p2p.types import Committee, Member
+
+T = TypeVar("T")
+
+
+class Registry:
+    """Reads the newest final blocks: again only when a record is new, however often it is asked."""
+
+    def __init__(
+        self, network: NetworkSpec, watchers: Mapping[ChainId, Watcher], store: Store
+    ) -> None:
+        self._network, self._watchers, self._journal = network, watchers, Journal(store)
+        self._read: dict[ChainId, Table] = {}
+        self._answers: dict[object, Any] = {}
+
+    def tables(self) -> dict[ChainId, Table]:
+        """Return the newest table of every chain whose index has begun."""
+        return {
+            chain: watcher.index.newest.table
+            for chain, watcher in self._watchers.items()
+            if watcher.index.newest is not None
+        }
+
+    def _once(self, question: object, answer: Callable[[dict[ChainId, Table]], T]) -> T:
+        tables = self.tables()
+        known = self._read
+        if tables.keys() != known.keys() or not all(
+            known[chain].events is table.events for chain, table in tables.items()
+        ):
+            self._read, self._answers = tables, {}
+        if question not in self._answers:
+            self._answers[question] = answer(tables)
+        found: T = self._answers[question]
+        return found
+
+    def newest(self) -> Epoch | None:
+        """Return the newest epoch that every chain has."""
+        return self._once("newest", lambda tables: registered(self._network, tables))
+
+    def bonded_peers(self) -> frozenset[bytes]:
+        """Return the peer ids of all keepers that may be seated."""
+        return self._once("bonded", lambda tables: bonded_peers(self._network, tables))
+
+    def epoch(self, number: int) -> Epoch | None:
+        """Return an epoch that every chain has."""
+        return registered_as(self._network, self.tables(), number)
+
+    def committee(self, epoch: Epoch) -> Committee | None:
+        """Return the committee of an epoch, or None if its members' peers are not known here."""
+        now = self._once(epoch, partial(self._of_bonds, epoch))
+        return now if now is not None else self._journal.committee(epoch.config)
+
+    def _of_bonds(self, epoch: Epoch, tables: dict[ChainId, Table]) -> Committee | None:
+        hub = self._network.hub
+        peers = bonds.peers(self._network.chain(hub), tables[hub])
+        members = tuple(Member(address, peers.get(address, b"")) for address in epoch.members)
+        found = registered_committee(self._network, epoch, members)
+        if found is not None and self._journal.committee(found.config) is None:
+            self._journal.remember(found)
+        return found
+
+    def newest_committee(self) -> Committee | None:
+        """Return the committee of the newest epoch, or None where it is not known here."""
+        newest = self.newest()
+        return None if newest is None else self.committee(newest)

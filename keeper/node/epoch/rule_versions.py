@@ -1,0 +1,33 @@
+"""Whether this release has the rules of its network, now and after the date that was announced."""
+
+from datetime import UTC, datetime
+
+from keeper.contracts.records.committee import rule_set_of
+from keeper.node.epoch.manager import Epochs
+from keeper.settings.network import RULE_SETS, NetworkSpec
+from keeper.snapshot import governance
+
+REMEDY = "install a newer release"
+
+
+def outdated(network: NetworkSpec, epochs: Epochs) -> str:
+    """Return which rules in force this release lacks, so that it cannot work; or nothing."""
+    if epochs.phase != "outdated" or epochs.committee is None:
+        return ""
+    rule_set = rule_set_of(network, epochs.committee)
+    return f"the network decides by rules {rule_set}, which this release does not have: {REMEDY}"
+
+
+def ending(network: NetworkSpec, epochs: Epochs) -> str:
+    """Return which announced rules this release lacks, and from when it has no seat; or nothing."""
+    newest = None if epochs.shown is None else epochs.shown.newest
+    if newest is None or epochs.committee is None:
+        return ""
+    news = governance.decode(newest.book.rules.get(governance.STATE, b""))
+    if news.rule_set in (0, *RULE_SETS) or not news.follows(rule_set_of(network, epochs.committee)):
+        return ""
+    due = datetime.fromtimestamp(news.due, UTC)
+    return (
+        f"from {due:%Y-%m-%d %H:%M} UTC on the network decides by rules {news.rule_set}, which this"
+        f" release does not have: {REMEDY} before, or this keeper gets no seat"
+    )

@@ -1,0 +1,428 @@
+"""One epoch of one member: agreement, seals and observations, composed.
+
+watchers ─▶ observer ─▶ AgreementService ─ Finalized ─▶ FinalState ─▶ carrier, bidder, status
+                               │                             ▲  └─ the last one: close, seal, end
+                               └── root of a final view ─▶ SealService ─ seal
+"""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from keeper.chain.index.observation import NextKey
+from keeper.chain.index.table import Table
+from keeper.chain.index.watcher import Watcher
+from keeper.common.aligned_sleep import rest
+from keeper.common.reasons import Reason
+from keeper.common.units import ChainId
+from keeper.contracts.records.committee import rule_set_of
+from keeper.node.backup import RESTORED
+from keeper.node.components import Parts
+from keeper.node.epoch.derivation_thread import Apart
+from keeper.node.epoch.final_state import FinalState, ViewGauges, begin_of
+from keeper.node.epoch.observer import Observer, Seen
+from keeper.settings.network import RULE_SETS
+from keeper.snapshot.application import SnapshotApplication
+from keeper.snapshot.decisions import CutBlock, DecisionRule
+from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.rotation import is_closed
+from p2p.consensus.core import Agreement
+from p2p.consensus.effects import Effect, Equivocated, Finalized, Jumped, Noted, Refused, Timing
+from p2p.consensus.history import finalized_since
+from p2p.consensus.journal import Journal
+from p2p.consensus.recorder import FlightRecorder, RecordedAgreement
+from p2p.consensus.signing import EcdsaSigner
+from p2p.consensus.voting import leader_of
+from p2p.consensus.wal import OpenedLog, StoreLog
+from p2p.frost.keys import KeyShare
+from p2p.frost.service import Final, Frame, SealService
+from p2p.frost.signer import Sealed, Setup
+from p2p.frost.signer import SealSigner as SealSigner
+from p2p.frost.signlock import SqliteSignLock
+from p2p.port import Topic
+from p2p.scoring import ACCEPT, Verdict
+from p2p.service import AgreementService, Channel, Take, verdict_of
+from p2p.sync import HistoryServer
+from p2p.types import Committee, History, SignedObservation
+
+log = structlog.get_logger(__name__)
+
+BOUND_S = 0.15
+"""D at first: a message arrives within it between two continents, with time to be read. Slower
+networks and busy machines are learned."""
+HEARTBEAT_S = 1.5
+"""A member that has nothing to say says so as often …"""
+SKIP_S = 3.5
+"""… and counts as silent when one heartbeat was lost, and the next one is half a second late."""
+BOOKS_S = 1.0
+"""How often the journal is written, if there is something to write."""
+HEADS_S = 5.0
+"""How often the heads in heartbeats are renewed: no member acts on them."""
+LINGER_S = 5.0
+"""How long a closed epoch waits for the seal of its last view: ROAST needs a second at most."""
+OWN_OBSERVATIONS = 8
+"""Own observations waiting for a busy agreement: four seconds of half-second ticks."""
+
+
+@dataclass(frozen=True, slots=True)
+class IndexTables:
+    """The watchers' indexes as the application asks for them."""
+
+    watchers: Mapping[ChainId, Watcher]
+
+    def at(self, ref: CutBlock) -> Table | None:
+        """Return the table after exactly this block, or None."""
+        return self.watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
+
+
+def setting_of(parts: Parts, committee: Committee, rules: tuple[DecisionRule, ...]) -> Setting:
+    """Return the constants of an epoch."""
+    epoch = committee.epoch
+    return Setting(
+        parts.network,
+        parts.parameters,
+        parts.network.digest(),
+        epoch,
+        committee.config,
+        tuple(member.address for member in committee.members),
+        committee.faults,
+        committee.quorum,
+        rules,
+        lambda book: is_closed(epoch, book),
+        rule_set_of(parts.network, committee),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Listeners:
+    """Whom a session tells, and asks.
+
+    Args:
+        seen: what the bidder heard, for observations.
+        on_final: gets the snapshot of every final view, in order.
+        on_seal: gets the view of every seal.
+        named: what observations say of the next committee's key.
+        takes: who takes frames of other topics and channels.
+        on_observations: gets the observations of every final view.
+    """
+
+    seen: Seen
+    on_final: Callable[[Snapshot], None]
+    on_seal: Callable[[int], None]
+    named: Callable[[], NextKey | None]
+    takes: Mapping[str | Channel, Take] = field(default_factory=dict)
+    on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
+
+
+class Session:
+    """Runs one epoch as a member."""
+
+    def __init__(
+        self,
+        parts: Parts,
+        committee: Committee,
+        share: KeyShare,
+        rules: tuple[DecisionRule, ...],
+        listeners: Listeners,
+    ) -> None:
+        """Compose the epoch; nothing runs yet.
+
+        Args:
+            parts: what the node has.
+            committee: the members.
+            share: this member's key share.
+            rules: decision rules in order.
+            listeners: whom to tell.
+
+        Raises:
+            ValueError: this keeper is not in the committee.
+        """
+        index = committee.index_of(parts.keys.address)
+        if index is None:
+            raise ValueError("this keeper is not in the committee")
+        self.parts, self.committee, self.me = parts, committee, index
+        self._on_observations = listeners.on_observations
+        self.setting = setting_of(parts, committee, rules)
+        self._apart = Apart()
+        self.application = SnapshotApplication(
+            self.setting, IndexTables(parts.watchers), parts.archive, self._apart
+        )
+        self.state = FinalState(
+            self.application,
+            parts.archive,
+            parts.p2p,
+            lambda: [m.peer_id for m in committee.members if m.address != parts.keys.address],
+            listeners.on_final,
+            listeners.on_seal,
+        )
+        self._log = StoreLog(parts.store)
+        signer = EcdsaSigner(parts.keys.operator)
+        timing = Timing(
+            genesis=parts.network.genesis_time_ms / 1000,
+            tick_s=parts.network.tick_ms / 1000,
+            bound_s=BOUND_S,
+            skip_s=SKIP_S,
+            heartbeat_s=HEARTBEAT_S,
+            beat_s=HEARTBEAT_S,
+        )
+        self._journal = Journal(parts.store)
+        self._journal.remember(committee)
+        inner = (committee, index, signer, self.application, self._log, timing)
+        begins = self.begins = begin_of(parts.archive, committee.epoch)
+        if parts.record is None:
+            self.core = Agreement(*inner, begins)
+        else:
+            recorder = FlightRecorder(
+                parts.record(committee.epoch), committee, index, timing, begins
+            )
+            self.core = RecordedAgreement(*inner, begins, recorder)
+        self._seals = self._seal_service(share)
+        self.agreement = AgreementService(
+            self.core,
+            parts.p2p,
+            self._log,
+            self._tell,
+            lambda signed: self.application.check_observation(signed) is None,
+            {**listeners.takes, Channel.SEALING: self._take_seal_frame},
+        )
+        self._observer = Observer(
+            parts.network,
+            committee,
+            signer,
+            parts.watchers,
+            listeners.seen,
+            listeners.named,
+            self._observed,
+            RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
+        )
+        self._own, self._own_take = trio.open_memory_channel[SignedObservation](OWN_OBSERVATIONS)
+        self.evidence = 0
+        HistoryServer(self._log, lambda: committee.epoch).attach(parts.p2p)
+        self._gauges = ViewGauges(parts.metrics)
+        self._refused = parts.metrics.counter(
+            "keeper_peer_refusals_total", "Messages of members refused.", ("reason",)
+        )
+        self._noted = parts.metrics.counter(
+            "keeper_views_noted_total", "What happened in views besides finality.", ("event",)
+        )
+
+    def _seal_service(self, share: KeyShare) -> SealService:
+        committee, parts = self.committee, self.parts
+        size = committee.size
+
+        def leaders(view: int) -> list[int]:
+            first = leader_of(committee.config, view, size)
+            return [(first + turn) % size for turn in range(size)]
+
+        lock = SqliteSignLock(parts.store)
+        signer = SealSigner(
+            Setup(share, committee.network, committee.epoch, leaders),
+            boot=lock.next_boot(int(time.time())),
+            random_bytes=parts.random_bytes,
+            locks=lock.load(committee.epoch),
+        )
+        return SealService(
+            signer, share.group.suite, lock, _SealRoad(self), self._sealed, self._seal_fault
+        )
+
+    @property
+    def trouble(self) -> str:
+        """What keeps this member from its work, and for how long; or nothing."""
+        view = self.core.forgotten
+        if not view:
+            return self.state.trouble
+        return (
+            f"this keeper's key voted in view {view}, and its database does not know: another"
+            " keeper runs with this home's keys, or the home is an old backup. It watches, and"
+            f" votes again {self.committee.size} views after the last such vote"
+        )
+
+    # life
+
+    async def run(self) -> None:
+        """Take part in the epoch until its last view is final and sealed here, or cancelled."""
+        restored = self._log.restore(self.committee.epoch, self.committee.config)
+        if not restored.opened and restored.final is None and self._never_voted():
+            self._log.write((OpenedLog(self.committee.config),))
+        self.state.resume(self.committee.epoch)
+        # a crash may have come between a final block's log entry and what follows from it
+        for block in finalized_since(self._log, self.committee.epoch, self.state.view):
+            self._tell(block)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._seals.run)
+            await nursery.start(self.agreement.run)
+            nursery.start_soon(self._observer.run)
+            nursery.start_soon(self._publish_own)
+            nursery.start_soon(self._keep_books)
+            nursery.start_soon(self._show_heads)
+            nursery.start_soon(self.state.run)
+            nursery.start_soon(self._apart.run, self._retry)
+            nursery.start_soon(self._retry_restored)
+            for watcher in self.parts.watchers.values():
+                nursery.start_soon(self._retry_indexed, watcher)
+            await self.state.closed.wait()
+            await self._close()
+            nursery.cancel_scope.cancel()
+
+    async def _close(self) -> None:
+        """Sign no more votes; help the late, and the seal of the last view, for a while."""
+        last = self.state.last
+        assert last is not None
+        view = last.header.view
+        await self.agreement.call(lambda: self.core.close(view, time.time()))
+        log.info("epoch_closed", epoch=self.committee.epoch, view=view)
+        with trio.move_on_after(LINGER_S):
+            while self.state.sealed_view < view:
+                await self.state.sealed.wait()
+
+    async def follow(self, history: History) -> None:
+        """Take what another keeper holds of this epoch, however late this one is."""
+        await self.agreement.call(lambda: self.core.jump(history, time.time()))
+
+    def _never_voted(self) -> bool:
+        """Return whether no earlier life of this home can have voted in this epoch.
+
+        A marker beside the keys outlives a lost database: with it, an empty log is a lost log.
+        """
+        keys = self.parts.home / "keys"
+        marker = keys / f"epoch-{self.committee.epoch}.voted"
+        if marker.exists() or self._began_before_restoring(keys / RESTORED):
+            return False
+        marker.write_text("this keeper has voted in this epoch; keep its database with its keys\n")
+        return True
+
+    def _began_before_restoring(self, restored: Path) -> bool:
+        """Return whether the home was made of a backup after this epoch had begun."""
+        if not restored.exists():
+            return False
+        network = self.parts.network
+        began_ms = network.genesis_time_ms + self.begins.tick * network.tick_ms
+        return began_ms <= int(restored.read_text()) * 1000
+
+    async def _retry_indexed(self, watcher: Watcher) -> None:
+        """Ask the application again whenever a block is indexed."""
+        while True:
+            await watcher.moved.wait()
+            await self._retry()
+
+    async def _retry(self) -> None:
+        """Ask the application again what it could not tell; in most blocks there is nothing."""
+        self.state.retry()
+        if self.application.waits:
+            self.application.waits = False
+            await self.agreement.retry()
+
+    async def _retry_restored(self) -> None:
+        while True:
+            await self.state.restored.wait()
+            await self.agreement.retry()
+
+    async def _keep_books(self) -> None:
+        """Write the journal down."""
+        said: set[int] = set()
+        try:
+            while True:
+                said &= self.state.missing.keys()
+                for view, why in self.state.missing.items():
+                    if view not in said:
+                        said.add(view)
+                        self._tell(Noted(view, "state missing", detail=why))
+                        log.warning("state_missing", view=view, why=why)
+                await rest(BOOKS_S)
+                if self._journal.holds:
+                    await trio.to_thread.run_sync(self._journal.flush)
+        finally:
+            self._journal.flush()
+
+    async def _show_heads(self) -> None:
+        """Say in heartbeats which blocks are final here."""
+        while True:
+            heads = tuple(
+                (chain, watcher.index.newest.number)
+                for chain, watcher in sorted(self.parts.watchers.items())
+                if watcher.index.newest is not None
+            )
+            await self.agreement.call(partial(self._show, heads))
+            await rest(HEADS_S)
+
+    def _show(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
+        return self.core.show(heads, time.time())
+
+    # observations
+
+    def _observed(self, signed: SignedObservation) -> None:
+        try:
+            self._own.send_nowait(signed)
+        except trio.WouldBlock:
+            log.warning("observation_skipped", why="the agreement is busy")
+
+    async def _publish_own(self) -> None:
+        while True:
+            await self.agreement.observe(await self._own_take.receive())
+
+    # what the agreement tells
+
+    def _tell(self, effect: Effect) -> None:
+        match effect:
+            case Finalized(view=view, root=root):
+                self._seals.offer(Final(view, root))
+                self.state.take(effect)
+                self._gauges.final.set(self.state.view)
+                self._on_observations(effect.observations)
+            case Jumped(_, view, _):
+                log.warning("jumped", view=view)
+            case Equivocated(evidence):
+                self.evidence += 1
+                self.parts.on_evidence(evidence)
+            case Refused(_, reason):
+                self._refused.labels(reason.value).inc()
+            case Noted(_, event):
+                self._journal.note(self.committee.epoch, effect, time.time())
+                self._noted.labels(event).inc()
+            case _:
+                pass
+
+    # seals
+
+    def _take_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
+        member = self.committee.index_of_peer(peer)
+        if member is None:
+            return verdict_of(Reason.OTHER_EPOCH)  # of a committee before or after this one
+        self._seals.offer(Frame(member, frame))
+        return ACCEPT
+
+    def _sealed(self, sealed: Sealed) -> None:
+        self.state.take_seal(sealed.view, sealed.signature.evm())
+        self._gauges.sealed.set(self.state.sealed_view)
+        frame = pack_seal(sealed.epoch, sealed.view, sealed.root, sealed.signature.bip340())
+        members = frozenset(member.peer_id for member in self.committee.members)
+        self.parts.p2p.publish(Topic.SEALS, frame, members)
+
+    def _seal_fault(self, member: int, reason: Reason) -> None:
+        self.parts.p2p.report(self.committee.members[member].peer_id, verdict_of(reason))
+
+
+def pack_seal(epoch: int, view: int, root: bytes, signature: bytes) -> bytes:
+    """Return the 108 bytes of a seal as followers hear it: epoch, view, root, BIP340 signature."""
+    return epoch.to_bytes(4, "big") + view.to_bytes(8, "big") + root + signature
+
+
+class _SealRoad:
+    """Carries seal frames on the consensus road's own channel."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def send(self, member: int, frame: bytes) -> None:
+        """Queue a frame to one member."""
+        peer = self._session.committee.members[member].peer_id
+        self._session.parts.p2p.send(peer, bytes((Channel.SEALING,)) + frame)
+
+    def broadcast(self, frame: bytes) -> None:
+        """Queue a frame to every other member."""
+        self._session.parts.p2p.broadcast(bytes((Channel.SEALING,)) + frame)

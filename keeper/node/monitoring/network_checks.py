@@ -1,0 +1,208 @@
+"""Everything that can be wrong with a node of a network, read from its running parts."""
+
+import re
+import shutil
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from keeper.common.units import ChainId
+from keeper.contracts.records.bonds import BondStatus, bonds
+from keeper.margin.breaker import ABOUT, Board, scope_text
+from keeper.node.api.network_status import NetworkStatus
+from keeper.node.api.status import STALE_VIEWS_S
+from keeper.node.components import Parts
+from keeper.node.dashboard.formatting import chain_name, count
+from keeper.node.doctor.machine import FEW_FREE, LEAST_FREE
+from keeper.node.epoch.manager import Epochs
+from keeper.node.epoch.member import MemberWork
+from keeper.node.epoch.rule_versions import ending, outdated
+from keeper.node.monitoring.alerts import Remedy, Trouble
+from keeper.settings.sections import hidden
+from keeper.snapshot.clearing import breakers
+from keeper.snapshot.rotation import of_book
+from keeper.snapshot.state import Book
+
+PHASES = {
+    "starting": "it reads what happened while it was away",
+    "outdated": "its release lacks the rules that the network decides by",
+    "waiting": "it waits until the network has enough keepers with a bond",
+    "ceremony": "it makes the first shared key together with the others",
+    "registering": "the shared key is made; it must still be registered on every chain",
+}
+CATCH_UP_S = 20.0
+"""Who was away, or without enough others, catches up first: nothing else is wrong yet."""
+FAULT_S = 60.0
+"""How long a policy counts as failing after its last fault."""
+
+
+class NetworkFaults:
+    """Looks for what is wrong.
+
+    Args:
+        parts: what the node has.
+        epochs: which epoch is at work.
+        status: what its chains say.
+        member: the name of a keeper by its address.
+    """
+
+    def __init__(
+        self,
+        parts: Parts,
+        epochs: Epochs,
+        status: NetworkStatus,
+        member: Callable[[bytes], str],
+    ) -> None:
+        self._parts, self._epochs, self._status, self._member = parts, epochs, status, member
+        self._faults = (0, -FAULT_S)
+        self._began = (0, 0.0)
+        self._alone_at = -CATCH_UP_S
+        """When others were too few last."""
+
+    def troubles(self, now: float) -> Iterator[Trouble]:
+        """Yield everything that is wrong now."""
+        yield from machine(self._parts.home)
+        for chain in self._parts.watchers:
+            trouble = self._status.trouble(chain)
+            if trouble:
+                yield unread(chain, trouble)
+        yield from unworked(self._status.desks())
+        yield from self._bond()
+        network = self._parts.network
+        lacking = outdated(network, self._epochs) or ending(network, self._epochs)
+        if lacking:
+            yield Trouble("outdated", "", lacking)
+        yield from self._stolen()
+        yield from self._agreement(now)
+        yield from self._tripped()
+        yield from self._policy(now)
+
+    def _policy(self, now: float) -> Iterator[Trouble]:
+        work = self._epochs.work
+        faults = sum(work.trader.seat.host.faults.values()) if isinstance(work, MemberWork) else 0
+        known, last = self._faults
+        self._faults = faults, now if faults > known else last  # each epoch counts from none
+        if now - self._faults[1] < FAULT_S:
+            step = Remedy("See what it does:", "keeper policy check")
+            why = f"it failed {count(faults, 'time')} in this epoch"
+            if isinstance(work, MemberWork):
+                why += f"; the last: {work.trader.seat.host.last_fault}"
+            yield Trouble("policy", "", why[:400], (step,))
+
+    def _bond(self) -> Iterator[Trouble]:
+        network = self._parts.network
+        newest = self._parts.watchers[network.hub].index.newest
+        held = None
+        if newest is not None:
+            held = bonds(network.chain(network.hub), newest.table).get(self._parts.keys.address)
+        match held.status if held else None:
+            case BondStatus.TOMBSTONED:
+                why = "it signed two things that exclude each other; it is out for ever"
+                yield Trouble(
+                    "tombstoned", "", why, (Remedy("See what is left:", "keeper bond status"),)
+                )
+            case BondStatus.LEAVING:
+                step = Remedy("See when the bond is free:", "keeper bond status")
+                yield Trouble("leaving", "", "its bond is being taken out", (step,))
+            case _:
+                pass
+        if (rest := self._status.rest()) is not None:
+            step = Remedy("See what it did:", "keeper bond status")
+            yield Trouble("behind", "", rest.text, (step,))
+
+    def _agreement(self, now: float) -> Iterator[Trouble]:
+        phase, work, committee = self._epochs.phase, self._epochs.work, self._epochs.committee
+        if work is None or committee is None:
+            yield Trouble("starting", "", PHASES.get(phase, f"it is in phase {phase}"))
+            return
+        peers = {row.peer: row for row in self._parts.p2p.peers()}
+        others = [m for m in committee.members if m.address != self._parts.keys.address]
+        linked = [m for m in others if (row := peers.get(m.peer_id)) and row.connected]
+        needed = committee.quorum - 1
+        who = Remedy("Who is missing, and why:", "keeper peers")
+        if isinstance(work, MemberWork) and len(linked) < needed:
+            why = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
+            yield Trouble("quorum", "", why, (who,))
+            self._alone_at = now
+        elif now - max(self._alone_at, self._since(committee.epoch, now)) < CATCH_UP_S:
+            if work.state.final_at is None:
+                yield Trouble("starting", "", "it waits for the first view of its committee")
+        elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
+            why = "no view became final here " + _ago(now, work.state.final_at)
+            yield Trouble("stuck", "", why, (Remedy("Why:", "keeper explain"), who))
+        elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
+            why = "no view was sealed " + _ago(now, work.state.sealed_at)
+            yield Trouble("unsealed", "", f"{why}, so chains learn nothing", (who,))
+        for member in others:
+            if member not in linked:
+                name = self._member(member.address)
+                yield Trouble("member", name, f"{name} cannot be reached", (who,))
+
+    def _since(self, epoch: int, now: float) -> float:
+        """Return when this epoch was first seen at work here."""
+        if self._began[0] != epoch:
+            self._began = (epoch, now)
+        return self._began[1]
+
+    def _book(self) -> Book | None:
+        shown = self._epochs.shown
+        return None if shown is None or shown.newest is None else shown.newest.book
+
+    def board(self) -> Board:
+        """Return the breakers that have tripped, as the keepers agree."""
+        book = self._book()
+        state = None if book is None else book.rules.get("breakers")
+        return () if state is None else breakers.decode(state).board
+
+    def _stolen(self) -> Iterator[Trouble]:
+        book = self._book()
+        rotation = None if book is None else of_book(book)
+        if rotation is not None and rotation.stolen:
+            why = (
+                "somebody sealed with it what no keeper decided. The members' votes end its seals,"
+                " and another one is made; find out whether your home was copied"
+            )
+            yield Trouble("stolen", "", why, (Remedy("Who makes the next key:", "keeper status"),))
+
+    def _tripped(self) -> Iterator[Trouble]:
+        for trip in self.board():
+            step = Remedy(
+                "What it holds back, and until when:", f"keeper breaker explain {trip.rule}"
+            )
+            about = f"{trip.rule.value} {scope_text(trip.scope)}"
+            yield Trouble(
+                "breaker", about, f"{scope_text(trip.scope)}: {ABOUT[trip.rule]}", (step,)
+            )
+
+
+def _ago(now: float, at: float | None) -> str:
+    return "yet" if at is None else f"for {now - at:.0f} s"
+
+
+def machine(home: Path) -> Iterator[Trouble]:
+    """Yield what is wrong with the disk that a keeper lives on."""
+    try:
+        free = shutil.disk_usage(home).free
+    except OSError as error:
+        yield Trouble("unwritten", "", str(error))
+        return
+    if free < FEW_FREE:
+        why = f"{free // 2**20:,} MiB are free where the keeper lives"
+        step = Remedy("Make room on the disk of", str(home))
+        yield Trouble("disk" if free < LEAST_FREE else "little_disk", "", why, (step,))
+
+
+def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Trouble]:
+    """Yield the venues that a keeper cannot work on."""
+    for desk in desks:
+        if trouble := desk["trouble"]:
+            step = Remedy("See what it answers:", "keeper status")
+            why = f"{desk['venue']}: {trouble}"[:200]
+            yield Trouble("venue", str(desk["venue"]), why, (step,))
+
+
+def unread(chain: ChainId, trouble: str) -> Trouble:
+    """Return that a chain cannot be followed; addresses in it are told without their keys."""
+    trouble = re.sub(r"\w+://\S+", lambda found: hidden(found[0]), trouble)
+    step = Remedy("See what its endpoints say:", "keeper doctor")
+    return Trouble("chain", str(chain), f"{chain_name(chain)}: {trouble}"[:200], (step,))

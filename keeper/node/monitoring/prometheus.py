@@ -1,0 +1,111 @@
+"""What Prometheus and Grafana are given: alerts out of the table of troubles, and one dashboard.
+
+KINDS ─▶ keeper_trouble{kind, about} ─▶ rules(): an alert a kind, in the words of the page
+PANELS ─▶ dashboard(): one question a panel
+"""
+
+from typing import Any
+
+from keeper.node.monitoring.alerts import KINDS, Urgency
+
+SEVERITY = {Urgency.ACT: "critical", Urgency.SOON: "warning"}
+DOWN_S = 15
+"""A keeper that two scrapes in a row did not reach is down, not restarting."""
+
+PANELS = (
+    # title, unit of Grafana, width of 24, query, legend
+    ("What is wrong", "short", 24, "keeper_trouble", "{{instance}} {{kind}} {{about}}"),
+    ("Views a minute", "short", 8, "rate(keeper_final_view[5m]) * 60", "{{instance}}"),
+    ("Sealed behind final", "short", 8, "keeper_final_view - keeper_sealed_view", "{{instance}}"),
+    ("Round trip", "s", 8, "keeper_p2p_round_trip_seconds", "{{instance}} {{peer}}"),
+    ("Votes late", "s", 8, "keeper_p2p_lateness_seconds", "{{instance}} {{peer}}"),
+    ("Age of a chain's state", "s", 8, "keeper_risk_state_age_seconds", "chain {{chain}}"),
+    ("Bids an hour", "short", 8, "rate(keeper_bids_total[1h]) * 3600", "{{instance}}"),
+    (
+        "Transactions an hour",
+        "short",
+        8,
+        "sum by (instance, status) (rate(keeper_transactions_closed_total[1h])) * 3600",
+        "{{instance}} {{status}}",
+    ),
+    (
+        "Accounts that may be liquidated",
+        "short",
+        8,
+        "keeper_risk_unhealthy_accounts",
+        "{{instance}}",
+    ),
+    ("Liquidated if prices fell", "currencyUSD", 8, "keeper_risk_liquidated_usd", "by {{fall}}"),
+    (
+        "Messages refused an hour",
+        "short",
+        8,
+        "sum by (instance, reason) (rate(keeper_p2p_dropped_total[1h])) * 3600",
+        "{{instance}} {{reason}}",
+    ),
+    ("Messages to you", "short", 8, "increase(keeper_messages_total[1d])", "{{outcome}}"),
+    ("Lines of the log lost", "short", 8, "keeper_log_lost_lines", "{{instance}}"),
+)
+
+
+def rules() -> dict[str, Any]:
+    """Return the alert rules of Prometheus, as its YAML has them."""
+    alerts = [
+        {
+            "alert": "KeeperDown",
+            "expr": 'up{job="keeper"} == 0',
+            "for": f"{DOWN_S}s",
+            "labels": {"severity": "critical"},
+            "annotations": {
+                "summary": "Your keeper is silent.",
+                "description": "{{ $labels.instance }} does not answer. See whether it runs: "
+                "keeper status",
+            },
+        }
+    ]
+    for name, kind in KINDS.items():
+        if kind.state in SEVERITY:
+            words = "".join(part.capitalize() for part in name.split("_"))
+            alerts.append(
+                {
+                    "alert": f"Keeper{words}",
+                    "expr": f'keeper_trouble{{kind="{name}"}} > 0',
+                    "for": "0s",
+                    "labels": {"severity": SEVERITY[kind.state]},
+                    "annotations": {
+                        "summary": kind.title,
+                        "description": "{{ $labels.instance }} {{ $labels.about }}. "
+                        "Its page says why and what to do; in a terminal: keeper top",
+                    },
+                }
+            )
+    return {"groups": [{"name": "keeper", "rules": alerts}]}
+
+
+def dashboard() -> dict[str, Any]:
+    """Return Grafana's dashboard."""
+    panels: list[dict[str, Any]] = []
+    x = y = 0
+    for number, (title, unit, width, query, legend) in enumerate(PANELS, 1):
+        if x + width > 24:
+            x, y = 0, y + 8
+        panels.append(
+            {
+                "id": number,
+                "title": title,
+                "type": "timeseries",
+                "gridPos": {"x": x, "y": y, "w": width, "h": 8},
+                "datasource": {"type": "prometheus", "uid": "prometheus"},
+                "fieldConfig": {"defaults": {"unit": unit, "min": 0}, "overrides": []},
+                "targets": [{"refId": "A", "expr": query, "legendFormat": legend}],
+            }
+        )
+        x += width
+    return {
+        "uid": "flowkeeper",
+        "title": "Flowkeeper",
+        "schemaVersion": 39,
+        "refresh": "10s",
+        "time": {"from": "now-6h", "to": "now"},
+        "panels": panels,
+    }

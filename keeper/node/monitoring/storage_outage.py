@@ -1,0 +1,62 @@
+"""What an owner hears while the keeper's database cannot be written, and nothing else runs.
+
+disk full, or an editor writes ─▶ Watch ─ began ─▶ one message
+it can be written again ─▶ what was told is stored ─▶ the node that goes on tells the end
+"""
+
+from collections.abc import Sequence
+from contextlib import closing
+
+import trio
+
+from keeper.common.errors import StoreBlockedError, StoreError
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.monitoring.alert_tracker import Began, TroubleWatch
+from keeper.node.monitoring.alerts import Remedy, Trouble
+from keeper.node.monitoring.network_checks import machine
+from keeper.node.monitoring.notifier import Messenger
+from keeper.settings.config import Config
+
+
+class Blocked:
+    """Tells the owner of a keeper that waits.
+
+    Args:
+        config: of its home.
+        name: the keeper's, as messages give it.
+        error: why its database cannot be written.
+    """
+
+    def __init__(self, config: Config, name: str, error: StoreBlockedError) -> None:
+        self._home, self._file, self._name = config.home, config.store_file, name
+        self._messenger = Messenger(config.notify, Metrics())
+        steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
+        self._trouble = Trouble("unwritten", "", error.what, steps)
+        self._watch = TroubleWatch(self._told(), trio.current_time())
+        self._new: list[Trouble] = []
+
+    def _told(self) -> Sequence[Trouble]:
+        """Return what the node told before; reading needs no room."""
+        try:
+            with closing(Store(self._file, read_only=True)) as store:
+                return Diary(store).told()
+        except StoreError:
+            return ()
+
+    async def run(self) -> None:
+        """Send messages until cancelled."""
+        await self._messenger.run()
+
+    def look(self) -> None:
+        """Tell what is wrong, once it has lasted."""
+        full = [trouble for trouble in machine(self._home) if trouble.kind == "disk"]
+        for change in self._watch.step(trio.current_time(), full or [self._trouble]):
+            if isinstance(change, Began):
+                self._new.append(change.trouble)
+                self._messenger.tell(self._name, change)
+
+    def keep(self, store: Store) -> None:
+        """Write down what was told, so that its end will be."""
+        Diary(store).keep_told(self._new)

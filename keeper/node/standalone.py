@@ -1,0 +1,227 @@
+"""A keeper without a network: it reads chains, runs its desks and sends, and asks nobody.
+
+    keeper.toml without network.json ─▶ chains ─▶ desks on other people's venues ─┬▶ executor
+                                               └▶ the guard of somebody's positions ─┘
+
+There is no committee, no peer and no port for others. What a node of a network runs beside its
+epochs is composed here of the same parts, over the same home, so that it can join one later.
+"""
+
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+import structlog
+import trio
+
+from keeper.chain.batching import count_calls
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.health import Pulse
+from keeper.chain.light_client.service import configured
+from keeper.chain.port import (
+    Advance,
+    Chain,
+    ChainEvent,
+)
+from keeper.common import hashing
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.guard.wiring import guard_of
+from keeper.node.api.status import Health, StatusRoutes
+from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.guard import GuardOwner
+from keeper.node.dashboard.overview import Overview
+from keeper.node.dashboard.standalone import AloneOwner
+from keeper.node.monitoring.loop_lag import HeldLoop
+from keeper.node.monitoring.notifier import Messenger
+from keeper.node.startup import reach
+from keeper.policy_runtime.recorder import CompetitionRecorder
+from keeper.policy_runtime.venue.manager import Floor
+from keeper.settings.config import Config
+from keeper.settings.keys import Keys
+from keeper.snapshot.archive import Archive
+from keeper.transactions.accounts import account_of, senders
+from keeper.transactions.executor import SCHEDULES, Executor
+from keeper.transactions.ledger import TransactionLedger
+from keeper.transactions.request import Lane, Mode
+from keeper.web.server import Server
+
+log = structlog.get_logger(__name__)
+
+LANES = (Lane.URGENT, Lane.SETTLEMENT)
+"""Accounts of a keeper that works alone: for its desks, and for the guard."""
+
+
+class Alone:
+    """One keeper without a network."""
+
+    def __init__(self, config: Config, keys: Keys) -> None:
+        """Compose the parts; nothing runs and nothing is sent yet.
+
+        Raises:
+            LocalError: a setting or the store cannot be used.
+        """
+        self.config, self.keys = config, keys
+        self.metrics = Metrics()
+        self.held = HeldLoop(self.metrics)
+        self.store = Store(config.store_file)
+        try:
+            self._compose(config, keys)
+        except BaseException:
+            self.store.close()  # else the next life would find it held, for ever
+            raise
+
+    def _compose(self, config: Config, keys: Keys) -> None:
+        self.store.hold()
+        self.light_clients = {
+            chain: configured(chain, row, self.store) for chain, row in config.light_client.items()
+        }
+        self.chains: dict[ChainId, Chain] = {}
+        for chain, urls in config.endpoints.items():
+            proven = self.light_clients.get(chain)
+            finality = proven.finality if proven else None
+            self.chains[chain] = EvmChain(
+                chain,
+                urls,
+                finality,
+                prove_logs=proven is not None,
+                send=config.relays[chain],
+            )
+        count_calls(self.metrics, self.chains)
+        self.executor = Executor(
+            TransactionLedger(self.store),
+            self.chains,
+            Mode(config.node.mode),
+            senders(keys, self.chains, LANES),
+            schedules=dict.fromkeys(Lane, SCHEDULES[Lane.URGENT]),
+            metrics=self.metrics,
+        )
+        self.followed = {chain: Pulse(port, self._heard) for chain, port in self.chains.items()}
+        self.recorder = CompetitionRecorder(
+            config.home / "records",
+            {"network": "", "keeper": keys.address.hex()},
+            Archive(self.store),
+            self.chains,
+            self.metrics,
+        )
+        self.floor = Floor(
+            config,
+            self.chains,
+            self.store,
+            self.executor,
+            account_of(keys, Lane.URGENT),
+            self.recorder.put,
+            self.metrics,
+        )
+        funds = account_of(keys, Lane.SETTLEMENT)
+        self.guard = guard_of(config, self.chains, self.executor, funds, self.metrics)
+        self.status = StatusRoutes(config.node.mode, self.metrics, self.health, (self._status,))
+        diary = Diary(self.store)
+        guarded = GuardOwner(self.guard, diary)
+        self.owner = AloneOwner(
+            config,
+            keys.address,
+            self.chains,
+            self._followed,
+            {lane.value: account_of(keys, lane) for lane in LANES},
+            self.floor.status,
+            diary,
+            TransactionLedger(self.store),
+            self.executor.unsigned,
+        )
+        self.recorder.heard = self.owner.hear
+        self.overview = Overview(
+            self.owner.name,
+            keys.address,
+            diary,
+            (self.owner, guarded, self.held),
+            (guarded,),
+            lambda: guarded.stands() + self.owner.say(),
+            Messenger(config.notify, self.metrics),
+            self.metrics,
+        )
+
+    async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
+        """Run until cancelled.
+
+        Raises:
+            LocalError: the keeper cannot do its work and a person must act.
+        """
+        http = self.config.http
+        server = Server(
+            http.host, http.port, self.status.routes() | self.overview.routes(), http.names
+        )
+        with closing(self.store), self.held:
+            async with trio.open_nursery() as nursery:
+                await nursery.start(server.run)
+                nursery.start_soon(self.owner.run)
+                nursery.start_soon(self.overview.run)
+                told = {chain: partial(self._unreached, chain) for chain in self.followed}
+                await reach(self.config.endpoints, told, nursery)
+                for client in self.light_clients.values():
+                    nursery.start_soon(client.run)
+                for pulse in self.followed.values():
+                    nursery.start_soon(pulse.run)
+                nursery.start_soon(self.executor.run)
+                nursery.start_soon(self.recorder.run)
+                task_status.started()
+                log.info("keeper_started", alone=True, mode=self.config.node.mode, http=server.port)
+                nursery.start_soon(self.floor.run)
+                nursery.start_soon(self.guard.run)
+
+    def health(self) -> Health:
+        """Return whether every chain is followed and every venue is at work, and what is not."""
+        chains = [
+            ("chain", f"chain {chain}: {trouble}")
+            for chain in self.chains
+            if (trouble := self._trouble(chain))
+        ]
+        desks = [
+            ("venue", f"{row['venue']}: {row['trouble']}")
+            for row in self.floor.status()
+            if row["trouble"]
+        ]
+        guards = [
+            ("guard", f"0x{row['account'].hex()}: {row['trouble']}")
+            for row in self.guard.status()
+            if row["trouble"]
+        ]
+        return Health((*chains, *desks, *guards))
+
+    def _trouble(self, chain: ChainId) -> str:
+        client = self.light_clients.get(chain)
+        pulse = self.followed[chain]
+        silent = "" if pulse.head or pulse.final else "no block was read yet"
+        return pulse.stopped or pulse.unfinal or silent or (client.trouble if client else "")
+
+    def _unreached(self, chain: ChainId, why: str) -> None:
+        """Take note of why a chain cannot be followed yet; an empty text once it can."""
+        self.followed[chain].stopped = why
+
+    def _heard(self, event: ChainEvent) -> None:
+        if isinstance(event, Advance):
+            self.executor.poke(event.ref.chain)
+
+    def _followed(self, chain: ChainId) -> dict[str, Any]:
+        """Return what /status shows of a chain."""
+        pulse = self.followed[chain]
+        return {
+            "head": pulse.head.number if pulse.head else None,
+            "final": pulse.final.number if pulse.final else None,
+            "trouble": self._trouble(chain),
+            "calls_a_day": pulse.chain.calls_a_day,
+        }
+
+    def _status(self) -> dict[str, Any]:
+        return {
+            "address": self.keys.address,
+            "phase": "alone",
+            "keccak": hashing.BACKEND,
+            "lanes": {lane.value: account_of(self.keys, lane) for lane in LANES},
+            "chains": {str(chain): self._followed(chain) for chain in self.followed},
+            "desks": self.floor.status(),
+            "guards": self.guard.status(),
+            "policies": self.config.rungs,
+            "peers": [],
+        }

@@ -1,0 +1,1 @@
+"""Bid in the network's liquidation auctions with the liquidation policy."""

@@ -1,0 +1,1 @@
+"""Fill cross-chain orders with the filling policy."""

@@ -1,0 +1,50 @@
+"""The filling policy in a node: where the operator named one, on the settlement lane's funds."""
+
+import msgspec
+
+from keeper.policy_runtime.auction.market_view import Costs, market_view
+from keeper.policy_runtime.context import NodeContext
+from keeper.policy_runtime.filling.runner import Filler
+from keeper.policy_runtime.instance import Seat
+from keeper.settings.config import Config
+from keeper.snapshot.derive import Setting, Snapshot
+from keeper.transactions.accounts import account_of
+from keeper.transactions.request import Lane, Mode
+from policies import api
+from policies.sandbox.discovery import spec_of
+
+KIND = "filling"
+
+
+def filler_of(
+    parts: NodeContext, config: Config, setting: Setting, costs: Costs, me: int
+) -> Filler | None:
+    """Return what delivers orders for member `me`, or None where the operator named no policy.
+
+    Raises:
+        LookupError: there is no such policy.
+    """
+    name = config.policies.get(KIND)
+    if name is None:
+        return None
+    account = account_of(parts.keys, Lane.SETTLEMENT)
+
+    def show(snapshot: Snapshot) -> api.MarketView:
+        """Return the market without accounts: an order says what its account needs."""
+        gas = costs.gas(snapshot)
+        view = market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
+        return msgspec.structs.replace(view, accounts=())
+
+    policy = spec_of(name, config.settings_of(KIND))
+    return Filler(
+        parts.network,
+        parts.parameters,
+        parts.executor.up_to(Mode(config.mode_of(KIND))),
+        parts.watchers,
+        Seat(KIND, "orders", policy, parts.home, parts.store, parts.recorder.put, parts.metrics),
+        show,
+        account,
+        me,
+        len(setting.members),
+        parts.metrics,
+    )

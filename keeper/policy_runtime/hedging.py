@@ -1,0 +1,478 @@
+"""The hedging policy in a node: own accounts and funds kept neutral over all chains.
+
+    final snapshot ─▶ own and named accounts, prices, breakers ─┐
+    venues' heads ─▶ credit, fees, funding, how long it takes ──┼▶ policy's process ─▶ Act
+    own coins, orders under way ────────────────────────────────┘                      │ checked
+    an order, until the cut shows what it did ◀────────────────────────────────────────┘
+
+Only this keeper's own accounts are traded for: the venue knows the owner by the sender. An order
+counts as made from the moment it is sent, so that the next view does not ask for it again.
+"""
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+import structlog
+import trio
+
+from keeper.chain.port import Call, Chain, Simulation
+from keeper.common.abi import balance_of
+from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.plan import Step, StepKind
+from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.contracts import decode_result, encode_call
+from keeper.contracts.calls import step_call
+from keeper.contracts.port import Call as ContractCall
+from keeper.policy_runtime.auction.market_view import Costs, market_view
+from keeper.policy_runtime.context import NodeContext
+from keeper.policy_runtime.deleverage import OWN_ACCOUNTS
+from keeper.policy_runtime.instance import Seat
+from keeper.settings.config import Config
+from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.snapshot.derive import Setting, Snapshot
+from keeper.transactions.accounts import account_of
+from keeper.transactions.executor import Executor
+from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.profiles import HEDGE
+from keeper.transactions.request import Lane, Mode
+from policies import api
+from policies.api import Act, PlanStep, Venue, Wide
+from policies.hedging import coin_of
+from policies.sandbox.discovery import spec_of
+
+log = structlog.get_logger(__name__)
+
+KIND = "hedging"
+LOOK_S = 2.0
+"""Between two looks at the venues."""
+USUAL_MS = 45_000
+"""From an order to its trade, until one was seen: feeds bring a price within 40 seconds."""
+SPARE_PPM = 50_000
+"""Share of the credit left alone: prices move until an order is filled."""
+PAUSE_S = 30.0
+"""After a venue refused an order."""
+RENEW_S = 90
+"""Credit that ends so soon is asked for again, as much as before: it must outlast an order."""
+TOLD = 32
+"""Trades remembered for whoever asks why."""
+
+Place = tuple[bytes, ChainId, bytes]
+"""(account, chain, market)."""
+
+
+@dataclass(slots=True)
+class Sent:
+    """An order under way: what it adds to a position, and since when."""
+
+    size: int
+    since: float
+    block: int = 0
+    """The one that filled it; 0 while it waits."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """A checked step of an act."""
+
+    place: Place
+    index: int
+    size: int
+    """What it adds to the position."""
+    step: Step
+
+
+class Hedger:
+    """Trades for this keeper's own accounts as its policy says.
+
+    Args:
+        network: the descriptor.
+        owner: whose margin accounts these are: the urgent lane's address.
+        purse: address that holds own tokens, on every chain.
+        seat: the policy.
+        executor: sends.
+        chains: asked for venues and tokens.
+        show: makes a view of a snapshot.
+        credit: µUSD to ask for at every venue, for the first account; others keep what they have.
+    """
+
+    def __init__(
+        self,
+        network: NetworkSpec,
+        owner: bytes,
+        purse: bytes,
+        seat: Seat,
+        executor: Executor,
+        chains: Mapping[ChainId, Chain],
+        show: Callable[[Snapshot], api.MarketView],
+        credit: int = 0,
+    ) -> None:
+        self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
+        self._network, self._purse, self.seat = network, purse, seat
+        self._executor, self._chains, self._show = executor, chains, show
+        self._credit = credit
+        self._newest: Snapshot | None = None
+        self._fresh = trio.Event()
+        self._sent: dict[Place, list[Sent]] = {}
+        self._usual = dict.fromkeys(chains, USUAL_MS)
+        self._shut: dict[Place, float] = {}
+        self._credits: dict[tuple[bytes, ChainId], tuple[int, int]] = {}
+        """µUSD to have at a venue, and seconds for which it is there."""
+        self._asked: dict[tuple[bytes, ChainId], float] = {}
+        self._strange: set[ChainId] = set()
+        """Where an order waits whose size is not known: its owner's, or of an earlier life."""
+        self._seen: api.MarketView | None = None
+        self._said: tuple[api.Decision, ...] = ()
+        self._told: deque[dict[str, Any]] = deque(maxlen=TOLD)
+
+    def on_final(self, snapshot: Snapshot) -> None:
+        """Take a final view; orders whose trades it shows are over."""
+        for place, orders in list(self._sent.items()):
+            cut = snapshot.cut.get(place[1])
+            self._sent[place] = [
+                order
+                for order in orders
+                if not order.block or cut is None or cut.number < order.block
+            ]
+        self._newest = snapshot
+        self._fresh.set()
+
+    async def run(self) -> None:
+        """Let the policy decide on the newest view until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.seat.run)
+            while True:
+                await self._fresh.wait()
+                self._fresh = trio.Event()
+                assert self._newest is not None, "what is fresh is there"
+                await self._round(self._newest, nursery)
+                await trio.sleep(LOOK_S)
+
+    async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
+        shown = self._show(snapshot)
+        venues, funds = list[Venue](), list[api.Holding]()
+        self._strange.clear()
+
+        async def look(spec: ChainSpec) -> None:
+            with trio.move_on_after(LOOK_S):  # a chain that does not answer is none to trade on
+                try:
+                    found = await self._look(spec, shown)
+                except RemoteFault as fault:
+                    log.debug("hedge_chain_silent", chain=spec.id, error=str(fault))
+                else:
+                    venues.extend(found[0])
+                    funds.extend(found[1])
+
+        async with trio.open_nursery() as looks:
+            for spec in self._network.chains:
+                if spec.contract("Perps") is not None and spec.id in self._chains:
+                    looks.start_soon(look, spec)
+        if self._executor.mode is Mode.LIVE:
+            self._renew(nursery)
+        if not venues or self._strange:
+            return
+        view = msgspec.structs.replace(
+            shown,
+            inventory=tuple(sorted(funds, key=lambda one: (one.chain, one.asset))),
+            venues=tuple(sorted(venues, key=lambda one: (one.account, one.chain, one.market))),
+        )
+        outcome = await self.seat.decide(view)
+        self._seen, self._said = view, tuple(outcome.decisions)
+        for act in outcome.decisions:
+            for step in act.steps if isinstance(act, Act) else ():
+                assert isinstance(act, Act)
+                wanted = self._checked(view, step)
+                if not isinstance(wanted, str) and self._is_shut(wanted.place):
+                    continue
+                if isinstance(wanted, str):
+                    log.warning("hedge_refused", task=act.task.hex(), error=wanted)
+                    continue
+                order = Sent(wanted.size, trio.current_time())
+                self._sent.setdefault(wanted.place, []).append(order)
+                nursery.start_soon(self._trade, view, act, wanted, order)
+
+    # what a policy is shown
+
+    async def _look(
+        self, spec: ChainSpec, shown: api.MarketView
+    ) -> tuple[list[Venue], list[api.Holding]]:
+        """Return where own accounts may trade on a chain, and own coins there.
+
+        Raises:
+            RemoteFault: the chain does not answer.
+        """
+        chain, perps = self._chains[spec.id], spec.contract("Perps")
+        assert perps is not None, "only chains with a venue are looked at"
+        priced = {price.market: price.decimals for price in shown.prices}
+        head, accounts = await chain.head(), list(self._accounts)
+        tokens = [token for token in spec.tokens if priced.get(token.asset) == token.decimals]
+        (listed,) = await chain.calls([Call(perps, encode_call("Perps", "markets"))], head.ref)
+        markets = [one for one in _answer("markets", listed) or () if one in priced]
+        asks = [("fill_fee",), *(("market", market) for market in markets)]
+        asks += [("skew", market) for market in markets]
+        for name in ("credit", "exposure", "waiting"):
+            asks += [(name, account) for account in accounts]
+        reads = [Call(perps, encode_call("Perps", *ask)) for ask in asks]
+        reads += [Call(token.address, balance_of(self._purse)) for token in tokens]
+        answers = await chain.calls(reads, head.ref)
+        said = {ask: _answer(ask[0], one) for ask, one in zip(asks, answers, strict=False)}
+        funds = [
+            api.Holding(spec.id, token.asset, Wide(int.from_bytes(one.output[:32], "big")))
+            for token, one in zip(tokens, answers[len(asks) :], strict=True)
+            if one.ok
+        ]
+        known = {account.account for account in shown.accounts}
+        late_ms = max(0, shown.now_ms - head.timestamp * 1000)
+        rows = []
+        for account in accounts:
+            credit = said["credit", account]
+            if credit is None:
+                continue
+            wanted = max(credit[0], 0 if self._accounts[account] else self._credit)
+            if wanted:
+                left_s = credit[2] - head.timestamp if credit[0] == wanted else 0
+                self._credits[account, spec.id] = wanted, left_s
+            if not (credit[0] or account in known):
+                continue
+            if said["waiting", account] and not self._waits(account, spec.id):
+                self._strange.add(spec.id)
+            for market in markets:
+                terms, skew = said["market", market], said["skew", market]
+                if terms is not None and skew is not None:
+                    rows.append(
+                        self._row(
+                            (account, spec.id, market), perps, credit, said["exposure", account],
+                            terms, skew, said["fill_fee",] or 0, late_ms,
+                        )
+                    )  # fmt: skip
+        return rows, funds
+
+    def _is_shut(self, place: Place) -> bool:
+        """Return whether the venue refused an order there just now."""
+        return trio.current_time() < self._shut.get(place, 0)
+
+    def _waits(self, account: bytes, chain: ChainId) -> bool:
+        return any(
+            not order.block
+            for place, orders in self._sent.items()
+            if place[:2] == (account, chain)
+            for order in orders
+        )
+
+    def _row(
+        self,
+        place: Place,
+        venue: bytes,
+        credit: Sequence[int],
+        exposure: Sequence[int] | None,
+        terms: Sequence[Any],
+        skew: int,
+        fee: int,
+        late_ms: int,
+    ) -> Venue:
+        """Return what trading a market for an account costs now, and how much may be opened."""
+        im_ppm, fee_ppm, most_ppm, scale = terms[4], terms[6], terms[8], terms[9]
+        free = 0
+        if exposure is not None and not self._is_shut(place):
+            free = credit[0] * (PPM - SPARE_PPM) // PPM - exposure[0] + min(0, exposure[2])
+        orders, now = self._sent.get(place, []), trio.current_time()
+        waits_ms = [int((now - order.since) * 1000) for order in orders if not order.block]
+        return Venue(
+            *(place[0], place[1], venue, place[2]),
+            room=max(0, free) * PPM // (im_ppm + fee_ppm),
+            until_ms=credit[2] * 1000,
+            fee_ppm=fee_ppm,
+            fee_fixed=fee,
+            funding_ppm=most_ppm * max(-scale, min(scale, skew)) // scale,
+            latency_ms=max([self._usual[place[1]], late_ms, *waits_ms]),
+            waiting=Wide(sum(order.size for order in orders)),
+        )
+
+    def _renew(self, nursery: trio.Nursery) -> None:
+        """Ask again for credit that is about to end."""
+        now = trio.current_time()
+        for place, (limit, left_s) in self._credits.items():
+            if left_s < RENEW_S and now - self._asked.get(place, -PAUSE_S) >= PAUSE_S:
+                self._asked[place] = now
+                nursery.start_soon(self._ask, *place, limit)
+
+    async def _ask(self, account: bytes, chain: ChainId, limit: int) -> None:
+        perps, port = self._network.chain(chain).contract("Perps"), self._chains[chain]
+        assert perps is not None, "it gave credit before"
+        data = encode_call("Perps", "request_credit", self._accounts[account], limit)
+        try:
+            head = await port.head()
+            key = keccak(b"credit" + account + chain.to_bytes(8, "big") + bytes(head.ref.hash))
+            deadline = head.timestamp + HEDGE.life_s
+            call = ContractCall(chain, perps, data)
+            await self._executor.submit(
+                HEDGE.intent(key, call, deadline, "credit to stay neutral with"), settled=False
+            )
+        except (LocalError, RemoteFault) as fault:
+            log.debug("hedge_credit_waits", chain=chain, error=str(fault))
+
+    # what it asks for
+
+    def _checked(self, view: api.MarketView, step: PlanStep) -> Wanted | str:
+        """Return the order that a step means, or what is wrong with it."""
+        names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+        account, market = names.get("account", b""), names.get("market", b"")
+        index, chain = self._accounts.get(account), ChainId(step.chain)
+        here = (account, chain, step.venue, market)
+        row = next(
+            (
+                venue
+                for venue in view.venues
+                if (venue.account, venue.chain, venue.venue, venue.market) == here
+            ),
+            None,
+        )
+        if index is None or row is None:
+            return f"{step.kind} on chain {chain} is for no own account at a venue of the network"
+        price = next(price for price in view.prices if price.market == market)
+        closes = step.kind == "reduce"
+        held = next(
+            (
+                leg.size
+                for one in view.accounts
+                if one.account == account
+                for leg in api.legs_of(one)
+                if (leg.chain, leg.venue, leg.market, leg.kind) == (*here[1:], api.PERP)
+            ),
+            0,
+        )
+        worth = abs(size) * price.price // 10 ** (price.decimals + 2)
+        if step.kind not in ("open", "reduce") or not size:
+            return f"{step.kind} of {size} is no trade"
+        if closes and not 0 < size <= abs(held):
+            return f"a size of {size} of {held}"
+        if not closes and (worth > row.room or held * size < 0):
+            return f"opens {worth} µUSD, more than the credit allows, or against a position"
+        names_ = (("index", index), ("market", market), ("size", size))
+        kind = StepKind.REDUCE if closes else StepKind.OPEN
+        change = (-size if held > 0 else size) if closes else size
+        order = Step(step.id, chain, kind, step.venue, names_)
+        return Wanted((account, chain, market), index, change, order)
+
+    async def _trade(self, view: api.MarketView, act: Act, wanted: Wanted, order: Sent) -> None:
+        """Send an order, and wait until it is filled: anybody fills it."""
+        place, chain = wanted.place, self._chains[wanted.place[1]]
+        said = {"at_ms": view.now_ms, "why": act.why, "chain": place[1], "state": "sent"}
+        self._told.append(said)
+        name = b"".join((place[0], place[2], view.view.to_bytes(8, "big"), wanted.step.id.encode()))
+        try:
+            head = await chain.head()
+            call = step_call(wanted.step)
+            key = keccak(act.task + place[1].to_bytes(8, "big") + name)
+            intent = HEDGE.intent(key, call, head.timestamp + HEDGE.life_s, act.why)
+            outcome = await self._executor.submit(intent, settled=False)
+        except (LocalError, RemoteFault) as fault:
+            said["state"] = str(fault)
+            self._drop(place, order)
+            return
+        said["state"] = outcome.status.value
+        log.info("hedge", status=outcome.status.value, detail=outcome.detail, why=act.why)
+        if not outcome.succeeded:
+            self._shut[place] = trio.current_time() + PAUSE_S
+            self._drop(place, order)
+            return
+        order.block = await self._filled(place, wanted.step.venue)
+        took_ms = int((trio.current_time() - order.since) * 1000)
+        self._usual[place[1]] = (self._usual[place[1]] + took_ms) // 2
+        said["state"] = "filled"
+
+    def _drop(self, place: Place, order: Sent) -> None:
+        self._sent[place] = [sending for sending in self._sent[place] if sending is not order]
+
+    async def _filled(self, place: Place, venue: bytes) -> int:
+        """Return a block in which no order of the account waits any more."""
+        ask, chain = encode_call("Perps", "waiting", place[0]), self._chains[place[1]]
+        while True:
+            try:
+                head = await chain.head()
+                if not any(await chain.call(venue, ask, head.ref)):
+                    return head.ref.number
+            except RemoteFault as fault:
+                log.debug("hedge_chain_silent", chain=place[1], error=str(fault))
+            await trio.sleep(LOOK_S)
+
+    def status(self) -> dict[str, Any]:
+        """Return what is open of each coin, what the policy says of it, and its last trades."""
+        view = self._seen
+        if view is None:
+            return {"coins": [], "places": [], "trades": []}
+        prices = {price.market: price for price in view.prices}
+        coins = sorted(
+            {coin_of(prices[venue.market]) for venue in view.venues if venue.market in prices}
+        )
+        steps = [one.steps if isinstance(one, Act) else () for one in self._said]
+        return {
+            "coins": [
+                {"coin": symbol_text(coin), "says": one.why, "trades": len(todo)}
+                for coin, one, todo in zip(coins, self._said, steps, strict=False)
+            ],
+            "places": [
+                {
+                    "chain": venue.chain,
+                    "market": symbol_text(venue.market),
+                    "room_uusd": venue.room,
+                    "fee_ppm": venue.fee_ppm,
+                    "funding_ppm": venue.funding_ppm,
+                    "latency_ms": venue.latency_ms,
+                    "waiting": int(venue.waiting),
+                }
+                for venue in view.venues
+            ],
+            "trades": list(self._told),
+        }
+
+
+def _answer(name: str, found: Simulation) -> Any:
+    """Return what a venue's function says, or None where it reverts: a price may be too old."""
+    if not found.ok or not found.output:
+        return None
+    return decode_result("Perps", name, found.output)[0]
+
+
+def hedger_of(parts: NodeContext, config: Config, setting: Setting, costs: Costs) -> Hedger | None:
+    """Return what keeps own accounts neutral, or None where the operator named no policy for it.
+
+    Venues of the first generation take no orders, and nothing is traded there.
+
+    Raises:
+        LookupError: there is no such policy.
+    """
+    name = config.policies.get(KIND)
+    if name is None:
+        return None
+    if parts.network.generation != SECONDS:
+        log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
+        return None
+    settings = config.settings_of(KIND)
+    owner = lane_address(parts.keys.operator, Lane.URGENT)
+    watched = {parts.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
+    watched |= {
+        bytes.fromhex(str(setting).removeprefix("0x")) for setting in settings.get("accounts", ())
+    }
+
+    def show(snapshot: Snapshot) -> api.MarketView:
+        gas = costs.gas(snapshot)
+        return market_view(setting, snapshot, (), gas, {}, 0, bytes(32), watched)
+
+    seat = Seat(
+        KIND, KIND, spec_of(name, settings), parts.home, parts.store, parts.recorder.put,
+        parts.metrics,
+    )  # fmt: skip
+    return Hedger(
+        parts.network,
+        owner,
+        account_of(parts.keys, Lane.SETTLEMENT),
+        seat,
+        parts.executor.up_to(Mode(config.mode_of(KIND))),
+        {chain: watcher.chain for chain, watcher in parts.watchers.items()},
+        show,
+        int(settings.get("credit", 0)),
+    )

@@ -1,0 +1,110 @@
+"""A policy's seat in the node: its host, its memory across restarts, its settings, its record.
+
+view ─▶ PolicyHost ─▶ Outcome ─▶ caller
+▲   │          ├─▶ state, on disk      a restart goes on with it
+│   └──────────┴─▶ Viewed, Decided     backtest, replay and explain read them
+[policy.KIND] of keeper.toml, followed
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import structlog
+import trio
+
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.policy_runtime.reload import follow_settings
+from policies.api import MarketView
+from policies.records.format import Decided, Entry, Viewed, state_hash
+from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
+
+log = structlog.get_logger(__name__)
+
+
+class Seat:
+    """One policy at work.
+
+    Args:
+        kind: section of `keeper.toml` its settings come from.
+        desk: the venue it works on; empty: the network's own tasks.
+        policy: what runs.
+        home: of the node.
+        store: keeps its state.
+        record: takes entries for the node's record.
+        metrics: counts its faults.
+    """
+
+    def __init__(
+        self,
+        kind: str,
+        desk: str,
+        policy: PolicySpec,
+        home: Path,
+        store: Store,
+        record: Callable[[Entry], None],
+        metrics: Metrics,
+    ) -> None:
+        self._faults = metrics.counter(
+            "keeper_policy_faults_total",
+            "Views that a policy failed on, by what it did.",
+            ("kind", "cause"),
+        )
+        self._said = ""
+        self._kind, self._desk, self._home, self._store = kind, desk, home, store
+        self._record, self._place = record, f"{kind}/{desk}/{policy.target}"
+        store.table(
+            "policy_state", 1, "CREATE TABLE policy_state (place TEXT PRIMARY KEY, state BLOB)"
+        )
+        rows = store.read("SELECT state FROM policy_state WHERE place = ?", (self._place,))
+        self.host = PolicyHost(policy, state=rows[0][0] if rows else b"")
+
+    async def run(self) -> None:
+        """Keep the policy alive and its settings current until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.host.run)
+            nursery.start_soon(follow_settings, self.host, self._home, self._kind)
+
+    async def decide(self, view: MarketView) -> Outcome:
+        """Return what the policy, or the safe built-in in its place, decides; never raises."""
+        before = self.host.state
+        outcome = await self.host.outcome(view)
+        if outcome.state != before:
+            with self._store.cached() as rows:
+                rows.execute(
+                    "INSERT OR REPLACE INTO policy_state VALUES (?, ?)",
+                    (self._place, outcome.state),
+                )
+        if outcome.fault:
+            self._failed(view, outcome.fault)
+        for decision in outcome.decisions:
+            log.debug("policy", view=view.view, decision=type(decision).__name__, why=decision.why)
+        self._record(Viewed(view, self._desk, before))
+        self._record(
+            Decided(
+                outcome.view,
+                self.host.spec.name,
+                outcome.source,
+                outcome.decisions,
+                state_hash(outcome.state),
+                outcome.fault,
+                outcome.elapsed_us,
+                self._desk,
+            )
+        )
+        return outcome
+
+    def _failed(self, view: MarketView, fault: str) -> None:
+        """Count a fault, and log it when it is another than the last: it may come every second."""
+        self._faults.labels(self._kind, fault.partition(":")[0]).inc()
+        text = self.host.last_fault
+        if text != self._said:
+            self._said = text
+            log.warning(
+                "policy_failed",
+                kind=self._kind,
+                policy=self.host.spec.name,
+                view=view.view,
+                error=text,
+                remedy="the safe built-in decides meanwhile; try `keeper policy check`",
+            )

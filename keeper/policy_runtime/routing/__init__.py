@@ -1,0 +1,1 @@
+"""Move the keeper's own inventory between chains with the routing policy."""

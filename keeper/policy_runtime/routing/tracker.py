@@ -1,0 +1,396 @@
+"""Follows this keeper's own transfers: one look at all of them, what it changes, and what is said.
+
+    executor's tasks ─▶ receipts ─▶ what bridges say was sent ─┐
+    newest heads ─▶ balances, stages ──────────────────────────┼─▶ Facts ─▶ advance ─▶ disk
+    final blocks ─▶ stages ─▶ logs that prove the delivery ────┘
+
+Balances and stages are read at the same blocks, so that funds are in one place or on their way,
+never both; and a bridge's word that it delivered counts only with the token's own log of it. A
+chain that cannot be asked shows nothing new, and hides nothing of the others.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+import structlog
+import trio
+
+from keeper.bridges.port import Bridge, Read, Stage, Transfer
+from keeper.bridges.reader import read_all, read_heads
+from keeper.bridges.shipment_store import ShipmentBook
+from keeper.bridges.shipments import (
+    NOTHING,
+    Place,
+    Shipment,
+    ShipmentFacts,
+    ShipmentState,
+    advance,
+    effects,
+    transfer_of,
+    trouble,
+)
+from keeper.chain.port import BlockRef, Call, Chain, Level, Receipt
+from keeper.common.abi import balance_of
+from keeper.common.errors import RemoteFault
+from keeper.common.metrics import Metrics
+from keeper.common.units import BlockNumber, ChainId
+from keeper.policy_runtime.routing import inventory
+from keeper.settings.sections import RoutingLimits
+from keeper.transactions.executor import Executor
+from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.profit import net_flows
+from keeper.transactions.request import TaskState as TaskState
+
+log = structlog.get_logger(__name__)
+
+GRACE_MS = 10_000
+"""Time from a shipment's decision to its task, before it counts as never sent: the journal writes
+in milliseconds, also for a sender that was cancelled meanwhile."""
+SEARCH_MS, MOST_SEARCH_MS = 5_000, 600_000
+"""Pause after a search of logs that did not show a delivery; doubled each time, up to the other."""
+SHOWN = 20
+"""Shipments in the status."""
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """What one look found.
+
+    Args:
+        heads, finals: newest and newest final block of the chains that answered.
+        balances: of own tokens at the heads.
+        facts: of open shipments, by id.
+    """
+
+    heads: Mapping[ChainId, BlockRef]
+    finals: Mapping[ChainId, BlockRef]
+    balances: Mapping[Place, int]
+    facts: Mapping[bytes, ShipmentFacts]
+
+
+@dataclass(frozen=True, slots=True)
+class _Mined:
+    """What executor and origin say of one shipment's main transaction."""
+
+    task: LedgerTask | None
+    receipt: Receipt | None
+
+
+class ShipmentFollower:
+    """All shipments of this keeper, and what became of them.
+
+    Args:
+        executor: has their tasks.
+        chains: all of the network.
+        bridges: those that are configured.
+        account: whose transfers these are.
+        limits: when one is late, and how long ended ones count.
+        book: where they are kept.
+        tokens: address of the token at every own place.
+        metrics: the instruments.
+    """
+
+    def __init__(
+        self,
+        executor: Executor,
+        chains: Mapping[ChainId, Chain],
+        bridges: Sequence[Bridge],
+        account: bytes,
+        limits: RoutingLimits,
+        book: ShipmentBook,
+        tokens: Mapping[Place, bytes],
+        metrics: Metrics,
+    ) -> None:
+        self._executor, self._chains, self._account = executor, chains, account
+        self._limits, self._book, self._tokens = limits, book, tokens
+        self._bridges = {
+            (bridge.address(crossing), crossing): bridge
+            for bridge in bridges
+            for crossing in bridge.crossings()
+        }
+        self._kept = {shipment.id: shipment for shipment in book.all()}
+        self._sending: set[bytes] = set()
+        self._watched: set[bytes] = set()
+        self._written_off = False
+        self._effects: dict[bytes, tuple[int, int]] | None = None
+        self._places: dict[bytes, int] = {}
+        self._searches: dict[bytes, tuple[int, int]] = {}
+        self._troubles: dict[bytes, str] = {}
+        self._ended = metrics.counter(
+            "keeper_shipments_total", "Own transfers over bridges by how they ended.", ("state",)
+        )
+        self._open = metrics.gauge("keeper_shipments_open", "Own transfers on their way.")
+        self._late = metrics.gauge(
+            "keeper_shipments_late",
+            "Own transfers that take too long or are not as they should be.",
+        )
+
+    @property
+    def shipments(self) -> tuple[Shipment, ...]:
+        """Return what is kept, in the order it was decided."""
+        return tuple(self._kept.values())
+
+    async def begin(self, one: Shipment) -> None:
+        """Write a shipment down; only then may anything of it be sent."""
+        await trio.to_thread.run_sync(self._book.put, one)
+        self._kept[one.id] = one
+        self._sending.add(one.id)
+        self._watched.add(one.id)
+
+    def handed_over(self, one: Shipment) -> None:
+        """Nothing more will be brought for a shipment: from now on its task is what counts."""
+        self._sending.discard(one.id)
+
+    def leaving(self) -> dict[Place, int]:
+        """Return what is about to leave places, and is still in their balances."""
+        found: dict[Place, int] = {}
+        for shipment in self._kept.values():
+            if shipment.open and shipment.left_ms == 0:
+                found[shipment.origin] = found.get(shipment.origin, 0) + shipment.amount
+        return found
+
+    def doubt(self, bridge: Bridge) -> str:
+        """Return why nothing more should go over a bridge: a transfer that is late, or wrong.
+
+        A bridge that keeps what it is given would otherwise be given it again.
+        """
+        for shipment in self._kept.values():
+            if shipment.open and shipment.told and self._bridge(shipment) is bridge:
+                return f"shipment {shipment.id.hex()[:16]} over it is late, or not as it should be"
+        return ""
+
+    def news(self, look: Look) -> dict[Place, int] | None:
+        """Return what shipments brought to places since this was last asked, less what they took.
+
+        None the first time: what they did before this node's present life is not known here.
+        """
+        before, found = self._effects, dict[Place, int]()
+        now = {
+            shipment.id: effects(shipment, look.facts.get(shipment.id, NOTHING))
+            for shipment in self._kept.values()
+        }
+        self._effects = now
+        if before is None:
+            return {} if self._written_off else None
+        for name, (taken, brought) in now.items():
+            one, (was_taken, was_brought) = self._kept[name], before.get(name, (0, 0))
+            found[one.origin] = found.get(one.origin, 0) + was_taken - taken
+            found[one.destination] = found.get(one.destination, 0) + brought - was_brought
+        return found
+
+    # a look
+
+    async def look(self, now_ms: int) -> Look:
+        """Look at everything once, and write what changed."""
+        heads = await read_heads(self._chains)
+        finals = await read_heads(self._chains, Level.FINAL)
+        going = [shipment for shipment in self._kept.values() if shipment.open]
+        mined = {shipment.id: await self._mined(shipment) for shipment in going}
+        transfers = {
+            shipment.id: self._transfer(shipment, mined[shipment.id].receipt) for shipment in going
+        }
+        newest, balances = await self._at(heads, going, transfers, self._tokens)
+        final, _ = await self._at(finals, going, transfers, {})
+        facts = {}
+        for shipment in going:
+            sent, there = transfers[shipment.id], shipment.crossing.destination
+            known = self._facts(shipment, mined[shipment.id], heads, now_ms)
+            known = replace(known, newest=newest[shipment.id], final=final[shipment.id])
+            if known.newest is Stage.ARRIVED:
+                shown = await self._shown(shipment, sent, heads.get(there), now_ms)
+                known = replace(known, newest=Stage.ARRIVED if shown else Stage.SENT)
+            if known.final is Stage.ARRIVED:
+                paid = await self._shown(shipment, sent, finals.get(there), now_ms)
+                known = replace(known, paid=paid)
+            facts[shipment.id] = known
+        await self._take(going, facts, transfers, now_ms)
+        return Look(heads, finals, balances, facts)
+
+    async def _mined(self, one: Shipment) -> _Mined:
+        """Ask the executor and, until the transfer is known, the origin."""
+        task = await self._executor.look(one.main_key)
+        if one.transfer is not None or task is None or not task.attempts:
+            return _Mined(task, None)
+        hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
+        try:
+            receipts = await self._chains[one.crossing.origin].receipts(hashes)
+        except (RemoteFault, KeyError):  # away, or no chain of the network any more
+            return _Mined(task, None)
+        return _Mined(task, next((receipt for receipt in receipts if receipt is not None), None))
+
+    def _facts(
+        self, one: Shipment, mined: _Mined, heads: Mapping[ChainId, BlockRef], now_ms: int
+    ) -> ShipmentFacts:
+        task, receipt, head = mined.task, mined.receipt, heads.get(one.crossing.origin)
+        waiting = one.id in self._sending or now_ms - one.decided_ms < GRACE_MS
+        if task is None:
+            return ShipmentFacts(planned=waiting)
+        done = task.state is TaskState.FINAL and task.outcome.succeeded
+        left = receipt is not None and receipt.succeeded
+        if left and head is not None and receipt is not None:
+            left = receipt.block.number <= head.number
+        return ShipmentFacts(
+            failed=not task.open and not task.outcome.succeeded,
+            closed=done,
+            left=left,
+            receipt=receipt,
+        )
+
+    def _transfer(self, one: Shipment, receipt: Receipt | None) -> Transfer | None:
+        bridge = self._bridge(one)
+        if one.transfer is not None or bridge is None:
+            return one.transfer
+        try:
+            return transfer_of(one, bridge, receipt, self._account)
+        except (ValueError, IndexError):  # logs that its contract does not emit
+            return None
+
+    def _bridge(self, one: Shipment) -> Bridge | None:
+        return self._bridges.get((one.bridge, one.crossing))
+
+    async def _at(
+        self,
+        heads: Mapping[ChainId, BlockRef],
+        going: Sequence[Shipment],
+        transfers: Mapping[bytes, Transfer | None],
+        tokens: Mapping[Place, bytes],
+    ) -> tuple[dict[bytes, Stage], dict[Place, int]]:
+        """Return stages and balances at some blocks, from one batch a chain."""
+        places = sorted(tokens)
+        own = balance_of(self._account)
+        reads = [Read(place[0], Call(tokens[place], own)) for place in places]
+        asked: list[tuple[Shipment, Bridge, Transfer, int]] = []
+        for shipment in going:
+            bridge, transfer = self._bridge(shipment), transfers[shipment.id]
+            if bridge is not None and transfer is not None:
+                mine = bridge.arrival_reads(transfer)
+                asked.append((shipment, bridge, transfer, len(mine)))
+                reads += mine
+        replies = await read_all(self._chains, reads, heads)
+        balances = {
+            place: int.from_bytes(reply, "big")
+            for place, reply in zip(places, replies, strict=False)
+            if reply is not None and len(reply) == 32
+        }
+        stages = {shipment.id: Stage.SENT for shipment in going}
+        replies = replies[len(places) :]
+        for one, bridge, transfer, count in asked:
+            mine_said, replies = replies[:count], replies[count:]
+            known = [reply for reply in mine_said if reply is not None]
+            if len(known) == count:
+                stages[one.id] = bridge.stage(transfer, known)
+        return stages, balances
+
+    async def _shown(
+        self, one: Shipment, transfer: Transfer | None, last: BlockRef | None, now_ms: int
+    ) -> bool | None:
+        """Return whether the logs up to a block prove a delivery; None if that cannot be told.
+
+        The bridge's own logs name the transaction, and the token's log in it shows the payment.
+        What was found is looked for there only; what was not is searched ever more seldom.
+        """
+        bridge = self._bridge(one)
+        if bridge is None or transfer is None or last is None:
+            return None
+        place, (due_ms, pause_ms) = self._places.get(one.id), self._searches.get(one.id, (0, 0))
+        if place is not None and place > last.number:
+            return None
+        if place is None and now_ms < due_ms:
+            return False
+        first = BlockNumber(one.first if place is None else place)
+        chain, found, receipt = self._chains[last.chain], None, None
+        try:
+            logs = await chain.history(bridge.witnesses(transfer), first, last)
+            with suppress(ValueError, IndexError):  # logs that its contract does not emit
+                found = bridge.delivery(transfer, logs)
+            if found is not None:
+                receipt = await chain.receipt(found.transaction)
+        except RemoteFault as fault:
+            log.debug("chain_not_read", chain=last.chain, error=str(fault))
+            return None
+        coin = last.chain, bridge.tokens(one.crossing)[1]
+        came = net_flows([receipt] if receipt else [], self._account).get(coin, 0)
+        paid = came >= transfer.amount
+        if found is not None and paid:
+            self._places[one.id] = found.block.number
+        elif self._places.pop(one.id, None) is None:  # and not only taken back since
+            pause_ms = min(max(2 * pause_ms, SEARCH_MS), MOST_SEARCH_MS)
+            self._searches[one.id] = now_ms + pause_ms, pause_ms
+        return found is not None and paid
+
+    # what follows from it
+
+    async def _take(
+        self,
+        going: Sequence[Shipment],
+        facts: Mapping[bytes, ShipmentFacts],
+        transfers: Mapping[bytes, Transfer | None],
+        now_ms: int,
+    ) -> None:
+        changed = [
+            replace(shipment, ended_ms=now_ms)
+            for shipment in self._kept.values()
+            if shipment.state is ShipmentState.FORGOTTEN and shipment.ended_ms == 0
+        ]
+        self._written_off |= bool(changed)  # what was in flight has not arrived
+        troubles = dict[bytes, str]()
+        for shipment in going:
+            after = advance(shipment, facts[shipment.id], transfers[shipment.id], now_ms)
+            text = self._trouble(after, facts[shipment.id], now_ms)
+            if text:
+                troubles[shipment.id] = text
+            if text and not after.told:
+                log.warning("shipment_late", trouble=text, **_named(after))
+                after = replace(after, told=True)
+            if not after.open:
+                after = replace(after, timed=shipment.id in self._watched)
+                self._tell(after)
+            if after != shipment:
+                changed.append(after)
+        if changed:
+            await trio.to_thread.run_sync(lambda: self._book.put(*changed))
+            self._kept |= {shipment.id: shipment for shipment in changed}
+            self._forget(now_ms)
+        self._troubles = troubles
+        self._open.set(sum(shipment.open for shipment in self._kept.values()))
+        self._late.set(len(troubles))
+
+    def _trouble(self, one: Shipment, facts: ShipmentFacts, now_ms: int) -> str:
+        if one.open and self._bridge(one) is None:
+            return "its bridge is no longer configured, so nobody follows it"
+        return trouble(one, facts, now_ms, self._limits.late_after)
+
+    def _tell(self, one: Shipment) -> None:
+        """Say how a shipment ended."""
+        for held in (self._watched, self._sending):
+            held.discard(one.id)
+        self._places.pop(one.id, None)
+        self._searches.pop(one.id, None)
+        self._ended.labels(one.state.value).inc()
+        say = log.info if one.state is ShipmentState.ARRIVED else log.warning
+        say("shipment", state=one.state.value, **_named(one))
+
+    def _forget(self, now_ms: int) -> None:
+        """Forget what neither a window nor a lane's quantiles need."""
+        if self._book.forget(now_ms - self._limits.window_s * 1000):
+            self._kept = {shipment.id: shipment for shipment in self._book.all()}
+
+    def status(self, now_ms: int) -> list[dict[str, Any]]:
+        """Return what is under way, and the newest that ended."""
+        rows = sorted(self._kept.values(), key=lambda one: (one.open, one.decided_ms))[-SHOWN:]
+        return [
+            {
+                **_named(row),
+                "state": row.state.value,
+                "age_s": (now_ms - row.decided_ms) // 1000 if row.open else None,
+                "trouble": self._troubles.get(row.id, ""),
+            }
+            for row in reversed(rows)
+        ]
+
+
+def _named(one: Shipment) -> dict[str, Any]:
+    route = inventory.named(one.crossing)
+    return {"shipment": one.id.hex(), **route, "amount": one.amount, "why": one.why}

@@ -1,0 +1,1 @@
+"""Liquidate borrowers on third-party venues with the liquidation policy."""

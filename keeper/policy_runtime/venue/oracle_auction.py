@@ -1,0 +1,239 @@
+"""Bids in a venue's price auctions: liquidations that stand right behind the price they need.
+
+    event ─▶ foresee ─▶ policy ─▶ the best act ─▶ one call, the bid as its tip ─▶ bundle ─▶ relay
+                                            └─▶ in shadow and dry mode it is only told
+
+Whoever is ill already is the desk's work, not this one's. A bid cannot be rehearsed, as its price
+is not on the chain yet: `Close` holds it to its word there, and what fails is in no block and costs
+nothing. Trouble is shown, and never stops the desk.
+"""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import structlog
+import trio
+
+from keeper.chain.port import Receipt
+from keeper.chain.sse import EventStream
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.units import PPM, ceil_div
+from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.venue.execution import (
+    MICRO_PER_WEI,
+    Begun,
+    checked,
+    coin_price_of,
+    fee_cap_of,
+)
+from keeper.policy_runtime.venue.limits import judged, most_profit
+from keeper.transactions import fees
+from keeper.transactions.bundles import BLOCKS, BidStore, BundleBid, bundle, relay_of
+from keeper.transactions.executor import SCHEDULES, Executor
+from keeper.transactions.modes import Account, KeySource, equip
+from keeper.transactions.profit import profit
+from keeper.transactions.request import Lane
+from keeper.transactions.signer import Envelope, Signer
+from keeper.venues.aave_v3.venue import AaveVenue
+from keeper.venues.port import Whole
+from keeper.venues.price_auction import Auction, Update, update_of
+
+log = structlog.get_logger(__name__)
+
+WAITING = 16
+"""Updates that wait while one is worked on: more than the feeds that move within a block."""
+AGAIN_S = 5.0
+SETTLE_S = 1.0
+RELAY_S = 4.0
+"""A third of a slot: an answer that comes later is of no use."""
+SPARE = 2
+"""Times the usual gas that a bid may use, since nobody can estimate it."""
+LATE = 2
+"""Blocks after its last that a bid is still looked for: endpoints may be behind."""
+
+
+def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | None:
+    """Return the account that bids; None but in live mode.
+
+    Raises:
+        ConfigError: a lane sends from it, too.
+    """
+    signer = equip(executor.mode, {account: key}).signers.get(account)
+    if signer is None:
+        return None
+    assert isinstance(signer, Signer), "who bids signs texts for the relay too"
+    if signer.address in {executor.address(account[0], lane) for lane in Lane}:
+        raise ConfigError(
+            "the key that bids is one that this keeper sends from",
+            remedy="give it an account of its own: a nonce has one owner",
+        )
+    return signer
+
+
+class Ahead:
+    """Bids for one venue.
+
+    Args:
+        venue: as its desk has it.
+        auction: where to listen and to bid.
+        seat: the policy, with a memory of its own.
+        signer: the account that bids; None tells what would have been bid.
+        bids: those that are out.
+    """
+
+    def __init__(
+        self, venue: AaveVenue, auction: Auction, seat: Seat, signer: Signer | None, bids: BidStore
+    ) -> None:
+        self._venue, self._auction, self._seat = venue, auction, seat
+        self._signer, self._bids = signer, bids
+        self._stream = EventStream(auction.stream)
+        self._relay = None if signer is None else relay_of(auction.relay, signer)
+        self._send, self._updates = trio.open_memory_channel[Update](WAITING)
+        self._feeds = frozenset(auction.feeds.values())
+        self.trouble: dict[str, str] = {}
+        self.ended: Counter[str] = Counter()
+        self.updates = self.realised = 0
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._seat.run)
+            nursery.start_soon(self._listen)
+            if self._signer is not None:
+                nursery.start_soon(self._settle, self._signer.address)
+            try:
+                async for update in self._updates:
+                    await self._guarded("bid", partial(self._answer, update))
+            finally:
+                if self._relay is not None:
+                    await self._relay.aclose()
+
+    async def _guarded(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except (RemoteFault, ValueError, trio.TooSlowError) as fault:
+            self._wait(what, str(fault) or "no answer in time")
+        else:
+            self.trouble.pop(what, None)
+
+    def _wait(self, what: str, why: str) -> None:
+        if self.trouble.get(what) != why:
+            log.warning("auction_waits", what=what, error=why)
+        self.trouble[what] = why
+
+    async def _listen(self) -> None:
+        while True:
+            await self._guarded("stream", lambda: self._stream.follow(self._opened, self._take))
+            await trio.sleep(AGAIN_S)
+
+    def _opened(self) -> None:
+        self.trouble.pop("stream", None)
+
+    def _take(self, event: bytes) -> None:
+        update = update_of(event, self._feeds)
+        if update is None:
+            return
+        self.updates += 1
+        try:
+            self._send.send_nowait(update)
+        except trio.WouldBlock:
+            self.ended["missed"] += 1
+
+    # bidding
+
+    async def _answer(self, update: Update) -> None:
+        """Bid for the best liquidation that an update makes possible, if there is one."""
+        prices = {
+            asset: update.answers[feed]
+            for asset, feed in self._auction.feeds.items()
+            if feed in update.answers
+        }
+        foreseen = await self._venue.foresee(prices)
+        if foreseen is None:
+            return
+        ahead, view = foreseen
+        outcome = await self._seat.decide(view)
+        sound = [act for act, fault in judged(view, outcome.decisions) if not fault]
+        if not sound:
+            return
+        act = max(sound, key=lambda one: one.profit)
+        worth = min(act.profit, most_profit(view, act)) * self._auction.share_ppm // PPM
+        tip = fee_cap_of(worth, coin_price_of(ahead))
+        if tip <= 0:
+            return
+        steps = Begun(act, view.view, tip).plan().steps
+        whole = checked(lambda: ahead.whole(steps, tip))
+        if whole is None:
+            raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
+        log.info("auction_bid", why=act.why, profit=act.profit, tip=tip, sent=bool(self._signer))
+        if self._signer is None:
+            self.ended["told"] += 1
+            return
+        gas = SPARE * next(task.gas_units for task in view.tasks if task.task == act.task)
+        await self._offer(self._signer, update, whole, tip, gas)
+
+    async def _offer(
+        self, signer: Signer, update: Update, whole: Whole, tip: int, gas: int
+    ) -> None:
+        """Sign, write down and send one bid."""
+        assert self._relay is not None, "who signs has a relay"
+        chain = self._venue.chain
+        head = await chain.head()
+        market = fees.cautious(await chain.fees(), head.base_fee)
+        offer = fees.first(SCHEDULES[Lane.URGENT], market)
+        nonce = await chain.nonce(signer.address, head.ref)
+        needed, (has,) = gas * offer.max_fee + tip, await chain.balances([signer.address])
+        if has < needed:
+            raise ValueError(f"0x{signer.address.hex()} has {has} wei to bid with, needs {needed}")
+        call = whole.call
+        envelope = Envelope(call.chain, nonce, call.to, call.data, tip, gas, offer)
+        bid = BundleBid(*signer.sign(envelope), head.ref.number + BLOCKS, tip)
+        self._bids.add(bid)
+        self.ended["sent"] += 1
+        with trio.fail_after(RELAY_S):
+            await self._relay.call("mev_sendBundle", [bundle(update.behind, bid)])
+
+    # what became of bids
+
+    async def _settle(self, sender: bytes) -> None:
+        while True:
+            await self._guarded("outcome", partial(self._look, sender))
+            await trio.sleep(SETTLE_S)
+
+    async def _look(self, sender: bytes) -> None:
+        """Find out how the bids ended that are out."""
+        bids = self._bids.open()
+        if not bids:
+            return
+        chain = self._venue.chain
+        head = await chain.head()
+        receipts = await chain.receipts([bid.transaction for bid in bids])
+        for bid, receipt in zip(bids, receipts, strict=True):
+            if receipt is None and head.ref.number <= bid.last + LATE:
+                continue
+            if receipt is not None:
+                self._count(bid, receipt, sender)
+            else:
+                self.ended["lost"] += 1
+            self._bids.end(bid)
+
+    def _count(self, bid: BundleBid, receipt: Receipt, sender: bytes) -> None:
+        """Count what a bid brought that was mined; one that reverted paid for gas only."""
+        earned = profit([receipt], sender, self._venue.coins).usd_e6
+        if receipt.succeeded:
+            earned -= ceil_div(bid.tip * coin_price_of(self._venue), MICRO_PER_WEI)
+        status = "won" if receipt.succeeded else "reverted"
+        self.ended[status] += 1
+        self.realised += earned
+        log.info("auction_bid_ended", status=status, tx=bid.transaction.hex(), realised=earned)
+
+    def status(self) -> dict[str, Any]:
+        """Return what /status shows; µUSD since the node's start."""
+        return {
+            "account": None if self._signer is None else self._signer.address,
+            "updates": self.updates,
+            "bids": dict(self.ended),
+            "realised_uusd": self.realised,
+        }

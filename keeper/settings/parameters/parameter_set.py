@@ -1,0 +1,88 @@
+"""The whole set of an epoch, its canonical bytes, and its digest.
+
+encode() ── msgpack [version, sections as arrays in field order] ── digest = keccak
+
+Bytes come from a descriptor file or from a proposal on chain, so they are hostile until decoded:
+the types must be exact, the bytes canonical, and the numbers possible (checks.py).
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from keeper.common.codec import Codec
+from keeper.common.hashing import keccak
+from keeper.settings.parameters.breakers import BreakerParameters
+from keeper.settings.parameters.checks import faults
+from keeper.settings.parameters.clearing import ClearingParameters
+from keeper.settings.parameters.competition import CompetitionParameters
+from keeper.settings.parameters.liquidation import LiquidationParameters
+from keeper.settings.parameters.margin import MarginParameters
+from keeper.settings.parameters.rotation import RotationParameters
+
+VERSION = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Parameters:
+    """Everything governance set for one epoch."""
+
+    margin: MarginParameters
+    liquidation: LiquidationParameters
+    breakers: BreakerParameters
+    clearing: ClearingParameters
+    competition: CompetitionParameters
+    rotation: RotationParameters
+
+    def encode(self) -> bytes:
+        """Return the canonical bytes: version, then sections as arrays in field order."""
+        return _CODEC.encode((VERSION, self))
+
+    @classmethod
+    def decode(cls, raw: bytes) -> "Parameters":
+        """Return the parameters of canonical bytes.
+
+        Raises:
+            ValueError: the bytes are not canonical, of another version, or say the impossible.
+        """
+        # no words of a library: a refusal's text is agreed on by keepers of any version
+        if len(raw) < 2 or raw[0] != 0x92 or raw[1] > 0x7F:  # a list of two, first a small number
+            raise ValueError("parameters do not decode")
+        if raw[1] != VERSION:
+            raise ValueError(f"parameters have version {raw[1]}, not {VERSION}")
+        try:
+            _, value = _CODEC.decode(raw)
+        except ValueError:
+            raise ValueError("parameters do not decode") from None
+        wrong = faults(
+            value.margin,
+            value.liquidation,
+            value.breakers,
+            value.clearing,
+            value.competition,
+            value.rotation,
+        )
+        if wrong:
+            raise ValueError(f"parameters are impossible: {wrong[0]}")
+        return value
+
+    @property
+    def digest(self) -> bytes:
+        """Keccak of the canonical bytes: what keepers compare."""
+        return keccak(self.encode())
+
+    @classmethod
+    def devnet(cls, chains: Sequence[int] = (31337, 31338)) -> "Parameters":
+        """Return values that are safe for a devnet only."""
+        from keeper.settings.parameters import devnet
+
+        return cls(
+            devnet.margin(chains),
+            devnet.LIQUIDATION,
+            devnet.BREAKERS,
+            devnet.CLEARING,
+            devnet.COMPETITION,
+            devnet.ROTATION,
+        )
+
+
+_CODEC = Codec[tuple[int, Parameters]](tuple[int, Parameters])

@@ -1,0 +1,47 @@
+"""What an operator should know: its keeper comes behind the others, until when, and why."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot import governance
+from keeper.snapshot.competition.missed_turns import remembered
+from keeper.snapshot.competition.state import decode
+from keeper.snapshot.state import Book
+
+
+@dataclass(frozen=True, slots=True)
+class Rest:
+    """That a keeper comes behind the others: until when (unix seconds), and why."""
+
+    until: int
+    why: str
+
+    @property
+    def text(self) -> str:
+        """The whole of it, as a clause."""
+        until = datetime.fromtimestamp(self.until, UTC)
+        return f"it comes behind the others until {until:%Y-%m-%d %H:%M} UTC: it {self.why}"
+
+
+def rest_of(network: NetworkSpec, book: Book, keeper: bytes, now: int) -> Rest | None:
+    """Return what holds a keeper back, or None.
+
+    Args:
+        network: the descriptor.
+        book: of the newest final view.
+        keeper: its operator address.
+        now: unix seconds.
+    """
+    state = book.rules.get("award", b"")
+    one = remembered(decode(state).missed, now).get(keeper) if state else None
+    if one is None:
+        return None
+    first = Parameters.decode(network.parameters)
+    rules = governance.in_force(first, book.rules.get(governance.STATE, b"")).competition
+    until = one.behind_until(rules.jail_after)
+    if now >= until:
+        return None
+    times = "once" if one.count == 1 else f"{one.count} times"
+    return Rest(until, f"missed its turn {times}; it wins only what nobody else bids for")

@@ -1,0 +1,164 @@
+"""Which parameters are in force, and which rules come next: what governance says on the hub.
+
+    Breaker of the hub: ParametersProposed(at, bytes) ─▶ wait the delay ─▶ judge ─┬▶ in force
+                         a new proposal replaces it; an empty one withdraws it    └▶ refused, why
+                         bytes that announce rules ─▶ noted at once, due at their date
+
+The state is part of the book, so every keeper changes over in the same view, and a snapshot is
+computed with the very set that its own book holds. What is judged, and how, is in
+`keeper.settings.parameters.change_limits`: it limits the size and frequency of changes,
+and rejects expired proposals.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from functools import lru_cache
+
+from eth_abi.abi import decode as abi_decode
+from eth_abi.exceptions import DecodingError
+
+from keeper.chain.index.table import Table
+from keeper.common.codec import Codec, Later
+from keeper.common.hashing import keccak, type_hash
+from keeper.common.units import ChainId
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.change_limits import refused_change, wait_s
+
+PROPOSED = type_hash("ParametersProposed(uint64,bytes)")
+STATE = "parameters"
+"""Name of the state in the book."""
+NOTICE = 5
+"""Rules are announced so many step delays ahead, two weeks where a delay is three days: operators
+install a release in that time."""
+_RULES = "rules"
+_ANNOUNCED = Codec[tuple[str, int, int]](tuple[str, int, int])
+
+
+@dataclass(frozen=True, slots=True)
+class Governed:
+    """What became of proposals.
+
+    Args:
+        adopted: canonical bytes of the set in force; empty: the descriptor's.
+        settled: digest of the proposal that was adopted or refused last.
+        why: why it was refused; empty when it was adopted.
+        rule_set: number of the set of rules that was announced last; 0 before the first.
+        due: unix seconds from which an epoch may begin with it.
+    """
+
+    adopted: bytes = b""
+    settled: bytes = b""
+    why: str = ""
+    rule_set: Later[int] = 0
+    due: Later[int] = 0
+
+    def encode(self) -> bytes:
+        """Return the bytes for the book."""
+        return _CODEC.encode(self)
+
+    def follows(self, rule_set: int) -> bool:
+        """Return whether the set after this one is announced: nobody has two at once to skip."""
+        return self.rule_set == rule_set + 1
+
+
+_CODEC = Codec(Governed, blank=Governed())
+decode = lru_cache(maxsize=8)(_CODEC.decode)
+
+
+def advance(
+    state: bytes,
+    network: NetworkSpec,
+    tables: Mapping[ChainId, Table],
+    now: int,
+    first: Parameters,
+) -> bytes:
+    """Return the state after a view.
+
+    Args:
+        state: of the view before.
+        network: says which contract is asked.
+        tables: the records of each chain at the cut.
+        now: agreed time, seconds.
+        first: the descriptor's set.
+    """
+    found = proposal(network, tables)
+    if found is None:
+        return state
+    at, raw = found
+    before = decode(state)
+    settled = digest_of_proposal(at, raw)
+    if not raw or settled == before.settled:
+        return state
+    current = in_force(first, state)
+    rules = announced(raw)
+    if rules is not None:
+        number, asked = rules
+        due = max(asked, at + NOTICE * current.breakers.step_delay_s)
+        return replace(before, settled=settled, why="", rule_set=number, due=due).encode()
+    left = wait_s(at, now, current.breakers)
+    if left is None:
+        return replace(before, settled=settled, why="it expired before it was agreed on").encode()
+    if left:
+        return state
+    try:
+        why = refused_change(current, Parameters.decode(raw))
+    except ValueError as error:
+        why = str(error)
+    if why is not None:
+        return replace(before, settled=settled, why=why).encode()
+    return replace(before, adopted=raw, settled=settled, why="").encode()
+
+
+def announcement(rule_set: int, due: int) -> bytes:
+    """Return what governance proposes to announce a set of rules for a time."""
+    return _ANNOUNCED.encode((_RULES, rule_set, due))
+
+
+def announced(raw: bytes) -> tuple[int, int] | None:
+    """Return (number, time) of the rules that a proposal announces, or None where it is a set."""
+    try:
+        word, number, due = _ANNOUNCED.decode(raw)
+    except ValueError:
+        return None
+    return (number, due) if word == _RULES else None
+
+
+def digest_of_proposal(at: int, raw: bytes) -> bytes:
+    """Return what names a proposal: its time and its bytes."""
+    return keccak(at.to_bytes(8, "big") + raw)
+
+
+def proposal(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> tuple[int, bytes] | None:
+    """Return (time, bytes) of the newest proposal on the hub, or None."""
+    records, breaker = tables.get(network.hub), network.chain(network.hub).contract("Breaker")
+    data = None if records is None or breaker is None else records.get(breaker, PROPOSED)
+    if data is None:
+        return None
+    try:
+        at, raw = abi_decode(("uint64", "bytes"), data)
+    except (DecodingError, OverflowError):
+        return None  # a record that cannot come from our contract
+    return at, raw
+
+
+def in_force(first: Parameters, state: bytes) -> Parameters:
+    """Return the set in force.
+
+    Args:
+        first: the descriptor's.
+        state: of the snapshot's own book.
+    """
+    adopted = decode(state).adopted
+    return _decoded(adopted) if adopted else first
+
+
+@lru_cache(maxsize=8)
+def _decoded(raw: bytes) -> Parameters:
+    return Parameters.decode(raw)
+
+
+def digest_of(descriptor: bytes, state: bytes) -> bytes:
+    """Return what the header says of parameters: the descriptor's digest, and the adopted set's."""
+    adopted = decode(state).adopted
+    return keccak(descriptor + keccak(adopted)) if adopted else descriptor

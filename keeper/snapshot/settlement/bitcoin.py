@@ -1,0 +1,171 @@
+"""Which coins pay for which decision: the agreed side of every payment on a ledger of coins.
+
+    Release, Transfer on such a ledger ─▶ coins of the payer ─▶ Payment ─▶ members sign it
+    coins under an old key, long unmoved, or too many ──────▶ Payment to their own account
+                       its coins are spent at the cut ─▶ forgotten      not mined for long ─▶ dearer
+
+A coin serves one payment until it is spent and buried. An account has one payment at a time, for
+that takes all its coins. A decision never expires here: a signed transaction does not either. So it
+gets other coins only after one of its own was spent by something else, which is final then.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from keeper.chain.bitcoin.encoding import pay_to_key_hash
+from keeper.chain.bitcoin.ledger import (
+    COINS,
+    EXIT_KEY,
+    FEE_RATE,
+    VAULT_KEY,
+    Coin,
+    decode_coins,
+)
+from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork
+from keeper.chain.bitcoin.payments import (
+    MAX_COINS,
+    MAX_RAISES,
+    CoinPayment,
+    choose,
+    decided,
+    name_of_move,
+    spends,
+)
+from keeper.chain.bitcoin.transactions import CoinOutput, Outpoint
+from keeper.chain.bitcoin.vault import NOBODY, home
+from keeper.chain.index.table import Table
+from keeper.common.codec import Codec
+from keeper.common.units import ChainId
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.clearing.outstanding import field_bytes, field_int
+from keeper.snapshot.decisions import Context, Decision, DecisionRule
+
+NAME = "coins"
+MOVE_AFTER_S = 60 * 86_400
+"""Coins that have lain still so long are moved: 15 days before they count for nothing."""
+MAX_PAYMENTS = 512
+"""Payments in flight on one ledger: a block or two of them."""
+_SPARE_BLOCKS = 2
+"""Blocks that may pass after a payment was decided until it counts as stuck, beside the depth."""
+
+
+Payments = Mapping[ChainId, tuple[CoinPayment, ...]]
+"""Ledger → its payments in flight."""
+_CODEC = Codec[Payments](Payments, blank={})
+payments_of = _CODEC.decode
+
+
+@dataclass(frozen=True, slots=True)
+class CoinRule(DecisionRule):
+    """Chooses coins for payments; it decides nothing that another rule has not."""
+
+    name: str = NAME
+
+    def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
+        """Return the payments in flight, and no decisions."""
+        known = dict(payments_of(state))
+        for spec, table in context.seen_chains():
+            if spec.ledger:
+                ledger = _Ledger(context, spec, table, NETWORKS[spec.ledger])
+                known[spec.id] = ledger.next(known.get(spec.id, ()))
+        return _CODEC.encode({chain: found for chain, found in known.items() if found}), ()
+
+
+class _Ledger:
+    """The payments of one ledger at one view."""
+
+    def __init__(
+        self, context: Context, spec: ChainSpec, table: Table, network: CoinNetwork
+    ) -> None:
+        vault = spec.contract("Vault")
+        assert vault is not None, f"chain {spec.id} has no vault"
+        self.context, self.spec, self.table, self.network = context, spec, table, network
+        self.vault, self.height = vault, context.cut[spec.id].number
+        self.coins = {
+            topics[0]: decode_coins(data) for topics, data in table.records(vault, COINS) if data
+        }
+        self.key = (table.get(vault, VAULT_KEY) or b"")[:32]
+        self.rate = int.from_bytes(table.get(vault, FEE_RATE) or b"", "big")
+
+    def next(self, known: tuple[CoinPayment, ...]) -> tuple[CoinPayment, ...]:
+        """Return the payments after this view."""
+        if not self.key:
+            return known
+        unspent = {coin.outpoint for coins in self.coins.values() for coin in coins}
+        kept = [self._raised(payment) for payment in known if _stands(payment, unspent)]
+        busy = {payment.account for payment in kept}
+        served = {payment.leaf for payment in kept}
+        for payment in self._wanted(served):
+            if len(kept) >= MAX_PAYMENTS:
+                break
+            if payment.account not in busy and spends(self.network, payment):
+                busy.add(payment.account)
+                kept.append(payment)
+        return tuple(sorted(kept, key=lambda one: one.leaf))
+
+    def _raised(self, payment: CoinPayment) -> CoinPayment:
+        """Return a payment, dearer where it should have been mined by now."""
+        life = 2 * self.spec.finality_depth + _SPARE_BLOCKS
+        if self.height < payment.since + life or payment.raised >= MAX_RAISES:
+            return payment
+        return replace(payment, raised=payment.raised + 1, since=self.height)
+
+    def _wanted(self, served: set[bytes]) -> Iterator[CoinPayment]:
+        """Yield payments that have no coins yet, decisions first."""
+        for decision in sorted(self.context.outstanding, key=lambda one: one.order):
+            if decision.chain == self.spec.id and decision.leaf not in served:
+                yield from self._for(decision)
+        now = self.context.cut[self.spec.id].timestamp
+        for account, coins in sorted(self.coins.items()):
+            for group in _by_key(coins):
+                old = now - min(coin.time for coin in group) >= MOVE_AFTER_S
+                if old or group[0].committee != self.key or len(group) > MAX_COINS:
+                    chosen = choose(group, self.rate)
+                    if chosen:
+                        yield self._payment(name_of_move(chosen), account, chosen, None, b"")
+
+    def _for(self, decision: Decision) -> Iterator[CoinPayment]:
+        """Yield a payment for each committee's coins: the first that suffices is taken."""
+        account = field_bytes(decision, 0)
+        if decision.kind == "Release":
+            amount, to = field_int(decision, 2), pay_to_key_hash(field_bytes(decision, 3))
+            said = decided(decision.leaf, nonce=field_int(decision, 4))
+        elif decision.kind == "Transfer":
+            receiver, amount = field_bytes(decision, 1), field_int(decision, 3)
+            to = home(self.network, self.key, receiver, self._owner(receiver)).locking
+            said = decided(decision.leaf, receiver)
+        else:
+            return
+        for group in _by_key(self.coins.get(account, ())):
+            chosen = choose(group, self.rate)
+            if chosen:
+                yield self._payment(decision.leaf, account, chosen, CoinOutput(amount, to), said)
+
+    def _payment(
+        self,
+        leaf: bytes,
+        account: bytes,
+        coins: tuple[Coin, ...],
+        payout: CoinOutput | None,
+        said: bytes,
+    ) -> CoinPayment:
+        owner, rate = self._owner(account), self.rate
+        return CoinPayment(
+            leaf, account, coins, payout, said, self.key, owner, rate, 0, self.height
+        )
+
+    def _owner(self, account: bytes) -> bytes:
+        return self.table.get(self.vault, EXIT_KEY, account) or NOBODY
+
+
+def _stands(payment: CoinPayment, unspent: set[Outpoint]) -> bool:
+    """Return whether a payment can still be mined: all its coins are there."""
+    return all(coin.outpoint in unspent for coin in payment.coins)
+
+
+def _by_key(coins: tuple[Coin, ...]) -> list[tuple[Coin, ...]]:
+    """Return coins by the committee that can spend them, the oldest coin's first."""
+    groups: dict[bytes, list[Coin]] = {}
+    for coin in sorted(coins, key=lambda coin: (coin.time, coin.outpoint)):
+        groups.setdefault(coin.committee, []).append(coin)
+    return [tuple(group) for group in groups.values()]

@@ -1,0 +1,202 @@
+"""An account whose key is elsewhere: with web3signer, and the KMS or vault that it speaks to.
+
+    GET  /api/v1/eth1/publicKeys            ─▶ ["0x" + 64 bytes of a public key, …]
+    POST /api/v1/eth1/sign/KEY {"data": …}  ─▶ "0x" + r ‖ s ‖ v over keccak(data)
+
+Whatever speaks these two is as good. What it signs is checked before it is used.
+Source: web3signer, OpenAPI of its eth1 mode.
+"""
+
+import json
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+import h11
+import trio
+
+from keeper.chain.endpoint_url import parse
+from keeper.chain.http import dial
+from keeper.common.ecdsa import ORDER, signer_of
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.hex_input import read_bytes
+from keeper.common.reasons import Reason
+from keeper.transactions.signer import Envelope, Sender, joined, preimage, text_preimage
+from keeper.web.client import exchange
+
+KEYS = "/api/v1/eth1/publicKeys"
+SIGN = "/api/v1/eth1/sign/"
+ANSWER_S = 5.0
+"""A KMS signs in a tenth of a second; a lane waits no longer, for its blocks go on."""
+LOOK_S = 12.0
+"""Between two looks while nothing is to be signed: a message within half a minute."""
+TEXT = "Flowkeeper asks whether this key signs."
+_SHOWN = 3
+"""Other accounts that an error names."""
+_MOST_SAID = 200
+"""Bytes of the service's own words."""
+_LOAD = "load that key there, or name an account that it has in [signer] of keeper.toml"
+
+
+class NotSigned(RemoteFault):
+    """The service does not sign.
+
+    Args:
+        name: of the service.
+        why: a clause: "it has no key of 0x…".
+        remedy: what a person can do.
+    """
+
+    def __init__(self, name: str, why: str, remedy: str) -> None:
+        super().__init__(name, Reason.NOT_SIGNED, why)
+        self.remedy = remedy
+
+
+class RemoteSigner(Sender):
+    """One account at a signing service.
+
+    Args:
+        url: the signer's URL, which may contain credentials (`keeper.chain.endpoint_url`).
+        address: of the account.
+    """
+
+    def __init__(self, url: str, address: bytes) -> None:
+        super().__init__(address)
+        self._at = parse(url, ("http", "https"))
+        self._tls = ssl.create_default_context() if self._at.scheme == "https" else None
+        self._key = ""
+
+    async def run(self) -> None:
+        """Look whether the service has the key, until cancelled."""
+        while True:
+            await self.look()
+            await trio.sleep(LOOK_S)
+
+    async def look(self) -> None:
+        """Look whether the service has the key; after trouble, whether it signs."""
+        with suppress(NotSigned):  # which is noted
+            if self.trouble:
+                await self.check()
+            else:
+                await self._find()
+
+    async def check(self) -> None:
+        """Let a text be signed that is no transaction.
+
+        Raises:
+            NotSigned: the service does not.
+        """
+        await self._seal(text_preimage(TEXT))
+
+    async def signed(self, envelope: Envelope) -> tuple[bytes, bytes]:
+        """Return (transaction hash, raw transaction).
+
+        Raises:
+            NotSigned: the service does not sign.
+        """
+        return joined(envelope, await self._seal(preimage(envelope)))
+
+    async def _seal(self, message: bytes) -> bytes:
+        """Return r ‖ s ‖ v over the hash of a message."""
+        with self._noted():
+            key = self._key or await self._find()
+            asked = json.dumps({"data": "0x" + message.hex()}).encode()
+            status, answer = await self._ask("POST", SIGN + key, asked)
+            if status == 404:  # it was there a moment ago
+                self._key = ""
+                raise self._fault(f"it has no key of {self._who} any more", _LOAD)
+            if status != 200:
+                raise self._refusal(status, answer)
+            seal = _canonical(answer)
+            if signer_of(keccak(message), seal) != self.address:
+                raise self._fault(
+                    f"its signature is not that of {self._who}",
+                    "it must sign the hash of what it is sent, as web3signer does in mode eth1",
+                )
+        self.trouble = ""
+        return seal
+
+    async def _find(self) -> str:
+        """Return by which name the service knows the key."""
+        with self._noted():
+            status, answer = await self._ask("GET", KEYS)
+            if status in (401, 403):
+                raise self._refusal(status, answer)
+            names = _names(answer) if status == 200 else None
+            if names is None:
+                raise self._fault(
+                    "what answers there is no web3signer in mode eth1",
+                    "mend url in [signer] of keeper.toml, or start it as `web3signer … eth1 …`",
+                )
+            if self.address not in names:
+                others = ", ".join(f"0x{name.hex()}" for name in list(names)[:_SHOWN]) or "nobody"
+                raise self._fault(f"it has no key of {self._who}, but of {others}", _LOAD)
+        self._key = names[self.address]
+        return self._key
+
+    async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
+        """Return status and body of an answer."""
+        base = self._at.target.rstrip("/")
+        headers = [("Host", self._at.netloc), ("Connection", "close"), *self._at.headers]
+        if body:
+            headers += [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
+        request = h11.Request(method=method, target=base + path, headers=headers)
+        with trio.move_on_after(ANSWER_S):
+            try:
+                async with await dial(self._at, self._tls) as stream:
+                    return await exchange(stream, request, body)
+            except RemoteFault as fault:
+                why = fault.detail
+            except (OSError, trio.BrokenResourceError, h11.ProtocolError, ValueError) as error:
+                why = str(error) or "it ends the connection"
+            raise self._fault(
+                f"it does not answer: {why}", "start it, or mend url in [signer] of keeper.toml"
+            )
+        raise self._fault(
+            f"no answer in {ANSWER_S:g} s", "look at its load, and at the KMS or vault behind it"
+        )
+
+    @property
+    def _who(self) -> str:
+        return "0x" + self.address.hex()
+
+    @contextmanager
+    def _noted(self) -> Iterator[None]:
+        """Remember why it does not sign."""
+        try:
+            yield
+        except NotSigned as fault:
+            self.trouble = f"{fault.culprit}: {fault.detail}"
+            raise
+
+    def _fault(self, why: str, remedy: str) -> NotSigned:
+        return NotSigned(self._at.name, why, remedy)
+
+    def _refusal(self, status: int, answer: bytes) -> NotSigned:
+        said = self._at.hide(answer[:_MOST_SAID].decode("utf-8", "replace").strip())
+        remedy = "its own log says why"
+        if status in (401, 403):
+            remedy = "give what it asks for in url: https://HOST#Authorization=Bearer KEY"
+        return self._fault(f"it refuses with status {status}{': ' if said else ''}{said}", remedy)
+
+
+def _names(answer: bytes) -> dict[bytes, str] | None:
+    """Return the name of each key by its address; None where the answer is no list of keys."""
+    try:
+        raws = [bytes.fromhex(name.removeprefix("0x"))[-64:] for name in json.loads(answer)]
+    except (ValueError, TypeError, AttributeError):
+        return None
+    return {keccak(raw)[12:]: "0x" + raw.hex() for raw in raws}
+
+
+def _canonical(answer: bytes) -> bytes:
+    """Return r ‖ s ‖ v as chains take it, or nothing: a KMS may give the other s, or v from 0."""
+    try:
+        raw = read_bytes(answer.decode().strip().strip('"'), 65)
+    except ValueError:
+        return b""
+    s, odd = int.from_bytes(raw[32:64], "big"), raw[64] % 27
+    if 2 * s > ORDER:
+        s, odd = ORDER - s, 1 - odd
+    return raw[:32] + s.to_bytes(32, "big") + bytes([27 + (odd & 1)])

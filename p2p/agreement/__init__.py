@@ -1,1 +1,0 @@
-"""Package `p2p.agreement`."""

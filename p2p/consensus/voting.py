@@ -1,0 +1,324 @@
+"""Votes: who leads, what a keeper may sign, how votes are counted, and what they prove.
+
+    Vote ─▶ Tally ─┬─ a quorum of equal ones ─▶ Certificate   checked by anyone, shown to any chain
+                   └─ two that exclude each other ─▶ Evidence   takes the culprit's bond
+
+Per view a keeper signs at most one digest over {N, F}, and never Z together with F. `AFTER` is that
+rule; `docs/agreement.md` shows it as drawn by `drawn`. What a keeper may not do is what a contract
+slashes, so a safety violation exposes at least f + 1 members by two messages each.
+
+A certificate is a bitmap (bit i: member i signed) and 64 bytes a signer in the order of the bits,
+all over the same EIP-712 vote. A chain recovers each signer, for about 4.7k gas.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from functools import lru_cache
+
+from keeper.common.hashing import keccak
+from p2p.consensus.signing import Scheme, vote_hash
+from p2p.types import NO_DIGEST, Certificate, Committee, Kind, Proposal, Vote
+from p2p.wire import body_hash, digest_of
+
+# who leads
+
+_SPANS_HELD = 64
+"""Permutations remembered; a keeper asks for two or three neighbours at a time."""
+
+
+@lru_cache(maxsize=_SPANS_HELD)
+def permutation(config: bytes, span: int, members: int) -> tuple[int, ...]:
+    """Return the order in which the members lead the `members` views of a span.
+
+    Every member leads once in a span, so f dead members cost a known share of views. The config is
+    the key of the permutation, so no schedule repeats for an attacker to wait for.
+    """
+    seed = config + span.to_bytes(8, "big")
+    return tuple(sorted(range(members), key=lambda index: keccak(seed + index.to_bytes(2, "big"))))
+
+
+def leader_of(config: bytes, view: int, members: int) -> int:
+    """Return the index of the member that leads `view`."""
+    return permutation(config, view // members, members)[view % members]
+
+
+# what a keeper may sign
+
+
+class Then(Enum):
+    """Whether a vote may follow another one of the same keeper in the same view."""
+
+    ANY = "yes"
+    SAME = "for the same block"
+    NEVER = "never"
+
+
+N, Z, F = Kind.NOTARIZE, Kind.NULLIFY, Kind.FINALIZE
+AFTER: Mapping[tuple[Kind, Kind], Then] = {
+    (N, N): Then.NEVER,
+    (N, F): Then.SAME,
+    (N, Z): Then.ANY,
+    (F, N): Then.SAME,
+    (F, F): Then.NEVER,
+    (F, Z): Then.NEVER,
+    (Z, N): Then.ANY,
+    (Z, F): Then.NEVER,
+    (Z, Z): Then.NEVER,
+}
+"""(signed, next) → whether it may follow. No kind is signed twice."""
+
+
+def may_sign(mine: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
+    """Return whether a keeper that signed `mine` in a view may sign this as well."""
+    return all(
+        AFTER[signed, kind] is Then.ANY or (AFTER[signed, kind] is Then.SAME and held == digest)
+        for signed, held in mine.items()
+    )
+
+
+def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) -> bool:
+    """Return whether two votes of one member in one view exclude each other.
+
+    The same vote twice does not: messages are repeated.
+    """
+    then = AFTER[kind_a, kind_b]
+    if kind_a is kind_b or then is Then.SAME:
+        return digest_a != digest_b
+    return then is Then.NEVER
+
+
+def drawn() -> str:
+    """Return `AFTER` as a table for people."""
+    rows = ["| signed | then N | then Z | then F |", "|---|---|---|---|"]
+    for signed in (N, Z, F):
+        cells = " | ".join(AFTER[signed, kind].value for kind in (N, Z, F))
+        rows.append(f"| {signed.name.lower()} | {cells} |")
+    return "\n".join(rows) + "\n"
+
+
+# counting
+
+
+@dataclass(frozen=True, slots=True)
+class Counted:
+    """What one vote did: the number of equal votes now, or the vote that it contradicts."""
+
+    fresh: bool
+    count: int
+    contradicts: Vote | None
+
+
+class VoteTally:
+    """Votes of the recent views.
+
+    Invariants: at most one vote of each kind per member and view; a second, different one is
+    reported once per member and view, then dropped.
+    """
+
+    def __init__(self, committee: Committee) -> None:
+        self._committee = committee
+        self._views: dict[int, dict[tuple[int, Kind], Vote]] = {}
+        self._counts: dict[int, dict[tuple[Kind, bytes], int]] = {}
+        self._exposed: set[tuple[int, int]] = set()
+
+    def add(self, vote: Vote) -> Counted:
+        """Count a vote whose signature was checked."""
+        held = self._views.setdefault(vote.view, {})
+        contradicts = self._contradicted(held, vote)
+        if contradicts is not None:
+            self._exposed.add((vote.view, vote.signer))
+        key = (vote.signer, vote.kind)
+        fresh = key not in held
+        if fresh:
+            held[key] = vote
+            counts = self._counts.setdefault(vote.view, {})
+            counts[vote.kind, vote.digest] = counts.get((vote.kind, vote.digest), 0) + 1
+        return Counted(fresh, self.count(vote.kind, vote.view, vote.digest), contradicts)
+
+    def _contradicted(self, held: Mapping[tuple[int, Kind], Vote], vote: Vote) -> Vote | None:
+        if (vote.view, vote.signer) in self._exposed:
+            return None
+        return next(
+            (
+                other
+                for kind in Kind
+                if (other := held.get((vote.signer, kind))) is not None
+                and in_conflict(vote.kind, vote.digest, other.kind, other.digest)
+            ),
+            None,
+        )
+
+    def is_news(self, vote: Vote) -> bool:
+        """Return whether a vote can still matter; asked before its signature is checked."""
+        held = self._views.get(vote.view)
+        if held is None:
+            return True
+        same = held.get((vote.signer, vote.kind))
+        if same is None:
+            return True
+        return same.digest != vote.digest and (vote.view, vote.signer) not in self._exposed
+
+    def holds(self, vote: Vote) -> bool:
+        """Return whether exactly this vote was counted."""
+        return self._views.get(vote.view, {}).get((vote.signer, vote.kind)) == vote
+
+    def contradicts(self, vote: Vote) -> bool:
+        """Return whether a vote would be evidence against its signer."""
+        return self._contradicted(self._views.get(vote.view, {}), vote) is not None
+
+    def count(self, kind: Kind, view: int, digest: bytes = NO_DIGEST) -> int:
+        """Return how many members signed exactly this."""
+        return self._counts.get(view, {}).get((kind, digest), 0)
+
+    def votes(self, kind: Kind, view: int, digest: bytes = NO_DIGEST) -> tuple[Vote, ...]:
+        """Return equal votes, by ascending signer."""
+        held = self._views.get(view, {})
+        found = (held.get((i, kind)) for i in range(self._committee.size))
+        return tuple(vote for vote in found if vote is not None and vote.digest == digest)
+
+    def of(self, signer: int, view: int) -> tuple[Vote, ...]:
+        """Return what one member said about a view."""
+        held = self._views.get(view, {})
+        return tuple(held[signer, kind] for kind in Kind if (signer, kind) in held)
+
+    def newest_of(self, signer: int) -> Vote | None:
+        """Return the last thing one member said about the highest view that it spoke of."""
+        for view in sorted(self._views, reverse=True):
+            if said := self.of(signer, view):
+                return said[-1]
+        return None
+
+    def prune(self, below: int) -> None:
+        """Forget views below `below`."""
+        for view in [view for view in self._views if view < below]:
+            del self._views[view]
+            self._counts.pop(view, None)
+        self._exposed = {pair for pair in self._exposed if pair[0] >= below}
+
+
+# certificates
+
+
+def certificate_of(votes: Sequence[Vote]) -> Certificate:
+    """Return the certificate of equal votes of distinct members, sorted by signer."""
+    first = votes[0]
+    return Certificate(
+        first.epoch,
+        first.kind,
+        first.view,
+        first.digest,
+        sum(1 << vote.signer for vote in votes),
+        tuple(vote.signature for vote in votes),
+    )
+
+
+def verify_certificate(
+    committee: Committee, scheme: Scheme, certificate: Certificate, known: Sequence[Vote] = ()
+) -> bool:
+    """Return whether a quorum of the committee signed it.
+
+    Args:
+        committee: of the certificate's epoch.
+        scheme: checks signatures.
+        certificate: anything well formed.
+        known: votes already checked; their signatures are not checked again.
+    """
+    signers = certificate.signers
+    if (
+        certificate.epoch != committee.epoch
+        or len(signers) < committee.quorum
+        or len(signers) != len(certificate.signatures)
+        or signers[-1] >= committee.size
+    ):
+        return False
+    checked = {vote.signer: vote.signature for vote in known}
+    message = vote_hash(committee, certificate.kind, certificate.view, certificate.digest)
+    return all(
+        checked.get(signer) == signature
+        or scheme.verify(message, signature, committee.members[signer].address)
+        for signer, signature in zip(signers, certificate.signatures, strict=True)
+    )
+
+
+FinalityArguments = tuple[
+    int, int, bytes, int, bytes, int, bytes, int, list[tuple[bytes, bytes]]
+]  # fmt: skip
+
+
+def finality_arguments(block: Proposal, certificate: Certificate) -> FinalityArguments:
+    """Return what `Committee.verify_votes` and `Snapshots.ensure_votes` take without a seal.
+
+    The contract computes the block's digest again, so it learns the root the quorum finalised.
+
+    Raises:
+        ValueError: the certificate does not finalise this block.
+    """
+    if certificate.kind is not Kind.FINALIZE or certificate.digest != digest_of(block):
+        raise ValueError("only a finalize certificate of this very block proves its root")
+    return (
+        certificate.epoch,
+        certificate.view,
+        block.root,
+        block.parent_view,
+        block.parent,
+        block.tick,
+        body_hash(block.payload, block.observations),
+        certificate.bitmap,
+        [(signature[:32], signature[32:]) for signature in certificate.signatures],
+    )
+
+
+# evidence
+
+SignedWord = tuple[int, bytes, tuple[bytes, bytes]]
+"""A vote as a contract takes it: kind, digest, and the compact signature (r, vs)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """A claim of equivocation; `verify_evidence` says whether it holds."""
+
+    config: bytes
+    first: Vote
+    second: Vote
+
+    @property
+    def culprit(self) -> int:
+        """Return the accused member's index in its committee."""
+        return self.first.signer
+
+    @property
+    def view(self) -> int:
+        """Return the view of both votes."""
+        return self.first.view
+
+
+def verify_evidence(committee: Committee, scheme: Scheme, evidence: Evidence) -> bool:
+    """Return whether both votes are the culprit's and exclude each other."""
+    a, b = evidence.first, evidence.second
+    if (
+        evidence.config != committee.config
+        or (a.epoch, a.view, a.signer) != (b.epoch, b.view, b.signer)
+        or a.epoch != committee.epoch
+        or a.signer >= committee.size
+        or not in_conflict(a.kind, a.digest, b.kind, b.digest)
+    ):
+        return False
+    address = committee.members[a.signer].address
+    return all(
+        scheme.verify(
+            vote_hash(committee, vote.kind, vote.view, vote.digest), vote.signature, address
+        )
+        for vote in (a, b)
+    )
+
+
+def slash_arguments(evidence: Evidence) -> tuple[int, bytes, int, SignedWord, SignedWord]:
+    """Return the arguments of the bonds contract's `slash_conflict`."""
+    a, b = evidence.first, evidence.second
+    return a.epoch, evidence.config, a.view, _word(a), _word(b)
+
+
+def _word(vote: Vote) -> SignedWord:
+    return int(vote.kind), vote.digest, (vote.signature[:32], vote.signature[32:])

@@ -1,0 +1,1 @@
+"""Tools for policy authors: scaffolding, sample views and conformance checks."""

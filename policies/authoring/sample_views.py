@@ -1,0 +1,75 @@
+"""Views to check a policy on when there is no record: a crash, with something in it for every kind.
+
+prices fall ─▶ tasks      own funds drain on one chain, are spare on another, lanes between them
+orders come and go        a coin piles up that two venues can hedge
+all of it from a seed, the same on every machine
+"""
+
+import hashlib
+
+import msgspec
+
+from policies.api import BridgeQuote, Gas, Holding, MarketView, Order, Venue, Wide
+from policies.backtest.simulators.market import World
+from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, book_of
+
+OTHER = 10
+"""A second chain, where this keeper's funds are spare."""
+OWN = b"own".ljust(32, b"\0")
+VIEWS, ACCOUNTS = 40, 60
+USD = 10**6
+
+
+def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
+    """Return the views of a fall by a quarter, one a second."""
+    world = World(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
+    views = []
+    for step in range(count):
+        prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))
+        views.append(stocked(world.tick(world.now_ms + 1_000, prices), step))
+    return views
+
+
+def stocked(view: MarketView, step: int) -> MarketView:
+    """Return the view with own funds that drain, lanes that refill them, and an order or two."""
+    lanes = ((b"\x0a" * 20, 400, 0, 900_000, 1), (b"\x0b" * 20, 900, USD, 90_000, 0))
+    return msgspec.structs.replace(
+        view,
+        inventory=(
+            Holding(OTHER, USDC, Wide(3_000_000 * USD)),
+            Holding(CHAIN, USDC, Wide(max(0, 2_000_000 - 49_000 * step) * USD)),
+            Holding(CHAIN, ETH, Wide(step * 10**18)),
+        ),
+        gas=(*view.gas, Gas(OTHER, 10**7, 2_000 * PRICE_UNIT)),
+        venues=tuple(
+            Venue(
+                OWN, chain, bytes([chain]) * 20, ETH, 50_000 * USD, view.now_ms + 3_600_000,
+                fee_ppm, 20_000, 100 - 10 * step, 30_000,
+            )
+            for chain, fee_ppm in ((CHAIN, 450), (OTHER, 500))
+        ),
+        bridges=tuple(
+            BridgeQuote(
+                bridge, OTHER, CHAIN, USDC, fee_ppm, fee_fixed, late // 2, late, security,
+                Wide(500_000 * USD),
+            )
+            for bridge, fee_ppm, fee_fixed, late, security in lanes
+        ),
+        orders=tuple(_order(view, step, number) for number in range(step % 3)),
+    )  # fmt: skip
+
+
+def _order(view: MarketView, step: int, number: int) -> Order:
+    name = f"{step // 5}/{number}".encode()
+    asked = (5_000 + 100 * number) * USD
+    return Order(
+        order=hashlib.blake2b(name, digest_size=32).digest(),
+        origin=OTHER,
+        destination=CHAIN,
+        settler=b"\x0c" * 20,
+        given=USDC,
+        given_amount=Wide(asked + asked // 100),
+        asked=USDC,
+        asked_amount=Wide(asked),
+        deadline_ms=view.now_ms + 60_000,
+    )

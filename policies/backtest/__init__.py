@@ -1,0 +1,1 @@
+"""Backtests and parameter sweeps of policies."""

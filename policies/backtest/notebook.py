@@ -1,0 +1,271 @@
+"""Backtests in a line, for commands and notebooks: what to run over, whom to run, what came of it.
+
+    run(source, policy, …) ─▶ Results ─▶ print, tables for pandas and polars, one HTML page
+
+The source is a record, a node's folder of records, a price file, or the name of a day
+(policies/data/sources.py). Nothing here draws or counts: that is report.py and score.py.
+"""
+
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from html import escape
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+import trio
+
+from policies.api import Kind
+from policies.backtest import recorded, report
+from policies.backtest.parallel import Run, play, play_on
+from policies.backtest.rivals import read_rivals
+from policies.backtest.runner import count_ticks
+from policies.backtest.score import Score
+from policies.backtest.simulators.deleverage import own_accounts
+from policies.backtest.trial import Settings, load
+from policies.data import export
+from policies.data.export import Columns
+from policies.data.series import Reading
+from policies.data.sources import Opening, as_record, notes_in
+from policies.sandbox.discovery import describe, fields_of, spec_of
+from policies.sandbox.host import PolicySpec
+
+T = TypeVar("T")
+Progress = Callable[[str, int, int], None]
+"""Told (policy, ticks done, ticks in all)."""
+MAX_SEEDS = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Results:
+    """What came of a backtest: for each policy a score per seed."""
+
+    source: str
+    settings: Settings | None
+    """Of the world; None for a node's record, which is what happened."""
+    scores: tuple[tuple[Score, ...], ...]
+    notes: tuple[str, ...] = ()
+    """What was mended in prices and accounts."""
+
+    @property
+    def table(self) -> Columns:
+        """One row per policy and seed, as columns; money in µUSD."""
+        rows = []
+        for seeds in self.scores:
+            for at, one in enumerate(seeds):
+                row = one.table()
+                del row["places"]
+                rows.append({"seed": at + (self.settings.seed if self.settings else 0), **row})
+        return export.columns_of(rows)
+
+    @property
+    def closes(self) -> Columns:
+        """Every award and how it ended."""
+        return export.closes_of([seed for seeds in self.scores for seed in seeds])
+
+    @property
+    def decisions(self) -> Columns:
+        """Every decision with its reason, if `run` was asked to keep them."""
+        return export.decisions_of([seed for seeds in self.scores for seed in seeds])
+
+    def page(self) -> str:
+        """Return the report as one HTML page that loads nothing."""
+        return report.page(self.scores, self.settings, self.source)
+
+    def save(self, path: Path | str) -> None:
+        """Write the report (.html), or all closes (.csv, .parquet).
+
+        Raises:
+            OSError: it cannot be written.
+            ValueError: the name has another ending.
+        """
+        path = Path(path)
+        if path.suffix == ".html":
+            path.write_text(self.page(), encoding="utf-8")
+        else:
+            export.save(self.closes, path)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return all totals as plain data."""
+        return report.as_json(self.scores, self.settings, self.source)
+
+    def __str__(self) -> str:
+        lines = [
+            ("", *(seeds[0].policy for seeds in self.scores)),
+            *report.rows(self.scores, self.settings),
+        ]
+        widths = [max(len(cell) for cell in column) for column in zip(*lines, strict=True)]
+        return "\n".join(
+            "  ".join(
+                cell.rjust(width) if at else cell.ljust(width)
+                for at, (cell, width) in enumerate(zip(line, widths, strict=True))
+            )
+            for line in lines
+        )
+
+    def _repr_html_(self) -> str:
+        """Return the page in a frame of its own, so that its style leaves a notebook alone."""
+        frame = "width:100%;height:60em;border:0"
+        return f'<iframe srcdoc="{escape(self.page())}" style="{frame}"></iframe>'
+
+
+def run(
+    source: Path | str,
+    *policies: str | PolicySpec,
+    config: Mapping[str, Any] | None = None,
+    rivals: str = "one",
+    seeds: int = 1,
+    settings: Settings | None = None,
+    decisions: bool = False,
+    how: Reading | None = None,
+    opening: Opening | None = None,
+    data: Path | str = "",
+    accounts: int | Path | str = 0,
+    desk: str = "",
+    on: str = "",
+    progress: Progress = lambda _name, _done, _all: None,
+) -> Results:
+    """Run policies over a record or prices, and return what came of each.
+
+    Args:
+        source: a record, a price file, or the name of a day such as sample.
+        policies: names, `module:Class` or `file.py:Class`, with `@close_most=true` settings behind.
+        config: settings of the first policy.
+        rivals: `one`, `crowd`, or a JSON file.
+        seeds: worlds with rivals and misses of their own, counted up from the settings' seed.
+        settings: of the world.
+        decisions: keep every decision, not only closes.
+        how: what a price file leaves open.
+        opening: the accounts opened at its first price.
+        data: the folder with the files of real days; none: the current one.
+        accounts: how many to open, or a file with one's own; 0: as the source has it.
+        desk: venue of a node's record; empty: the network's own tasks.
+        on: a Ray cluster's address.
+        progress: told how far each policy is.
+
+    Raises:
+        LookupError: there is no such policy.
+        OSError: a file cannot be read.
+        PolicyFault: a policy broke its contract.
+        RecordError: the record is damaged.
+        ValueError: the source is neither a record nor prices, or policies are of several kinds.
+    """
+    if not 0 < seeds <= MAX_SEEDS:
+        raise ValueError(f"{seeds} seeds; 1 to {MAX_SEEDS} are possible")
+    wanted = policies or ("closer",)
+    specs = [one if isinstance(one, PolicySpec) else spec_of(one) for one in wanted]
+    specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})
+    settings = settings or Settings()
+    settings = msgspec.structs.replace(settings, rivals=settings.rivals or read_rivals(rivals))
+    name = Path(source).name
+    with as_record(source, how, opening, data, accounts) as record:
+        if recorded.is_recorded(record):
+            found = _rerun(specs, record, desk, progress)
+            return Results(name, None, tuple((score,) for score in found))
+        abouts = [describe(spec.target) for spec in specs]
+        kind = kind_of([about["kind"] for about in abouts])
+        need_use(accounts, kind)
+        specs = [
+            with_accounts(spec, about, record) for spec, about in zip(specs, abouts, strict=True)
+        ]
+        ticks = min(count_ticks(record) - settings.first, settings.ticks or 1 << 62)
+        worlds = [
+            msgspec.structs.replace(settings, seed=settings.seed + at, kind=kind)
+            for at in range(seeds)
+        ]
+        runs = [Run(spec, world) for spec in specs for world in worlds]
+        notes = notes_in(record)
+        scores: dict[int, Score] = {}
+        if on:
+            play_on(on, runs, record, ticks, scores.__setitem__)
+        else:
+
+            def told(place: int, done: int) -> None:
+                progress(specs[place // seeds].name, done, ticks)
+
+            work = partial(
+                play, runs, record, ticks, scores.__setitem__, progress=told, decisions=decisions
+            )
+            in_trio(work)
+    rows = [scores[at] for at in range(len(runs))]
+    grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
+    return Results(name, worlds[0], grouped, notes)
+
+
+def kind_of(kinds: Sequence[str]) -> Kind:
+    """Return the kind of world that policies need; an observer fits into any.
+
+    Raises:
+        ValueError: they need different ones.
+    """
+    needed = dict.fromkeys(kind for kind in kinds if kind != Kind.OBSERVER)
+    if len(needed) > 1:
+        raise ValueError(f"policies of kind {' and '.join(needed)} have no market in common")
+    return Kind(next(iter(needed), Kind.LIQUIDATION))
+
+
+def need_use(accounts: int | Path | str, kind: Kind) -> None:
+    """Refuse accounts where a policy looks at none.
+
+    Raises:
+        ValueError: it moves or delivers own funds.
+    """
+    if str(accounts) != "0" and kind in (Kind.ROUTING, Kind.FILLING, Kind.HEDGING):
+        more = "" if kind is Kind.HEDGING else "; see --funds"
+        raise ValueError(f"{kind} policies use your own funds and see no accounts{more}")
+
+
+def with_accounts(spec: PolicySpec, about: Mapping[str, Any], record: Path) -> PolicySpec:
+    """Return a policy that looks after accounts with those of the record, where it has none."""
+    if about["kind"] != Kind.DELEVERAGE or "accounts" not in fields_of(about["schema"]):
+        return spec
+    own = [account.hex() for account in own_accounts(load(record)[0])]
+    if not own:
+        raise ValueError("no account has a perp, which is what deleverage policies reduce")
+    return replace(spec, config={"accounts": own, **spec.config})
+
+
+def _rerun(specs: Sequence[PolicySpec], record: Path, desk: str, progress: Progress) -> list[Score]:
+    views, entries = recorded.length_of(record, desk)
+
+    def told(name: str, done: int) -> None:
+        progress(name, done, views)
+
+    return [
+        in_trio(partial(recorded.rerun_policy, spec, record, views, desk, told, entries))
+        for spec in specs
+    ]
+
+
+def in_trio(work: Callable[[], Awaitable[T]]) -> T:
+    """Return what async work returns, also where another event loop runs, as in a notebook."""
+    if threading.current_thread() is threading.main_thread() and not _has_loop():
+        return trio.run(work)
+    found: list[T] = []
+    failed: list[BaseException] = []
+
+    def inside() -> None:
+        try:
+            found.append(trio.run(work))
+        except BaseException as error:  # noqa: BLE001  raised again where it was asked for
+            failed.append(error)
+
+    thread = threading.Thread(target=inside)
+    thread.start()
+    thread.join()
+    if failed:
+        raise failed[0]
+    return found[0]
+
+
+def _has_loop() -> bool:
+    import asyncio
+
+    for running in (asyncio.get_running_loop, trio.lowlevel.current_task):
+        with suppress(RuntimeError):
+            running()
+            return True
+    return False

@@ -1,0 +1,188 @@
+"""Many trials at once: over the cores of this machine, or unchanged over a Ray cluster.
+
+    runs ─▶ a process each, as many as there are cores ─▶ scores, in the order of the runs
+         └▶ `on` an address: Ray carries record and policy there (the extra `cluster`)
+
+A score follows from record, policy and settings alone, so it is the same wherever it was found.
+"""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import msgspec
+import trio
+
+from policies import api
+from policies.backtest.runner import job_of, run_policy, run_row
+from policies.backtest.score import Score
+from policies.backtest.trial import Settings
+from policies.backtest.worker import Done
+from policies.sandbox.process import PolicyFault, PolicySpec
+
+Progress = Callable[[int, int], None]
+"""Told (place of a run, ticks done)."""
+MAX_SOURCE = 4 << 20
+"""Bytes of a policy's folder that are carried to a cluster."""
+
+
+class Run(msgspec.Struct, frozen=True):
+    """One policy in one world."""
+
+    policy: PolicySpec
+    settings: Settings = Settings()
+
+
+def cores() -> int:
+    """Return how many trials this machine can run at once."""
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+async def play(
+    runs: Sequence[Run],
+    record: Path,
+    ticks: int,
+    found: Callable[[int, Score], None],
+    *,
+    at_once: int = 0,
+    progress: Progress = lambda _run, _done: None,
+    closes: bool = True,
+    decisions: bool = False,
+) -> None:
+    """Run trials on this machine and hand over each score with the place of its run.
+
+    Args:
+        runs: any number.
+        record: converted from prices.
+        ticks: how many it has.
+        found: told of each score as it is there, in no fixed order.
+        at_once: processes; 0: one a core.
+        progress: told how far each run is.
+        closes: keep every close and what was printed, and tell the progress.
+        decisions: keep every decision too.
+
+    Raises:
+        PolicyFault: a policy broke its contract.
+        RecordError: the record is damaged.
+    """
+    waiting = iter(enumerate(runs))
+    fault: list[Exception] = []
+
+    async def whole(place: int, run: Run) -> None:
+        told = partial(_told, progress, place)
+        score = await run_policy(run.policy, record, run.settings, ticks, told, decisions=decisions)
+        found(place, score)
+
+    async def work(nursery: trio.Nursery) -> None:
+        try:
+            if closes:
+                for place, run in waiting:
+                    await whole(place, run)
+            else:
+                await run_row(
+                    (
+                        (place, run.policy, job_of(run.policy, record, run.settings, ticks))
+                        for place, run in waiting
+                    ),
+                    found,
+                )
+        except Exception as error:  # noqa: BLE001  handed to whoever asked, without its group
+            fault.append(error)
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(at_once or cores(), len(runs))):
+            nursery.start_soon(work, nursery)
+    if fault:
+        raise fault[0]
+
+
+def _told(progress: Progress, place: int, _name: str, done: int) -> None:
+    progress(place, done)
+
+
+def play_on(
+    address: str,
+    runs: Sequence[Run],
+    record: Path,
+    ticks: int,
+    found: Callable[[int, Score], None],
+) -> None:
+    """Run trials on a Ray cluster; `ray` is one started here, else its address.
+
+    Flowkeeper must be installed there, and installed policies too; a policy given as a file is
+    carried along with the Python files beside it.
+
+    Raises:
+        ValueError: Ray is not installed, or a policy's folder is too large.
+        PolicyFault: a policy broke its contract.
+    """
+    try:
+        ray: Any = import_module("ray")
+    except ImportError:
+        raise ValueError("a cluster needs Ray; install the extra `cluster`") from None
+    mine = not ray.is_initialized()
+    if mine:
+        place = {} if address == "ray" else {"address": address}
+        ray.init(**place, log_to_driver=False, include_dashboard=False, configure_logging=False)
+    try:
+        raw = ray.put(record.read_bytes())
+        files = {run.policy.target: ray.put(_source_of(run.policy.target)) for run in runs}
+        task = ray.remote(num_cpus=1)(_play_there)
+        waiting = list(enumerate(runs))[::-1]
+        ahead = 2 * max(1, int(ray.cluster_resources().get("CPU", 1)))
+        under_way: dict[Any, int] = {}
+        while waiting or under_way:
+            while waiting and len(under_way) < ahead:
+                at, run = waiting.pop()
+                handle = task.remote(raw, files[run.policy.target], _plain(run), ticks)
+                under_way[handle] = at
+            for done in ray.wait(list(under_way))[0]:
+                reply = msgspec.msgpack.decode(ray.get(done), type=Done | api.Fault)
+                if isinstance(reply, api.Fault):
+                    raise PolicyFault(reply.cause, reply.detail)
+                found(under_way.pop(done), reply.score)
+    finally:
+        if mine:
+            ray.shutdown()
+
+
+def _plain(run: Run) -> bytes:
+    return msgspec.msgpack.encode(run)
+
+
+def _source_of(target: str) -> Mapping[str, bytes]:
+    """Return the Python files beside a policy that is given as a file; its own first."""
+    path = Path(target.rpartition(":")[0])
+    if path.suffix != ".py":
+        return {}
+    files = {one.name: one.read_bytes() for one in (path, *sorted(path.parent.glob("*.py")))}
+    if sum(map(len, files.values())) > MAX_SOURCE:
+        raise ValueError(f"{path.parent}: more than {MAX_SOURCE >> 20} MiB of Python files")
+    return files
+
+
+def _play_there(raw: bytes, files: Mapping[str, bytes], plain: bytes, ticks: int) -> bytes:
+    """Run one trial on whichever machine this is; return its score as bytes."""
+    run = msgspec.msgpack.decode(plain, type=Run)
+    with TemporaryDirectory(prefix="flowkeeper-") as folder:
+        record = Path(folder) / "record"
+        record.write_bytes(raw)
+        for name, text in files.items():
+            (Path(folder) / name).write_bytes(text)
+        policy = run.policy
+        if files:
+            name = policy.target.rpartition(":")[2]
+            policy = replace(policy, target=f"{Path(folder) / next(iter(files))}:{name}")
+        try:
+            score = trio.run(partial(run_policy, policy, record, run.settings, ticks, closes=False))
+        except PolicyFault as fault:
+            return msgspec.msgpack.encode(api.Fault(fault.cause, fault.detail))
+    return msgspec.msgpack.encode(Done(score))

@@ -1,0 +1,271 @@
+"""Runs policies over what a node recorded: the views it saw, the bids and awards that followed.
+
+    Viewed ─▶ child process ─▶ Act(price)     Bid, Awarded ─▶ would it have won, at what price?
+
+A record of a node holds what happened, not a world that answers: so nothing the policy does changes
+the views after it, and a task it would have won is closed when the record says it was awarded. It
+wins with at least the best price another keeper revealed (the award's own price where no bid was
+heard), and pays that; its profit is its own prediction at the view it bid on. On a venue without
+awards (`desk`) the first act on a task counts, at no price.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+
+import trio
+
+from keeper.common.units import PPM, symbol_text
+from policies import api
+from policies.api import DEBT, Account, Act, MarketView, Price, Task
+from policies.backtest.runner import PATIENCE_S, quantile
+from policies.backtest.score import MAX_POINTS, Close, Score
+from policies.backtest.trial import kind_of, possible
+from policies.lib import sizing
+from policies.lib.view_index import Books
+from policies.records.format import (
+    Awarded,
+    Decided,
+    Entry,
+    RecordedBid,
+    RecordError,
+    StartingBook,
+    Viewed,
+    decisions_bytes,
+    entries_in,
+    files_in,
+    head_of,
+)
+from policies.sandbox.process import Child, PolicyFault, PolicySpec
+
+Progress = Callable[[str, int], None]
+
+
+def is_recorded(path: Path | str) -> bool:
+    """Return whether a node wrote this record, and not `keeper policy convert`.
+
+    Raises:
+        RecordError: it is damaged before that shows.
+    """
+    first = next(entries_in(path), None)
+    return first is not None and not isinstance(first, StartingBook)
+
+
+def need_decisions(path: Path | str, *, awaited: bool = False) -> None:
+    """Refuse a record without a node's decisions, unless they are `awaited` while it is written.
+
+    Raises:
+        RecordError: it holds prices or nothing to decide on, or is damaged.
+    """
+    if not is_recorded(path):
+        raise RecordError(f"{path}: holds prices, not a node's decisions; `backtest` is for it")
+    if not awaited and not any(isinstance(entry, Decided) for entry in entries_in(path)):
+        raise RecordError(f"{path}: the node saw no task, so it decided nothing")
+
+
+def entries_of(path: Path | str, desk: str, most: int | None = None) -> Iterator[Entry]:
+    """Yield the views of a desk, and all bids and awards, among the first entries."""
+    for entry in islice(entries_in(path), most):
+        if isinstance(entry, (RecordedBid, Awarded)) or (
+            isinstance(entry, Viewed) and entry.desk == desk
+        ):
+            yield entry
+
+
+def length_of(path: Path | str, desk: str) -> tuple[int, int]:
+    """Return how many views of a desk a record has, and how many entries in all, checking them.
+
+    Raises:
+        RecordError: it is damaged, or has no such view.
+    """
+    views, entries, others = 0, 0, set[str]()
+    for entry in entries_in(path):
+        entries += 1
+        if isinstance(entry, Viewed):
+            views += entry.desk == desk
+            others.add(entry.desk)
+    if not others:
+        raise RecordError(
+            f"{path}: {entries} entries of a node, and no task in any: nothing to judge"
+        )
+    if not views:
+        known = ", ".join(sorted(repr(other) for other in others))
+        raise RecordError(f"{path}: holds no views of desk {desk!r}; it has {known}")
+    return views, entries
+
+
+def best_of(view: MarketView, account: Account | None, task: Task) -> int:
+    """Return the most one execution of a task could bring, before any price, µUSD."""
+    books = Books(view)
+    price, gas = books.prices.get(task.market), books.gas_cost(task.chain, task.gas_units)
+    if price is None or gas is None or not task.terms:
+        return 0
+    size = int(task.max_size)
+    if account is not None:
+        held = [
+            abs(leg.size)
+            for leg in books.legs_at(account, task)
+            if leg.market == task.market and leg.kind >= DEBT
+        ]
+        size = min(size, max(held, default=0) * task.close_ppm // PPM)
+    value = sizing.value_floor(size, price.price, price.decimals)
+    return max(0, value * max(term.bonus_ppm for term in task.terms) // PPM - gas)
+
+
+@dataclass(slots=True)
+class Ledger:
+    """One policy's books over a record.
+
+    Invariants: a task is won or lost once; nothing is booked for a task that was never shown.
+    """
+
+    score: Score
+    me: str
+    competes: bool
+    shown: dict[bytes, Task] = field(default_factory=dict)
+    acts: dict[bytes, Act] = field(default_factory=dict)
+    bids: dict[bytes, int] = field(default_factory=dict)
+    best: dict[bytes, int] = field(default_factory=dict)
+    earned: dict[bytes, int] = field(default_factory=dict)
+    prices: dict[bytes, Price] = field(default_factory=dict)
+
+    def see(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
+        """Take a view and what the policy decided on it."""
+        score, accounts = self.score, {account.account: account for account in view.accounts}
+        score.ticks += 1
+        self.now = (view.now_ms, view.prices[0].price if view.prices else 0)
+        self.prices = {price.market: price for price in view.prices}
+        for task in view.tasks:
+            if task.task not in self.shown:
+                score.tasks += 1
+            self.shown[task.task] = task
+            most = best_of(view, accounts.get(task.account), task) - task.reserve
+            self.best[task.task] = max(self.best.get(task.task, 0), most)
+        acts, refused = possible(view, decisions)
+        score.refused += refused
+        self.acts |= acts
+        if not self.competes:
+            for act in acts.values():
+                if act.task not in self.earned:
+                    self._win(act, 0)
+        score.bad_debt = sum(
+            max(0, -account.equity) for account in view.accounts if account.requirement
+        )
+        score.worst_bad_debt = max(score.worst_bad_debt, score.bad_debt)
+        self.equity = sum(account.equity for account in view.accounts)
+
+    equity: int = 0
+    now: tuple[int, int] = (0, 0)
+    """Time and first price of the last view."""
+
+    def hear(self, bid: RecordedBid) -> None:
+        """Take a bid that was revealed; the recording keeper's own is no rival."""
+        if bid.bidder and bid.bidder.hex() != self.me:
+            self.bids[bid.task] = max(bid.price, self.bids.get(bid.task, 0))
+
+    def award(self, award: Awarded) -> None:
+        """Settle a task the way its award says, had this policy bid too."""
+        task, act = self.shown.get(award.task), self.acts.pop(award.task, None)
+        rival = self.bids.pop(award.task, award.price)
+        if task is None:
+            return
+        price = max(rival, task.reserve)
+        if act is None or act.price < price:
+            self.score.lost += 1
+        else:
+            self._win(act, price)
+
+    def _win(self, act: Act, price: int) -> None:
+        score, kept, task = self.score, act.profit - price, self.shown[act.task]
+        known = self.prices.get(task.market)
+        volume = (
+            0 if known is None else sizing.value_floor(int(act.size), known.price, known.decimals)
+        )
+        score.executed += 1
+        score.volume += volume
+        score.gross += act.profit
+        score.paid += price
+        score.predicted += kept
+        score.earn(kept)
+        self.earned[act.task] = self.earned.get(act.task, 0) + kept
+        score.closes.append(
+            Close(
+                self.now[0], "executed", kind_of(task), symbol_text(task.market),
+                task.account.hex(), act.task.hex(), score.policy, volume, act.price, price,
+                profit=kept, predicted=kept, why=act.why,
+            )
+        )  # fmt: skip
+
+    def sample(self) -> None:
+        """Add a point to the curves."""
+        score = self.score
+        now = (*self.now, score.net, score.bad_debt, self.regret(), self.equity)
+        for curve, value in zip(score.curves.values(), now, strict=True):
+            curve.append(value)
+
+    def regret(self) -> int:
+        """Return what the tasks could have brought at their reserves, less what was earned."""
+        return sum(
+            max(0, best - max(0, self.earned.get(task, 0))) for task, best in self.best.items()
+        )
+
+
+async def rerun_policy(
+    spec: PolicySpec,
+    path: Path | str,
+    views: int,
+    desk: str = "",
+    progress: Progress = lambda _name, _done: None,
+    entries: int | None = None,
+) -> Score:
+    """Return the score of one policy over a node's record.
+
+    Args:
+        spec: the policy.
+        path: the record.
+        views: how many views it has, to space the curves.
+        desk: the venue whose views are meant; empty: the network's own tasks.
+        progress: told (policy, views done).
+        entries: how far to read, so that a node that still writes shows all policies the same.
+
+    Raises:
+        PolicyFault: it broke its contract.
+        RecordError: the record is damaged.
+    """
+    score = Score(spec.name)
+    books = Ledger(score, str(head_of(files_in(path)[0]).get("keeper", "")), not desk)
+    encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
+    times: list[int] = []
+    every = max(1, views // MAX_POINTS)
+    child = await Child.open(spec, spec.mem_mb or 512, PATIENCE_S, quiet=True)
+    try:
+        for entry in entries_of(path, desk, entries):
+            match entry:
+                case Viewed(view=view):
+                    before = trio.current_time()
+                    with trio.fail_after(PATIENCE_S):
+                        answer = await child.ask(encode(api.Request(view, state)), view.view)
+                    times.append(int((trio.current_time() - before) * 1e6))
+                    state = answer.state
+                    digest.update(decisions_bytes(answer.decisions))
+                    books.see(view, answer.decisions)
+                    if score.ticks % every == 1 or every == 1:
+                        books.sample()
+                        progress(spec.name, score.ticks)
+                case RecordedBid():
+                    books.hear(entry)
+                case Awarded():
+                    books.award(entry)
+                case _:
+                    continue
+    except trio.TooSlowError:
+        raise PolicyFault("slow", f"no answer within {PATIENCE_S:g} s") from None
+    finally:
+        await child.close()
+    books.sample()
+    score.regret, score.decisions_hash = books.regret(), digest.hexdigest()
+    score.conclude()
+    score.decide_p50_us, score.decide_p99_us = quantile(times, 50), quantile(times, 99)
+    return score

@@ -1,0 +1,294 @@
+"""A backtest's report: rows for a table, JSON for a program, one HTML page for a person.
+
+The page holds its plots as inline SVG and loads nothing, so it can be mailed, archived, and read
+without a network.
+"""
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from html import escape
+from itertools import cycle
+from statistics import mean, stdev
+from typing import Any
+
+import msgspec
+
+from policies.api import Kind
+from policies.backtest.score import Score
+from policies.backtest.trial import Settings
+
+MICRO = 1_000_000
+WIDTH, HEIGHT, LEFT, FOOT = 720, 220, 84, 24
+COLOURS = ("#2563eb", "#ea580c", "#16a34a", "#9333ea")
+PLOTS = (
+    ("price", "Price, USD"),
+    ("profit", "Net profit, USD"),
+    ("bad_debt", "Bad debt, USD"),
+    ("regret", "Regret, USD"),
+    ("equity", "Equity of all accounts, USD"),
+)
+
+
+def money(micro: int) -> str:
+    """Return µUSD as dollars."""
+    sign = "-" if micro < 0 else ""
+    return f"{sign}{abs(micro) // MICRO:,}.{abs(micro) % MICRO // 10_000:02d}"
+
+
+def share(ppm: int) -> str:
+    """Return ppm as per cent."""
+    return f"{ppm / 10_000:,.2f} %"
+
+
+def _count(value: int) -> str:
+    return f"{value:,}"
+
+
+ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
+    ("executed", "closes executed", _count),
+    ("tasks", "tasks opened", _count),
+    ("lost", "lost to rivals", _count),
+    ("void", "void: healed before execution", _count),
+    ("no_shows", "no-shows", _count),
+    ("win_ppm", "awards won", share),
+    ("volume", "volume closed", money),
+    ("gross", "profit before price", money),
+    ("paid", "prices paid", money),
+    ("gas", "gas paid", money),
+    ("net", "net profit", money),
+    ("per_close", "net profit of a close", money),
+    ("predicted", "net profit predicted", money),
+    ("return_ppm", "return on own funds", share),
+    ("drawdown", "deepest fall of the profit", money),
+    ("max_inventory", "own funds in use at most", money),
+    ("bad_debt", "bad debt left", money),
+    ("regret", "regret", money),
+)
+
+
+OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
+    ("executed", "acts carried out", _count),
+    ("tasks", "needs that arose", _count),
+    ("lost", "missed, or done by others", _count),
+    ("void", "refused: too little was there", _count),
+    ("volume", "volume", money),
+    ("paid", "fees and bonuses paid", money),
+    ("net", "net profit", money),
+    ("return_ppm", "return on own funds", share),
+    ("drawdown", "deepest fall of the profit", money),
+)
+"""Of policies that bid for nothing."""
+
+
+HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
+    ("inside_ppm", "time inside the band", share),
+    ("exposure", "net of a coin, on average", money),
+    ("tracking", "tracking error", money),
+    ("executed", "trades", _count),
+    ("void", "refused by a venue", _count),
+    ("volume", "volume", money),
+    ("paid", "fees paid", money),
+    ("gas", "gas paid", money),
+    ("funding", "funding earned", money),
+    ("net", "result of hedging", money),
+)
+HEDGE_PLOTS = (
+    ("price", "Price, USD"),
+    ("equity", "Net of all coins, USD"),
+    ("profit", "Result of hedging, USD"),
+)
+
+
+def _rows_of(settings: Settings | None) -> tuple[tuple[str, str, Callable[[int], str]], ...]:
+    if settings is not None and settings.kind is Kind.HEDGING:
+        return HEDGE_ROWS
+    bids = settings is None or settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER)
+    return ROWS if bids else OTHER_ROWS
+
+
+def _cell(values: Sequence[int], shown: Callable[[int], str]) -> str:
+    """Return a value, or the mean over seeds with its standard error."""
+    if len(values) == 1:
+        return shown(values[0])
+    error = stdev(values) / len(values) ** 0.5
+    return f"{shown(round(mean(values)))} ± {shown(round(error))}"
+
+
+def rows(
+    scores: Sequence[Sequence[Score]], settings: Settings | None = None
+) -> list[tuple[str, ...]]:
+    """Return (label, value per policy) lines; each policy has a score per seed."""
+    lines = [
+        (label, *(_cell([getattr(seed, name) for seed in seeds], shown) for seeds in scores))
+        for name, label, shown in _rows_of(settings)
+    ]
+    places = sorted({place for seeds in scores for place in seeds[0].places})
+    return lines + [
+        (f"net profit, {place}", *(_of_place(seeds, place) for seeds in scores)) for place in places
+    ]
+
+
+def _of_place(seeds: Sequence[Score], place: str) -> str:
+    found = [seed.places[place] for seed in seeds if place in seed.places]
+    if not found:
+        return "-"
+    net, possible = (
+        _cell([score.net for score in found], money),
+        mean(score.possible for score in found),
+    )
+    return f"{net} of {money(round(possible))}" if possible else net
+
+
+def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[str]:
+    """Return a sentence for each policy whose acts were refused, or that won nothing, and why."""
+    found: list[str] = []
+    if _rows_of(settings) is not ROWS:
+        return found
+    for first, *_ in scores:
+        if first.refused:
+            found.append(
+                f"{first.policy}: {first.refused:,} acts were refused, as a node would: they repay"
+                " more than the own funds, or nothing"
+            )
+        if first.executed or first.no_shows:
+            continue
+        if not first.tasks:
+            found.append(
+                f"{first.policy}: no task opened; the record has no fall that breaks anyone"
+            )
+        elif first.lost:
+            found.append(
+                f"{first.policy} won nothing: rivals bid more on all {first.lost} closes, or it"
+                " skipped them; --export tells which"
+            )
+    return found
+
+
+def as_json(
+    scores: Sequence[Sequence[Score]], settings: Settings | None, record: str
+) -> dict[str, Any]:
+    """Return the report as plain data; a node's record has no settings of a world."""
+    policies = []
+    for seeds in scores:
+        row = seeds[0].table()
+        if len(seeds) > 1:
+            row["seeds"] = {name: [getattr(seed, name) for seed in seeds] for name, _, _ in ROWS}
+        policies.append(row)
+    return {
+        "record": record,
+        "settings": None if settings is None else msgspec.to_builtins(settings),
+        "policies": policies,
+    }
+
+
+def _points(values: Sequence[int], low: int, high: int) -> str:
+    span, count = max(1, high - low), max(1, len(values) - 1)
+    return " ".join(
+        f"{LEFT + index * (WIDTH - LEFT) // count},"
+        f"{HEIGHT - FOOT - (value - low) * (HEIGHT - FOOT - 10) // span}"
+        for index, value in enumerate(values)
+    )
+
+
+def plot(title: str, curves: Sequence[tuple[str, Sequence[int]]], times: Sequence[int] = ()) -> str:
+    """Return one SVG figure of curves in µUSD over the record's times."""
+    every = [value for _, values in curves for value in values] or [0]
+    low, high = min(every), max(every)
+    parts = [
+        f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{escape(title)}">',
+        f'<line x1="{LEFT}" y1="{HEIGHT - FOOT}" x2="{WIDTH}" y2="{HEIGHT - FOOT}"/>',
+        f'<line x1="{LEFT}" y1="0" x2="{LEFT}" y2="{HEIGHT - FOOT}"/>',
+        f'<text x="{LEFT - 6}" y="14" text-anchor="end">{money(high)}</text>',
+        f'<text x="{LEFT - 6}" y="{HEIGHT - FOOT}" text-anchor="end">{money(low)}</text>',
+        *_dates(times),
+    ]
+    for number, (colour, (_, values)) in enumerate(zip(cycle(COLOURS), curves, strict=False)):
+        # longer gaps further down the list, so that equal curves show through one another
+        dashes = f' stroke-dasharray="6 {4 * number}"' if number else ""
+        parts.append(f'<polyline stroke="{colour}"{dashes} points="{_points(values, low, high)}"/>')
+    parts.append("</svg>")
+    return f"<figure><figcaption>{escape(title)}</figcaption>{''.join(parts)}</figure>"
+
+
+def _dates(times: Sequence[int]) -> list[str]:
+    """Return when the record begins, is half over, and ends."""
+    marks = []
+    for part, anchor in ((0, "start"), (1, "middle"), (2, "end")):
+        at = LEFT + (WIDTH - LEFT) * part // 2
+        when = ""
+        if times:
+            moment = datetime.fromtimestamp(times[(len(times) - 1) * part // 2] / 1000, UTC)
+            when = moment.strftime("%Y-%m-%d %H:%M")
+        marks.append(f'<text x="{at}" y="{HEIGHT - 6}" text-anchor="{anchor}">{when}</text>')
+    return marks
+
+
+_STYLE = """body{font:15px system-ui,sans-serif;margin:2rem auto;max-width:760px;padding:0 1rem;
+color:#111;background:#fff}table{border-collapse:collapse;width:100%}td,th{padding:.3rem .6rem;
+text-align:right;border-bottom:1px solid #ddd;font-variant-numeric:tabular-nums}
+td:first-child,th:first-child{text-align:left}svg{width:100%;height:auto}polyline{fill:none;
+stroke-width:1.6}line{stroke:#999}text{font-size:11px;fill:#555}figure{margin:1.5rem 0}
+.key{display:inline-block;width:.8em;height:.8em;margin:0 .3em 0 1em}
+@media(prefers-color-scheme:dark){body{background:#111;color:#eee}td,th{border-color:#333}
+text{fill:#aaa}}"""
+
+
+def how(score: Score, settings: Settings | None) -> str:
+    """Return in a sentence what the policies were measured against."""
+    if settings is None:
+        return f"{score.ticks:,} views of a node, against the bids it heard"
+    match settings.kind:
+        case Kind.ROUTING:
+            return f"{score.ticks:,} ticks, liquidations need funds on one chain and pay on another"
+        case Kind.FILLING:
+            return f"{score.ticks:,} ticks, an order in two minutes, rivals deliver within five"
+        case Kind.HEDGING:
+            return f"{score.ticks:,} ticks, coins come and go for hours, three venues hedge them"
+        case Kind.DELEVERAGE:
+            return f"{score.ticks:,} ticks, who is short for {settings.delay} of them is liquidated"
+        case _:
+            pass
+    rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of a close's profit"
+    if settings.rivals:
+        rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
+            f"{rival.name} bids {rival.share_ppm / 10_000:g} ± {rival.spread_ppm / 10_000:g} %"
+            for rival in settings.rivals
+        )
+    return f"{score.ticks:,} ticks, execution after {settings.delay} ticks, {rivals}"
+
+
+def page(scores: Sequence[Sequence[Score]], settings: Settings | None, record: str) -> str:
+    """Return the whole report as one HTML page."""
+    firsts = [seeds[0] for seeds in scores]
+    head = "".join(
+        f'<th><span class="key" style="background:{colour}"></span>{escape(one.policy)}</th>'
+        for colour, one in zip(cycle(COLOURS), firsts, strict=False)
+    )
+    body = "".join(
+        "<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in line) + "</tr>"
+        for line in rows(scores, settings)
+    )
+    plots = "".join(
+        plot(
+            title,
+            [
+                (first.policy, _micro(name, first))
+                for first in (firsts[:1] if name == "price" else firsts)
+            ],
+            firsts[0].curves["at_ms"],
+        )
+        for name, title in (HEDGE_PLOTS if _rows_of(settings) is HEDGE_ROWS else PLOTS)
+    )
+    hashes = ", ".join(f"{escape(first.policy)} {first.decisions_hash}" for first in firsts)
+    return (
+        '<!doctype html><html lang="en"><head><meta charset="utf-8">'
+        f"<title>Backtest of {escape(record)}</title><style>{_STYLE}</style></head><body>"
+        f"<h1>Backtest</h1><p>{escape(record)}: {escape(how(firsts[0], settings))}."
+        f" Money in USD, times in UTC.</p><table><tr><th></th>{head}</tr>{body}</table>{plots}"
+        f"<p>Decisions, hashed: {hashes}</p></body></html>\n"
+    )
+
+
+def _micro(name: str, score: Score) -> Sequence[int]:
+    """Return a curve in µUSD; prices have two decimals more."""
+    return [point // 100 for point in score.curves[name]] if name == "price" else score.curves[name]

@@ -1,0 +1,169 @@
+"""Who else bids in a backtest: each rival with its own price, delay and attention.
+
+    a task opens ─▶ drawn for each rival: does it see it, how late, what share of the profit it bids
+
+What is drawn follows from seed, rival and task alone, so two policies meet the same rivals on the
+same task, whatever either did before. `fit` reads how the keepers of a real network bid out of a
+node's record.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from statistics import pstdev
+from typing import Annotated
+
+import msgspec
+
+from keeper.common.files import json_of, read_text
+from keeper.common.units import PPM
+from policies.api import Account, MarketView, Task
+from policies.records.format import RecordedBid, Viewed, entries_in
+
+_Least = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class Rival(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One other keeper.
+
+    Args:
+        name: as tables show it.
+        share_ppm: mean share of a close's profit that it bids.
+        spread_ppm: most that a bid is above or below that.
+        delay: most ticks until it bids on a task; from none on, each as likely.
+        missed_ppm: how many tasks it never bids on.
+    """
+
+    name: str
+    share_ppm: _Least
+    spread_ppm: _Least = 0
+    delay: _Least = 0
+    missed_ppm: Annotated[int, msgspec.Meta(ge=0, le=PPM)] = 0
+
+
+CROWD = (
+    Rival("quick", 450_000, 150_000, 0, 300_000),
+    Rival("usual", 600_000, 200_000, 3, 100_000),
+    Rival("patient", 850_000, 100_000, 10, 200_000),
+)
+"""A market with a spread: who bids at once pays least, and who waits meets the highest bid."""
+MAX_RIVALS = 100
+
+
+def read_rivals(text: str) -> tuple[Rival, ...]:
+    """Return the rivals of a name, `one` or `crowd`, or of a JSON file.
+
+    Raises:
+        OSError: the file cannot be read.
+        ValueError: it holds no rivals.
+    """
+    if text in ("", "one"):
+        return ()
+    if text == "crowd":
+        return CROWD
+    if not Path(text).exists():
+        raise ValueError(f"there are no rivals {text!r}; name `one`, `crowd`, or a JSON file")
+    try:
+        found = msgspec.convert(json_of(read_text(Path(text))), tuple[Rival, ...])
+    except ValueError as error:
+        raise ValueError(f"{text}: holds no rivals: {error}") from error
+    if not 0 < len(found) <= MAX_RIVALS:
+        raise ValueError(f"{text}: holds {len(found)} rivals; 1 to {MAX_RIVALS} are possible")
+    return found
+
+
+def plain(rivals: Sequence[Rival]) -> list[dict[str, object]]:
+    """Return rivals as `read_rivals` reads them from a file."""
+    return [msgspec.structs.asdict(rival) for rival in rivals]
+
+
+def written(rivals: Sequence[Rival]) -> str:
+    """Return the text of such a file."""
+    return msgspec.json.format(msgspec.json.encode(rivals)).decode() + "\n"
+
+
+class Field:
+    """The rivals of one run."""
+
+    def __init__(self, rivals: Sequence[Rival], seed: int) -> None:
+        self._rivals, self._seed = rivals, seed.to_bytes(8, "big", signed=True)
+        self._plans: dict[bytes, tuple[tuple[int, int, str], ...]] = {}
+
+    def bid(self, task: Task, most: int, tick: int) -> tuple[int, str] | None:
+        """Return the highest bid on a task that could bring `most` now, and whose it is."""
+        plans = self._plans.get(task.task)
+        if plans is None:
+            plans = tuple(self._plan(rival, task.task, tick) for rival in self._rivals)
+            self._plans[task.task] = plans
+        bids = [(most * share // PPM, name) for start, share, name in plans if start <= tick]
+        best = max(bids, default=None)
+        return best if best is not None and most > 0 and best[0] >= task.reserve else None
+
+    def forget(self, task: bytes) -> None:
+        """Drop what was drawn for a task that is over."""
+        self._plans.pop(task, None)
+
+    def _plan(self, rival: Rival, task: bytes, tick: int) -> tuple[int, int, str]:
+        """Return (first tick, share, name) of a rival on a task; one that misses it never bids."""
+        raw = hashlib.blake2b(self._seed + rival.name.encode() + task, digest_size=24).digest()
+        seen, late, share = (int.from_bytes(raw[at : at + 8], "big") for at in (0, 8, 16))
+        start = tick + late % (rival.delay + 1) if seen % PPM >= rival.missed_ppm else 1 << 62
+        offset = share % (2 * rival.spread_ppm + 1) - rival.spread_ppm
+        return start, min(PPM, max(0, rival.share_ppm + offset)), rival.name
+
+
+def fit(
+    path: Path, best_of: Callable[[MarketView, Account | None, Task], int]
+) -> tuple[Rival, ...]:
+    """Return the keepers that bid in a node's record, as rivals.
+
+    Raises:
+        RecordError: the record is damaged.
+        ValueError: nobody else bid in it.
+    """
+    shares: dict[str, list[int]] = {}
+    waits: dict[str, list[int]] = {}
+    tasks = 0
+    for bidder, share, wait in _bids(path, best_of):
+        if not bidder:
+            tasks += 1
+            continue
+        shares.setdefault(bidder, []).append(share)
+        waits.setdefault(bidder, []).append(wait)
+    if not shares:
+        raise ValueError(f"{path}: nobody else bid on the {tasks} tasks of this record")
+    return tuple(
+        Rival(
+            name,
+            sum(found) // len(found),
+            min(PPM, round(pstdev(found) * 3**0.5)),
+            max(waits[name]),
+            max(0, PPM - len(found) * PPM // max(tasks, len(found))),
+        )
+        for name, found in sorted(shares.items())[:MAX_RIVALS]
+    )
+
+
+def _bids(
+    path: Path, best_of: Callable[[MarketView, Account | None, Task], int]
+) -> Iterator[tuple[str, int, int]]:
+    """Yield (bidder, share of the profit, views waited) per bid, and an empty bidder per task."""
+    shown: dict[bytes, tuple[int, int]] = {}
+    views = 0
+    heard: set[tuple[bytes, str]] = set()
+    for entry in entries_in(path):
+        if isinstance(entry, Viewed) and not entry.desk:
+            views += 1
+            accounts = {account.account: account for account in entry.view.accounts}
+            for task in entry.view.tasks:
+                most = best_of(entry.view, accounts.get(task.account), task)
+                first = shown.get(task.task, (views, 0))[0]
+                if task.task not in shown:
+                    yield "", 0, 0
+                shown[task.task] = (first, most)
+        elif isinstance(entry, RecordedBid) and entry.bidder and entry.task in shown:
+            first, most = shown[entry.task]
+            who = entry.bidder.hex()[:12]
+            if most > 0 and (entry.task, who) not in heard:
+                heard.add((entry.task, who))
+                yield who, min(PPM, entry.price * PPM // most), views - first

@@ -1,0 +1,168 @@
+"""Run policies over recorded market data, each in its own simulator (`worker.py`).
+
+    run_policy ── Job ──▶ child: World, rivals, policy      ◀── Rows … Done, or Fault
+
+The code that decides is the code that trades: the same child, the same limits. Same record, same
+policy, same settings: same report, byte for byte.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+import trio
+
+from policies import api
+from policies.backtest.score import MAX_POINTS, Score
+from policies.backtest.trial import Settings, load
+from policies.backtest.worker import Done, Job, Rows
+from policies.records.format import RecordError
+from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec, search_path
+
+PATIENCE_S = 5.0
+TRIAL_BOOT_S = 600.0
+"""Longest start of a trial, which first reads the record up to where it begins."""
+Progress = Callable[[str, int], None]
+__all__ = ["MAX_POINTS", "PATIENCE_S", "Score", "Settings", "count_ticks", "load", "run_policy"]
+
+_decode = msgspec.msgpack.Decoder(Rows | Done | api.Fault).decode
+
+
+async def run_policy(
+    spec: PolicySpec,
+    path: Path | str,
+    settings: Settings,
+    ticks: int,
+    progress: Progress = lambda _name, _done: None,
+    *,
+    closes: bool = True,
+    decisions: bool = False,
+) -> Score:
+    """Return the score of one policy over a record.
+
+    Args:
+        spec: the policy.
+        path: the record.
+        settings: of the world.
+        ticks: how many the record has, to space the curves.
+        progress: told (policy, ticks done).
+        closes: keep every close, and tell the progress; a sweep needs neither.
+        decisions: keep every decision with its reason, not only what was closed.
+
+    Raises:
+        PolicyFault: it broke its contract.
+        RecordError: the record is damaged.
+    """
+    child = await Child.stage(spec, quiet=False)
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(child.drain)
+            job = job_of(spec, path, settings, ticks, closes=closes, decisions=decisions)
+            found = await _played(child, job, lambda done: progress(spec.name, done))
+            await child.let_go()
+            nursery.cancel_scope.deadline = trio.current_time() + LAST_WORDS_S
+    finally:
+        await child.close()
+    if isinstance(found, Exception):
+        raise found
+    found.prints = child.prints.decode(errors="replace")
+    return found
+
+
+async def run_row(
+    jobs: Iterator[tuple[int, PolicySpec, Job]], found: Callable[[int, Score], None]
+) -> None:
+    """Run trials one after another in one process, and hand over each score with its place.
+
+    Raises:
+        PolicyFault: a policy broke its contract.
+        RecordError: the record is damaged.
+    """
+    child: Child | None = None
+    try:
+        for place, spec, job in jobs:
+            child = child or await Child.stage(spec, quiet=True)
+            score = await _played(child, job)
+            if isinstance(score, Exception):
+                raise score
+            found(place, score)
+    finally:
+        if child is not None:
+            await child.close()
+
+
+def job_of(
+    spec: PolicySpec,
+    path: Path | str,
+    settings: Settings,
+    ticks: int,
+    *,
+    closes: bool = False,
+    decisions: bool = False,
+) -> Job:
+    """Return what a trial's process is asked; see `run_policy`."""
+    return Job(
+        spec.name,
+        spec.target,
+        search_path(spec.target),
+        msgspec.json.encode(dict(spec.config)).decode(),
+        (spec.mem_mb or 512) << 20,
+        PATIENCE_S,
+        str(Path(path).absolute()),
+        settings,
+        ticks,
+        closes,
+        decisions,
+    )
+
+
+async def _played(
+    child: Child, job: Job, progress: Callable[[int], None] = lambda _done: None
+) -> Score | PolicyFault | RecordError:
+    try:
+        await child.send(msgspec.json.encode(job))
+        await child.load(TRIAL_BOOT_S)
+    except PolicyFault as fault:
+        return RecordError(fault.detail) if fault.cause == "record" else fault
+    return await _followed(child, progress)
+
+
+async def _followed(
+    child: Child, progress: Callable[[int], None]
+) -> Score | PolicyFault | RecordError:
+    """Return what a trial came to, with all rows that it sent on the way, or why it ended."""
+    rows = Rows(0, [], [])
+    while True:
+        try:
+            frame: Rows | Done | api.Fault = _decode(await child.frame())
+        except PolicyFault as fault:
+            if "SIGALRM" in fault.detail:
+                return PolicyFault("slow", f"no answer within {PATIENCE_S:g} s")
+            return fault
+        match frame:
+            case Rows():
+                rows.closes.extend(frame.closes)
+                rows.said.extend(frame.said)
+                progress(frame.ticks)
+            case Done():
+                frame.score.closes, frame.score.said = rows.closes, rows.said
+                return frame.score
+            case api.Fault(cause="record"):
+                return RecordError(frame.detail)
+            case api.Fault():
+                return PolicyFault(frame.cause, frame.detail)
+
+
+def quantile(times: Sequence[int], percent: int) -> int:
+    """Return a quantile of times by nearest rank; 0 where there are none."""
+    ranked = sorted(times)
+    return ranked[min(len(ranked) - 1, len(ranked) * percent // 100)] if ranked else 0
+
+
+def count_ticks(path: Path | str) -> int:
+    """Return how many market ticks a record has, checking all of it.
+
+    Raises:
+        RecordError: it is damaged.
+    """
+    return sum(1 for _ in load(path)[1])

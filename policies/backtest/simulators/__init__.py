@@ -1,0 +1,1 @@
+"""One market simulator for each kind of policy."""

@@ -1,0 +1,121 @@
+"""A world for policies that look after accounts: reduce them in time, or liquidators do.
+
+    own accounts near their limit ─▶ policy ─▶ reduce at a small cost
+                                  └▶ short ─▶ liquidated after `delay` ticks, at the venue's bonus
+
+Accounts with a perp are this keeper's own. The result is what looking after them cost, fees and
+liquidators' bonuses together: the less below zero, the better. A policy that does nothing shows
+what there was to save.
+"""
+
+from itertools import islice
+
+from keeper.common.units import PPM, ceil_div, symbol_text
+from policies.api import PERP, Act, Decision, MarketView, Task, legs_of
+from policies.backtest.score import Close, MarketScore, Score
+from policies.backtest.simulators.market import World
+from policies.data.initial_state import USDC, name_of
+
+COST_PPM = 1_000
+"""What reducing costs of the value closed: a fee, and the price moving away."""
+
+
+MAX_OWN = 1_000
+"""Accounts looked after: their ids must fit a policy's settings."""
+
+
+def own_accounts(start: MarketView) -> list[bytes]:
+    """Return the accounts that a policy is given to look after."""
+    perps = (
+        account.account
+        for account in start.accounts
+        if any(leg.kind == PERP for leg in legs_of(account))
+    )
+    return list(islice(perps, MAX_OWN))
+
+
+class Care:
+    """Accounts of this keeper's own, among liquidators."""
+
+    def __init__(self, name: str, start: MarketView, delay: int) -> None:
+        self.world = World(start)
+        self._delay = delay
+        mine = set(own_accounts(start))
+        self._own = {holder.id: holder for holder in self.world.holders if holder.id in mine}
+        self._due: dict[bytes, tuple[int, Task]] = {}
+        self._place = MarketScore()
+        self.score = Score(name, places={"own accounts": self._place})
+
+    def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Let liquidators close what was short for long enough; return the market as it is."""
+        view = self.world.tick(at_ms, prices)
+        self.score.ticks += 1
+        due = [task for at, task in self._due.values() if at <= self.score.ticks]
+        for task in due:
+            del self._due[task.task]
+            self._liquidated(task)
+        if due:
+            view = self.world.again()
+        for task in view.tasks:
+            if task.account in self._own and task.task not in self._due:
+                self._due[task.task] = (self.score.ticks + self._delay, task)
+                self.score.tasks += 1
+                self._place.tasks += 1
+        self.score.worst_bad_debt = max(self.score.worst_bad_debt, self.world.bad_debt)
+        return view
+
+    def _liquidated(self, task: Task) -> None:
+        settled = self.world.settle(task, int(task.max_size))
+        if settled is not None:
+            self.score.lost += 1
+            self._place.lost += 1
+            bonus = settled.volume * task.terms[0].bonus_ppm // PPM
+            self._book("lost", task.account, task.market, settled.volume, bonus, None)
+
+    def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
+        """Reduce what the policy asks for, at the prices of its view."""
+        for act in decisions:
+            for step in act.steps if isinstance(act, Act) else ():
+                names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+                account, market = names.get("account", b""), names.get("market", b"")
+                if step.kind != "reduce" or account not in self._own or size <= 0:
+                    continue
+                closed = self.world.reduce(account, step.venue, market, size, COST_PPM)
+                if closed:
+                    assert isinstance(act, Act)
+                    self.score.executed += 1
+                    self._place.executed += 1
+                    cost = ceil_div(closed * COST_PPM, PPM)
+                    self._book("executed", account, market, closed, cost, act)
+
+    def _book(
+        self, result: str, account: bytes, market: bytes, volume: int, cost: int, act: Act | None
+    ) -> None:
+        score = self.score
+        score.volume += volume
+        score.paid += cost
+        score.earn(-cost)
+        self._place.volume += volume
+        self._place.net -= cost
+        score.closes.append(
+            Close(
+                self.world.now_ms, result, "perp", symbol_text(market), name_of(account),
+                act.task.hex() if act else "", score.policy if act else "liquidator",
+                volume, 0, cost, 0, -cost, 0, "" if act is None else act.why,
+            )
+        )  # fmt: skip
+
+    def sample(self) -> None:
+        """Add a point to the curves; `equity` is that of the own accounts."""
+        world, score = self.world, self.score
+        price = next((world.prices[market] for market in world.markets if market != USDC), 0)
+        own = sum(world.margin(holder).worth for holder in self._own.values())
+        now = (world.now_ms, price, score.net, world.bad_debt, -score.net, own)
+        for curve, value in zip(score.curves.values(), now, strict=True):
+            curve.append(value)
+
+    def finish(self) -> Score:
+        """Return the score."""
+        self.score.bad_debt, self.score.regret = self.world.bad_debt, -self.score.net
+        self.score.conclude()
+        return self.score

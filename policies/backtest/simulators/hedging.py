@@ -1,0 +1,266 @@
+"""A world for policies that keep exposure small: coins come and go, and venues take the other side.
+
+    coins come for some hours, and go for others ─▶ own funds ───┐
+    policy ─▶ orders ─▶ filled after a venue's latency ─▶ perps ─┴▶ net of each coin: in its band?
+
+Three venues on three chains differ by fee and latency; their funding wanders. Each is once stopped,
+as a breaker tells, and once congested: gas and latency are many times what they were. The result
+is what hedging cost, fees, gas and funding together; what the open rest made is shown beside it, as
+the tracking error.
+"""
+
+import random
+from dataclasses import dataclass, field
+from math import isqrt
+
+import msgspec
+
+from keeper.common.units import PPM, ceil_div, symbol_text
+from policies.api import (
+    PERP,
+    Account,
+    Act,
+    Breaker,
+    Decision,
+    Gas,
+    Holding,
+    Leg,
+    MarketView,
+    PlanStep,
+    Venue,
+    Wide,
+    pack_legs,
+)
+from policies.backtest.score import Close, MarketScore, Score
+from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
+from policies.hedging import DAY_MS, HOUR_MS
+from policies.lib import sizing
+from policies.lib.view_index import INCREASE, REDUCE, STOPPED, WEI_PRICE
+
+USD = 10**6
+OWN = b"own".ljust(32, b"\0")
+"""The margin account that hedges are in."""
+BAND = 10_000 * USD
+"""What the score calls in balance; the built-in policy's own band."""
+ROOM = 200_000 * USD
+"""Positions that the credit at each venue allows."""
+WAVE_MS, PIECE_MS = 2 * HOUR_MS, 20_000
+"""How long coins go one way, mostly, and from one piece to the next."""
+MOST_PACE = 60_000 * USD
+"""Worth of the coins that an hour of a wave brings or takes at most: six bands."""
+GAS_UNITS, GAS_WEI, COIN_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
+ORDER_FEE = 20_000
+BUSY = 20
+"""How many times the usual latency and gas a congested chain has."""
+STOP_MS, BUSY_MS = HOUR_MS, 2 * HOUR_MS
+
+
+@dataclass(slots=True)
+class _Place:
+    """One venue: what it asks, and what is open and ordered there, by market."""
+
+    chain: int
+    venue: bytes
+    fee_ppm: int
+    latency_ms: int
+    stopped_ms: int
+    """When its hour of standing still begins."""
+    busy_ms: int
+    funding_ppm: int = 0
+    sizes: dict[bytes, int] = field(default_factory=dict)
+    orders: list[tuple[int, bytes, int]] = field(default_factory=list)
+    """(when it is filled, market, size)."""
+
+    def is_stopped(self, now_ms: int) -> bool:
+        return self.stopped_ms <= now_ms < self.stopped_ms + STOP_MS
+
+    def times(self, now_ms: int) -> int:
+        return BUSY if self.busy_ms <= now_ms < self.busy_ms + BUSY_MS else 1
+
+
+class Scales:
+    """Own coins, and three venues to hedge them at.
+
+    Invariant: positions change only by orders that a policy asked for, within the credit.
+    """
+
+    def __init__(self, name: str, start: MarketView, seed: int) -> None:
+        self._start, self._chance = start, random.Random(seed)
+        self._prices = {price.market: price for price in start.prices}
+        self._coins = tuple(sorted(price for price in self._prices if price != USDC))
+        self._held = dict.fromkeys(self._coins, 0)
+        self._paces = dict.fromkeys(self._coins, MOST_PACE // 2)
+        self._now, self._number = start.now_ms, start.view
+        at = [start.now_ms + HOUR_MS * self._chance.randrange(2, 20) for _ in range(6)]
+        self.places = [
+            _Place(CHAIN, b"\x11" * 20, 500, 20_000, at[0], at[1]),
+            _Place(10, b"\x12" * 20, 400, 45_000, at[2], at[3]),
+            _Place(42161, b"\x13" * 20, 450, 30_000, at[4], at[5]),
+        ]
+        self._markets = {coin: MarketScore() for coin in self._coins}
+        self._inside = self._counted = self._exposure = self._squares = 0
+        places = {symbol_text(coin): one for coin, one in self._markets.items()}
+        self.score = Score(name, places=places)
+
+    def net(self) -> dict[bytes, int]:
+        """Return what each coin's own funds and positions are worth together, µUSD."""
+        return {
+            coin: self._worth(
+                coin, self._held[coin] + sum(place.sizes.get(coin, 0) for place in self.places)
+            )
+            for coin in self._coins
+        }
+
+    def _worth(self, coin: bytes, size: int) -> int:
+        price = self._prices[coin]
+        return sizing.value_floor(size, price.price, price.decimals)
+
+    def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Let time pass and return what the policy is shown."""
+        score = self.score
+        score.ticks += 1
+        self._number += 1
+        before, span, self._now = self.net(), max(0, at_ms - self._now), at_ms
+        for name, price in prices:
+            known = self._prices[name]
+            change = before.get(name, 0) * (price - known.price) // known.price
+            self._squares += change * change
+            self._prices[name] = msgspec.structs.replace(known, price=price)
+        for coin in self._coins:
+            self._trade(coin, span)
+        for place in self.places:
+            self._pass(place, span)
+        told = any(place.is_stopped(at_ms) for place in self.places)
+        for worth in self.net().values():
+            self._exposure += abs(worth)
+            if not told:
+                self._counted += 1
+                self._inside += abs(worth) <= BAND
+        return self._shown()
+
+    def _trade(self, coin: bytes, span_ms: int) -> None:
+        """Let a piece of a coin come or go, as its wave has it; what is not there cannot go."""
+        if self._chance.randrange(WAVE_MS) < span_ms:
+            self._paces[coin] = self._chance.randrange(-MOST_PACE, MOST_PACE)
+        if self._chance.randrange(PIECE_MS) < span_ms:
+            worth = self._paces[coin] * max(span_ms, PIECE_MS) // HOUR_MS
+            worth = worth * self._chance.randrange(200) // 100
+            price = self._prices[coin]
+            size = sizing.size_within(abs(worth), price.price, price.decimals)
+            self._held[coin] += size if worth > 0 else -min(size, self._held[coin])
+
+    def _pass(self, place: _Place, span_ms: int) -> None:
+        """Let a venue fill what is due, take funding, and change its rate."""
+        for coin, size in place.sizes.items():
+            owed = self._worth(coin, size) * place.funding_ppm * span_ms // (DAY_MS * PPM)
+            self.score.funding -= owed
+            self._earn(coin, -owed)
+        for order in [order for order in place.orders if order[0] <= self._now]:
+            place.orders.remove(order)
+            place.sizes[order[1]] = place.sizes.get(order[1], 0) + order[2]
+        if self._chance.randrange(HOUR_MS) < span_ms:
+            place.funding_ppm = place.funding_ppm * 9 // 10 + self._chance.randrange(-60, 61)
+
+    def _shown(self) -> MarketView:
+        legs = [
+            Leg(place.chain, place.venue, coin, PERP, size, 0, 0)
+            for place in self.places
+            for coin, size in place.sizes.items()
+            if size
+        ]
+        stopped = [place for place in self.places if place.is_stopped(self._now)]
+        return msgspec.structs.replace(
+            self._start,
+            view=self._number,
+            now_ms=self._now,
+            seed=self._number,
+            accounts=(Account(OWN, 0, 0, 0, 0, 0, pack_legs(legs)),),
+            tasks=(),
+            depth=(),
+            prices=tuple(self._prices[price.market] for price in self._start.prices),
+            gas=tuple(
+                Gas(place.chain, GAS_WEI * place.times(self._now), COIN_PRICE)
+                for place in self.places
+            ),
+            inventory=tuple(Holding(CHAIN, coin, Wide(self._held[coin])) for coin in self._coins),
+            breakers=tuple(
+                Breaker(f"chain:{place.chain}".encode().ljust(32, b"\0"), action, STOPPED)
+                for place in stopped
+                for action in (INCREASE, REDUCE)
+            ),
+            venues=tuple(self._row(place, coin) for place in self.places for coin in self._coins),
+        )
+
+    def _row(self, place: _Place, coin: bytes) -> Venue:
+        waiting = sum(size for _, market, size in place.orders if market == coin)
+        return Venue(
+            OWN, place.chain, place.venue, coin, self._room(place), self._now + DAY_MS,
+            place.fee_ppm, ORDER_FEE, place.funding_ppm,
+            place.latency_ms * place.times(self._now), Wide(waiting),
+        )  # fmt: skip
+
+    def _room(self, place: _Place) -> int:
+        used = sum(abs(self._worth(coin, size)) for coin, size in place.sizes.items())
+        return ROOM - used - sum(abs(self._worth(coin, size)) for _, coin, size in place.orders)
+
+    def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
+        """Take the orders that a policy asks for, as far as venues do."""
+        for act in decisions:
+            for step in act.steps if isinstance(act, Act) else ():
+                assert isinstance(act, Act)
+                self._order(act, step)
+
+    def _order(self, act: Act, step: PlanStep) -> None:
+        names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+        coin = names.get("market", b"")
+        place = next((place for place in self.places if place.venue == step.venue), None)
+        if place is None or coin not in self._held or names.get("account") != OWN:
+            self.score.void += 1
+            return
+        held = place.sizes.get(coin, 0)
+        if step.kind == "reduce":
+            size = min(size, abs(held)) * (-1 if held > 0 else 1)
+        worth = abs(self._worth(coin, size))
+        beyond = step.kind == "open" and worth > self._room(place)
+        if not size or beyond or step.kind not in ("open", "reduce") or place.is_stopped(self._now):
+            self.score.void += 1
+            return
+        times = place.times(self._now)
+        place.orders.append((self._now + place.latency_ms * times, coin, size))
+        gas = ceil_div(GAS_UNITS * GAS_WEI * times * COIN_PRICE, WEI_PRICE)
+        self._book(act, coin, worth, ceil_div(worth * place.fee_ppm, PPM) + ORDER_FEE, gas)
+
+    def _book(self, act: Act, coin: bytes, worth: int, fee: int, gas: int) -> None:
+        score, market = self.score, self._markets[coin]
+        score.executed += 1
+        score.volume += worth
+        score.paid += fee
+        score.gas += gas
+        market.executed += 1
+        market.volume += worth
+        score.closes.append(
+            Close(
+                self._now, "executed", "perp", symbol_text(coin), "own", act.task.hex(),
+                score.policy, worth, 0, fee, gas, -fee - gas, 0, act.why,
+            )
+        )  # fmt: skip
+        self._earn(coin, -fee - gas)
+
+    def _earn(self, coin: bytes, amount: int) -> None:
+        self.score.earn(amount)
+        self._markets[coin].net += amount
+
+    def sample(self) -> None:
+        """Add a point to the curves; `equity` is the net of all coins."""
+        score, price = self.score, self._prices[self._coins[0]].price if self._coins else 0
+        now = (self._now, price, score.net, 0, 0, sum(self.net().values()))
+        for curve, value in zip(score.curves.values(), now, strict=True):
+            curve.append(value)
+
+    def finish(self) -> Score:
+        """Return the score."""
+        self.score.inside_ppm = self._inside * PPM // max(1, self._counted)
+        self.score.exposure = self._exposure // max(1, self.score.ticks * len(self._coins))
+        self.score.tracking = isqrt(self._squares)
+        self.score.conclude()
+        return self.score

@@ -1,0 +1,226 @@
+"""A world for policies that use this keeper's own funds: moving them, and delivering orders.
+
+    routing   liquidations spend dollars on one chain as prices fall, and bring 1 %; what they
+              seize is sold on another, so funds must come back over lanes that cost and take time
+    filling   orders ask for dollars here and give more of them there; rivals deliver them too
+
+A liquidation that finds too little is missed. What a policy earns is what its funds brought, less
+every fee; a policy that does nothing runs dry.
+"""
+
+import hashlib
+import random
+from dataclasses import dataclass
+
+import msgspec
+
+from keeper.common.units import PPM, ceil_div
+from policies.api import Act, BridgeQuote, Decision, Holding, Kind, MarketView, Order, Wide
+from policies.backtest.score import Close, MarketScore, Score
+from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
+
+OTHER = 10
+"""The chain where what was seized is sold, and where orders pay."""
+USD = 10**6
+SPENT_PER_PPM = 5 * USD
+"""Dollars that liquidations need for each ppm a price falls by."""
+BONUS_PPM = 10_000
+SALE_MS, PAYMENT_MS = 600_000, 600_000
+"""From a liquidation to its sale's dollars; from a delivery to what the order gives."""
+BACK_PPM = 500
+ORDER_EVERY_MS = 120_000
+LANES = (
+    BridgeQuote(b"\x0a" * 20, OTHER, CHAIN, USDC, 400, 0, 450_000, 900_000, 1, Wide(500_000 * USD)),
+    BridgeQuote(b"\x0b" * 20, OTHER, CHAIN, USDC, 900, USD, 45_000, 90_000, 0, Wide(500_000 * USD)),
+)
+
+
+@dataclass(slots=True)
+class _Offered:
+    """An order, and when a rival delivers it."""
+
+    order: Order
+    taken_ms: int
+
+
+class Errands:
+    """Own funds on two chains.
+
+    Invariant: funds change only by what is spent, sold, moved, delivered and paid.
+    """
+
+    def __init__(self, name: str, start: MarketView, kind: Kind, seed: int) -> None:
+        self._start, self._kind = start, kind
+        self._chance = random.Random(seed)
+        own = sum(int(holding.available) for holding in start.inventory if holding.asset == USDC)
+        self._held = {CHAIN: own // 4, OTHER: own - own // 4}
+        self._coming: list[tuple[int, int, int, bool]] = []
+        """(when, where, how much, whether this keeper sent it itself)."""
+        self._own = {CHAIN: 0, OTHER: 0}
+        self._orders: dict[bytes, _Offered] = {}
+        self._prices = {price.market: price.price for price in start.prices}
+        self._now, self._number = start.now_ms, start.view
+        self._place = MarketScore()
+        places = {"liquidations" if kind is Kind.ROUTING else "orders": self._place}
+        self.score = Score(name, capital=own, places=places)
+
+    def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Let time pass and return what the policy is shown."""
+        self.score.ticks += 1
+        self._number += 1
+        span, self._now = max(0, at_ms - self._now), at_ms
+        for arrival in [one for one in self._coming if one[0] <= at_ms]:
+            self._coming.remove(arrival)
+            self._held[arrival[1]] += arrival[2]
+            self._own[arrival[1]] += arrival[2] if arrival[3] else 0
+        if self._kind is Kind.FILLING:
+            self._offer(span)
+        else:
+            self._spend(prices)
+        self._prices.update(prices)
+        holdings = tuple(
+            Holding(
+                chain,
+                USDC,
+                Wide(held),
+                Wide(
+                    sum(
+                        arrival[2] for arrival in self._coming if arrival[1] == chain and arrival[3]
+                    )
+                ),
+                own=Wide(self._own[chain]),
+            )
+            for chain, held in sorted(self._held.items())
+        )
+        self._own = {CHAIN: 0, OTHER: 0}
+        return msgspec.structs.replace(
+            self._start,
+            view=self._number,
+            now_ms=at_ms,
+            seed=self._number,
+            accounts=(),
+            tasks=(),
+            prices=tuple(
+                msgspec.structs.replace(price, price=self._prices[price.market])
+                for price in self._start.prices
+            ),
+            inventory=holdings,
+            bridges=LANES,
+            orders=tuple(order.order for order in self._orders.values()),
+        )
+
+    def _spend(self, prices: tuple[tuple[bytes, int], ...]) -> None:
+        """Let liquidations take what a fall needs, as far as it is there."""
+        fall = sum(
+            max(0, self._prices[name] - price) * PPM // self._prices[name] for name, price in prices
+        )
+        if not fall:
+            return
+        needed = fall * SPENT_PER_PPM
+        served = min(needed, self._held[CHAIN])
+        self._held[CHAIN] -= served
+        self._coming.append((self._now + SALE_MS, OTHER, served, False))
+        self.score.tasks += 1
+        self._place.tasks += 1
+        self._place.possible += needed * BONUS_PPM // PPM
+        if served < needed:
+            self.score.lost += 1
+            self._place.lost += 1
+        self._earn(served * BONUS_PPM // PPM)
+
+    def _offer(self, span_ms: int) -> None:
+        """Drop orders that are over, and let new ones come."""
+        for name, one in list(self._orders.items()):
+            if min(one.taken_ms, one.order.deadline_ms) <= self._now:
+                self.score.lost += one.taken_ms <= self._now
+                self._place.lost += one.taken_ms <= self._now
+                del self._orders[name]
+        if self._chance.randrange(ORDER_EVERY_MS) >= span_ms:
+            return
+        asked = self._chance.randrange(1_000, 20_000) * USD
+        more = asked * self._chance.randrange(6_000) // PPM
+        name = hashlib.blake2b(self._number.to_bytes(8, "big"), digest_size=32).digest()
+        order = Order(
+            name, OTHER, CHAIN, b"\x0c" * 20, USDC, Wide(asked + more), USDC, Wide(asked),
+            self._now + 600_000,
+        )  # fmt: skip
+        self._orders[name] = _Offered(order, self._now + self._chance.randrange(5_000, 300_000))
+        self.score.tasks += 1
+        self._place.tasks += 1
+        self._place.possible += more
+
+    def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
+        """Carry out what the policy asked for, as far as funds and lanes allow."""
+        for act in decisions:
+            if not isinstance(act, Act):
+                continue
+            for step in act.steps:
+                numbers = dict(step.numbers)
+                if step.kind == "bridge":
+                    lane = next(
+                        (bridge for bridge in view.bridges if bridge.bridge == step.venue), None
+                    )
+                    if lane is not None and step.chain == lane.origin:
+                        self._move(lane, int(numbers.get("amount", 0)), act)
+                elif step.kind == "fill" and act.task in self._orders:
+                    self._deliver(self._orders.pop(act.task).order, act)
+
+    def _move(self, lane: BridgeQuote, amount: int, act: Act) -> None:
+        fee = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
+        if not fee < amount <= min(self._held[lane.origin], int(lane.capacity)):
+            self.score.void += 1
+            return
+        late = self._chance.randrange(lane.p50_ms, lane.p95_ms)
+        self._held[lane.origin] -= amount
+        self._own[lane.origin] -= amount
+        self._coming.append((self._now + late, lane.destination, amount - fee, True))
+        self._done(amount, fee, -fee, act)
+
+    def _deliver(self, order: Order, act: Act) -> None:
+        asked, given = int(order.asked_amount), int(order.given_amount)
+        if asked > self._held[order.destination]:
+            self.score.void += 1
+            return
+        gas = self._start.gas[0]
+        fee = ceil_div(250_000 * gas.price_wei * gas.coin_price, 10**12 * PRICE_UNIT)
+        fee += ceil_div(given * BACK_PPM, PPM)
+        self._held[order.destination] -= asked
+        back = self._now + PAYMENT_MS + LANES[0].p95_ms
+        self._coming.append((back, order.destination, given - fee, False))
+        self._done(asked, fee, given - asked - fee, act)
+
+    def _done(self, volume: int, fee: int, profit: int, act: Act) -> None:
+        score = self.score
+        score.executed += 1
+        score.volume += volume
+        score.paid += fee
+        score.predicted += act.profit
+        self._place.executed += 1
+        self._place.volume += volume
+        score.closes.append(
+            Close(
+                self._now, "executed", self._kind.value, "USDC", "", act.task.hex(), score.policy,
+                volume, 0, fee, 0, profit, act.profit, act.why,
+            )
+        )  # fmt: skip
+        self._earn(profit)
+
+    def _earn(self, amount: int) -> None:
+        self.score.gross += max(0, amount)
+        self.score.earn(amount)
+        self._place.net += amount
+
+    def sample(self) -> None:
+        """Add a point to the curves; `equity` is what this keeper owns."""
+        score = self.score
+        price = next((price for name, price in self._prices.items() if name != USDC), 0)
+        own = sum(self._held.values()) + sum(arrival[2] for arrival in self._coming)
+        now = (self._now, price, score.net, 0, self._place.possible - score.net, own)
+        for curve, value in zip(score.curves.values(), now, strict=True):
+            curve.append(value)
+
+    def finish(self) -> Score:
+        """Return the score."""
+        self.score.regret = max(0, self._place.possible - self.score.net)
+        self.score.conclude()
+        return self.score

@@ -1,0 +1,403 @@
+"""A market that answers back: accounts that move with prices, tasks that open, closes that settle.
+
+    price tick ─▶ accounts near their limit ─▶ view (numbers, open tasks) ─▶ policy
+    award ─▶ after `delay` ticks: still short? ─▶ legs change, profit and bad debt are booked
+
+All accounts are computed at every tick, exactly, as integer columns; only those near their limit
+are shown to the policy.
+
+    perp     E = Σ (size·p + quote) + cash         R = Σ |size|·p·margin
+    lending  E = Σ C·p·LT − Σ D·p                   R = 0,  health = ΣC·LT / ΣD
+"""
+
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from keeper.common.units import PPM, ceil_div
+from policies import api
+from policies.api import COLLATERAL, DEBT, PERP, Account, Leg, MarketView, Price, Task, Wide
+from policies.backtest.columns import MOST_QUICK, Columns, Ints, is_near
+from policies.lib import sizing
+
+TARGET_PPM = 1_020_000
+"""A perp task closes what restores this health, as the venue's certificate would bound it."""
+GRACE_TICKS = 30
+"""Ticks an account may owe more than it has before the insurance fund takes it over."""
+
+
+@dataclass(slots=True)
+class Holder:
+    """One account: its legs, whether a task is open, and how many it has had."""
+
+    id: bytes
+    legs: dict[tuple[bytes, bytes, int], Leg]
+    packed: bytes = b""
+    opened: int = 0
+    broken_ticks: int = 0
+    """Ticks with less than nothing left."""
+    tasks: dict[bytes, Task] = field(default_factory=dict)
+    """venue + market → the open task."""
+
+
+@dataclass(frozen=True, slots=True)
+class Margin:
+    """An account at the current prices, µUSD; `worth` has no thresholds: below 0 is bad debt."""
+
+    equity: int
+    requirement: int
+    debt: int
+    worth: int
+
+
+def _health(equity: Ints, need: Ints, debt: Ints) -> list[int]:
+    """Return equity over requirement, or weighted collateral over debt, in ppm."""
+    above = np.where(need > 0, equity, equity + debt)
+    below = np.where(need > 0, need, debt)
+    if not len(above) or np.abs(above).max() < MOST_QUICK:
+        safe = np.where(below > 0, above * PPM // np.maximum(below, 1), PPM * PPM)
+        return list(safe.tolist())
+    pairs = zip(above.tolist(), below.tolist(), strict=True)
+    return [one * PPM // other if other else PPM * PPM for one, other in pairs]
+
+
+@dataclass(frozen=True, slots=True)
+class Settled:
+    """What one execution did; `profit` is after slippage and gas, before the price."""
+
+    profit: int
+    volume: int
+    healed: bool
+
+
+class World:
+    """The market of one backtest run.
+
+    Invariants: legs change only in `settle` and when the insurance fund takes an account over; a
+    task stays open until its account is healthy.
+    """
+
+    def __init__(self, start: MarketView) -> None:
+        self.start = start
+        self.decimals = {price.market: price.decimals for price in start.prices}
+        self.markets = tuple(sorted(self.decimals))
+        self.prices = {price.market: price.price for price in start.prices}
+        self.templates = {(task.venue, task.market): task for task in start.tasks}
+        self.thresholds = {
+            (task.venue, term.asset): term.threshold_ppm
+            for task in start.tasks
+            for term in task.terms
+            if term.asset != task.market
+        }
+        self.margins = {
+            (task.venue, task.market): task.terms[0].threshold_ppm
+            for task in start.tasks
+            if task.terms[0].asset == task.market
+        }
+        self.holders = [
+            Holder(
+                account.account,
+                {(leg.venue, leg.market, leg.kind): leg for leg in api.legs_of(account)},
+            )
+            for account in start.accounts
+        ]
+        self._index = {one.id: index for index, one in enumerate(self.holders)}
+        self._columns = Columns([len(holder.legs) for holder in self.holders])
+        self._busy = np.zeros(len(self.holders), dtype=bool)
+        """Accounts with an open task, or with less than nothing left."""
+        for index in range(len(self.holders)):
+            self._relevel(index)
+        self.bad_debt = 0
+        self.insured = 0
+        self.now_ms = start.now_ms
+        self.number = start.view
+
+    def _relevel(self, index: int) -> None:
+        """Write an account's legs into the columns."""
+        holder = self.holders[index]
+        rows = [
+            (
+                leg,
+                self.decimals[leg.market],
+                self.thresholds.get((leg.venue, leg.market), PPM)
+                if leg.kind == COLLATERAL
+                else PPM,
+                self.margins.get((leg.venue, leg.market), 0),
+                self.markets.index(leg.market),
+            )
+            for leg in holder.legs.values()
+        ]
+        self._columns.put(index, rows)
+        holder.packed = api.pack_legs(list(holder.legs.values()))
+
+    def margin(self, holder: Holder) -> Margin:
+        """Return an account's numbers at the current prices."""
+        equity = requirement = debt = worth = 0
+        for leg in holder.legs.values():
+            price, decimals = self.prices[leg.market], self.decimals[leg.market]
+            if leg.kind == PERP:
+                value = sizing.value_floor(leg.size, price, decimals) + leg.quote
+                equity, worth = equity + value, worth + value
+                notional = sizing.value_ceil(abs(leg.size), price, decimals)
+                requirement += ceil_div(notional * self.margins[leg.venue, leg.market], PPM)
+            elif leg.kind == COLLATERAL:
+                value = sizing.value_floor(leg.size, price, decimals)
+                worth += value
+                equity += value * self.thresholds.get((leg.venue, leg.market), PPM) // PPM
+            else:
+                value = sizing.value_ceil(leg.size, price, decimals)
+                debt, equity, worth = debt + value, equity - value, worth - value
+        return Margin(equity, requirement, debt, worth)
+
+    def margins_now(self) -> list[Margin]:
+        """Return every account's numbers at the current prices, from the columns."""
+        rows = self._columns.all_sums(self._price_row()).tolist()
+        return [Margin(*row) for row in zip(*rows, strict=True)]
+
+    def _price_row(self) -> Ints:
+        return np.array([self.prices[market] for market in self.markets], dtype=np.int64)
+
+    def tick(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Move to the next prices and return what a policy is shown."""
+        self.now_ms = at_ms
+        self.number += 1
+        self.prices.update(prices)
+        return self._view(1)
+
+    def again(self) -> MarketView:
+        """Return what a policy is shown of the same moment once something was closed."""
+        return self._view(0)
+
+    def _view(self, passed: int) -> MarketView:
+        """Return the accounts near their limit and the open tasks, so many ticks after the last."""
+        sums = self._columns.near_sums(self._price_row())
+        near = np.flatnonzero(is_near(*sums[:3]))
+        indices, sums = self._columns.accounts[near], sums[:, near]
+        equity, need, debt, worth = sums
+        tasks, gone = self._judge(indices, sums, (equity < need) | (worth < 0), passed)
+        shown = [self.holders[index] for index in indices.tolist()]
+        accounts: Iterable[Account] = map(
+            Account,
+            [task.id for task in shown],
+            equity.tolist(),
+            (2 * need).tolist(),
+            need.tolist(),
+            need.tolist(),
+            _health(equity, need, debt),
+            [task.packed for task in shown],
+        )
+        if gone:
+            accounts = (one for at, one in enumerate(accounts) if at not in gone)
+        return msgspec.structs.replace(
+            self.start,
+            view=self.number,
+            now_ms=self.now_ms,
+            seed=self.number,
+            accounts=tuple(accounts),
+            prices=tuple(
+                [
+                    Price(market, self.prices[market], self.decimals[market], 0)
+                    for market in self.markets
+                ]
+            ),
+            tasks=tuple(tasks),
+        )
+
+    def _judge(
+        self, indices: Ints, sums: Ints, short: "np.ndarray[Any, np.dtype[np.bool_]]", passed: int
+    ) -> tuple[list[Task], set[int]]:
+        """Open and close tasks, book bad debt; return tasks, and places of whom was taken over."""
+        tasks: list[Task] = []
+        gone: set[int] = set()
+        deficit = 0
+        for at in np.flatnonzero(short | self._busy[indices]).tolist():
+            index = int(indices[at])
+            holder, margin = self.holders[index], Margin(*sums[:, at].tolist())
+            if margin.worth < 0 or holder.broken_ticks:
+                deficit -= min(0, margin.worth)
+                if self._insured(index, margin.worth, passed):
+                    deficit += margin.worth
+                    gone.add(at)
+                    self._busy[index] = False
+                    continue
+            if margin.equity < margin.requirement:
+                self._open_tasks(holder, margin)
+                tasks.extend(holder.tasks.values())
+            elif holder.tasks:
+                holder.tasks.clear()
+            self._busy[index] = bool(holder.tasks or holder.broken_ticks)
+        self.bad_debt = self.insured + deficit
+        return tasks, gone
+
+    def worth(self) -> int:
+        """Return what all accounts own together, µUSD."""
+        return int(self._columns.all_sums(self._price_row())[3].sum())
+
+    def _insured(self, index: int, worth: int, passed: int) -> bool:
+        """Let the insurance fund take over an account that owed too much for too long."""
+        holder = self.holders[index]
+        holder.broken_ticks = holder.broken_ticks + passed if worth < 0 else 0
+        if holder.broken_ticks <= GRACE_TICKS:
+            return False
+        self.insured -= worth
+        for key, leg in holder.legs.items():
+            holder.legs[key] = msgspec.structs.replace(leg, size=0, quote=0)
+        holder.tasks.clear()
+        holder.broken_ticks = 0
+        self._relevel(index)
+        return True
+
+    def _open_tasks(self, holder: Holder, margin: Margin) -> None:
+        change = msgspec.structs.replace
+        for leg in holder.legs.values():
+            template = self.templates.get((leg.venue, leg.market))
+            if template is None or leg.kind == COLLATERAL:
+                continue
+            key = leg.venue + leg.market
+            if not leg.size:
+                holder.tasks.pop(key, None)
+                continue
+            if key not in holder.tasks:
+                holder.opened += 1
+                name = holder.id + key + holder.opened.to_bytes(8, "big")
+                digest = hashlib.blake2b(name, digest_size=32).digest()
+                holder.tasks[key] = change(template, task=digest, account=holder.id)
+            if leg.kind == PERP:
+                most = self._target_size(leg, margin, template)
+                holder.tasks[key] = change(holder.tasks[key], max_size=Wide(most))
+
+    def _target_size(self, leg: Leg, margin: Margin, task: Task) -> int:
+        price, decimals = self.prices[leg.market], self.decimals[leg.market]
+        value = sizing.least_close(
+            margin.equity,
+            margin.requirement,
+            sizing.value_ceil(abs(leg.size), price, decimals),
+            self.margins[leg.venue, leg.market],
+            task.terms[0].bonus_ppm,
+            TARGET_PPM,
+        )
+        return min(abs(leg.size), sizing.size_for(value, price, decimals))
+
+    def slippage(self, market: bytes, size: int) -> int:
+        """Return ppm lost by selling a size on the deepest curve; all of it beyond the curve."""
+        impacts = [
+            sizing.impact_ppm(curve.points, size)
+            for curve in self.start.depth
+            if curve.market == market
+        ]
+        known = [impact for impact in impacts if impact is not None]
+        if known:
+            return min(known)
+        return PPM if impacts else 0
+
+    def gas_cost(self, task: Task) -> int:
+        """Return µUSD of one execution."""
+        for gas in self.start.gas:
+            if gas.chain == task.chain:
+                return ceil_div(task.gas_units * gas.price_wei * gas.coin_price, 10**20)
+        return 0
+
+    def settle(self, task: Task, size: int) -> Settled | None:
+        """Execute a close at the current prices; None when the account has healed."""
+        index = self._index[task.account]
+        holder = self.holders[index]
+        margin = self.margin(holder)
+        if margin.equity >= margin.requirement or not holder.tasks:
+            return None
+        kind = PERP if (task.venue, task.market) in self.margins else DEBT
+        leg = holder.legs.get((task.venue, task.market, kind))
+        if leg is None or not leg.size:
+            return None
+        allowed = min(int(task.max_size), ceil_div(abs(leg.size) * task.close_ppm, PPM))
+        size = min(size, abs(leg.size), allowed)
+        act = self._close if kind == PERP else self._seize
+        gross = act(holder, task, leg, size)
+        self._relevel(index)
+        after = self.margin(holder)
+        healed = after.equity >= after.requirement
+        if healed:
+            holder.tasks.clear()
+        price, decimals = self.prices[task.market], self.decimals[task.market]
+        volume = sizing.value_floor(size, price, decimals)
+        return Settled(gross - self.gas_cost(task), volume, healed)
+
+    def reduce(self, account: bytes, venue: bytes, market: bytes, size: int, cost_ppm: int) -> int:
+        """Close part of a perp for its owner, at a cost; return its µUSD, 0 where there is none."""
+        index = self._index[account]
+        holder = self.holders[index]
+        leg = holder.legs.get((venue, market, PERP))
+        if leg is None or not leg.size:
+            return 0
+        side, size = (1 if leg.size > 0 else -1), min(size, abs(leg.size))
+        value = sizing.value_floor(size, self.prices[market], self.decimals[market])
+        holder.legs[venue, market, PERP] = msgspec.structs.replace(
+            leg,
+            size=leg.size - side * size,
+            quote=leg.quote + side * value - ceil_div(value * cost_ppm, PPM),
+        )
+        self._relevel(index)
+        return value
+
+    def _close(self, holder: Holder, task: Task, leg: Leg, size: int) -> int:
+        price, decimals = self.prices[task.market], self.decimals[task.market]
+        value = sizing.value_floor(size, price, decimals)
+        bonus = value * task.terms[0].bonus_ppm // PPM
+        side = 1 if leg.size > 0 else -1
+        key = (leg.venue, leg.market, PERP)
+        holder.legs[key] = msgspec.structs.replace(
+            leg, size=leg.size - side * size, quote=leg.quote + side * value - bonus
+        )
+        return bonus
+
+    def _seize(self, holder: Holder, task: Task, leg: Leg, size: int) -> int:
+        """Repay and take the collateral that brings most, sold along its depth."""
+        paid = sizing.value_ceil(size, self.prices[task.market], self.decimals[task.market])
+        best: tuple[int, Leg, int] | None = None
+        for term in task.terms:
+            held = holder.legs.get((task.venue, term.asset, COLLATERAL))
+            if held is None or not held.size:
+                continue
+            price, decimals = self.prices[term.asset], self.decimals[term.asset]
+            owed = paid * (PPM + term.bonus_ppm) // PPM
+            seized = min(held.size, sizing.size_within(owed, price, decimals))
+            worth = sizing.value_floor(seized, price, decimals)
+            gain = worth - ceil_div(worth * self.slippage(term.asset, seized), PPM) - paid
+            if best is None or gain > best[0]:
+                best = (gain, held, seized)
+        if best is None:
+            return -paid
+        gain, held, seized = best
+        change = msgspec.structs.replace
+        holder.legs[held.venue, held.market, COLLATERAL] = change(held, size=held.size - seized)
+        holder.legs[leg.venue, leg.market, DEBT] = change(leg, size=leg.size - size)
+        return gain
+
+    def best_profit(self, task: Task) -> int:
+        """Return the most one execution of a task could bring now, at no price."""
+        holder = self.holders[self._index[task.account]]
+        lending = (task.venue, task.market) not in self.margins
+        leg = holder.legs.get((task.venue, task.market, DEBT if lending else PERP))
+        if leg is None:
+            return 0
+        allowed = min(int(task.max_size), ceil_div(abs(leg.size) * task.close_ppm, PPM))
+        price, decimals = self.prices[task.market], self.decimals[task.market]
+        value = sizing.value_floor(min(abs(leg.size), allowed), price, decimals)
+        if not lending:
+            return value * task.terms[0].bonus_ppm // PPM - self.gas_cost(task)
+        best = 0
+        for part in (value, value // 2, value // 4, value // 8):
+            for term in task.terms:
+                held = holder.legs.get((task.venue, term.asset, COLLATERAL))
+                if held is None:
+                    continue
+                owed = part * (PPM + term.bonus_ppm) // PPM
+                sold = sizing.size_within(owed, self.prices[term.asset], self.decimals[term.asset])
+                sold = min(sold, held.size)
+                worth = sizing.value_floor(sold, self.prices[term.asset], self.decimals[term.asset])
+                lost = ceil_div(worth * self.slippage(term.asset, sold), PPM)
+                best = max(best, worth - lost - part)
+        return best - self.gas_cost(task)

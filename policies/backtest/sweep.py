@@ -1,0 +1,298 @@
+"""Which settings earn most: every combination, or chance ones, tried over seeds and stretches.
+
+    settings × stretches × seeds ─▶ runs ─▶ OUT.part, a line a run ─▶ OUT, in the order of the runs
+
+A sweep that was interrupted goes on where it was: what OUT.part holds is not run again. OUT has the
+same bytes whether one machine or a cluster made it. Walking forward splits the record into
+stretches, and judges the settings that were best on one by what they earn on the next.
+"""
+
+import hashlib
+import itertools
+import json
+import random
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+import msgspec
+
+from policies.backtest.notebook import in_trio, kind_of, need_use, with_accounts
+from policies.backtest.parallel import Run, play, play_on
+from policies.backtest.recorded import is_recorded
+from policies.backtest.rivals import read_rivals
+from policies.backtest.runner import count_ticks
+from policies.backtest.score import Score
+from policies.backtest.trial import Settings
+from policies.data import export
+from policies.data.export import Columns
+from policies.data.series import Reading
+from policies.data.sources import Opening, as_record
+from policies.sandbox.discovery import describe, fields_of, source_of, spec_of, value_of
+
+MAX_RUNS = 1_000_000
+NUMBERS = (
+    "net", "return_ppm", "drawdown", "executed", "lost", "void", "no_shows", "win_ppm", "volume",
+    "paid", "gas", "max_inventory", "bad_debt", "regret", "decisions_hash",
+)  # fmt: skip
+Row = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The values that one setting may take: listed, or from one number to another."""
+
+    name: str
+    values: tuple[Any, ...] = ()
+    low: int = 0
+    high: int = 0
+
+    def drawn(self, chance: random.Random) -> Any:
+        """Return one of them by chance."""
+        return chance.choice(self.values) if self.values else chance.randint(self.low, self.high)
+
+
+def choice_of(text: str) -> Choice:
+    """Return the values of `name=1,2,3`, `name=10..50` or `name=10..50..10`.
+
+    Raises:
+        ValueError: it is none of them.
+    """
+    name, equals, values = text.partition("=")
+    if not (name and equals and values):
+        raise ValueError(f"{text!r} sets nothing; write name=1,2,3 or name=10..50..10")
+    ends = values.split("..")
+    if len(ends) == 1:
+        return Choice(name.strip(), tuple(value_of(part) for part in values.split(",")))
+    try:
+        low, high, *steps = (int(end) for end in ends)
+        step = steps[0] if steps else 0
+        if low > high or step < 0 or len(steps) > 1:
+            raise ValueError
+    except ValueError:
+        raise ValueError(f"{text!r}: a range is FROM..TO or FROM..TO..STEP, in order") from None
+    listed = tuple(itertools.islice(range(low, high + 1, step), MAX_RUNS)) if step else ()
+    return Choice(name.strip(), listed, low, high)
+
+
+def combinations(choices: Sequence[Choice], count: int, seed: int) -> list[dict[str, Any]]:
+    """Return every combination of settings, or so many drawn from a seed.
+
+    Raises:
+        ValueError: a range without a step in a grid, or too many combinations.
+    """
+    if count:
+        chance = random.Random(seed)
+        return [{choice.name: choice.drawn(chance) for choice in choices} for _ in range(count)]
+    for choice in choices:
+        if not choice.values:
+            raise ValueError(
+                f"{choice.name}: a grid needs a step, {choice.low}..{choice.high}..STEP"
+            )
+    total = 1
+    for choice in choices:
+        total *= len(choice.values)
+    if total > MAX_RUNS:
+        raise ValueError(f"{total:,} combinations, more than {MAX_RUNS:,}; draw some with --random")
+    rows = itertools.product(*(choice.values for choice in choices))
+    return [dict(zip((choice.name for choice in choices), row, strict=True)) for row in rows]
+
+
+@dataclass(frozen=True, slots=True)
+class Sweep:
+    """What a sweep found: a row per run, in order, and what walking forward says of them."""
+
+    rows: tuple[Row, ...]
+    names: tuple[str, ...]
+    """Of the settings that vary."""
+
+    @property
+    def table(self) -> Columns:
+        """All runs as columns; money in µUSD."""
+        return export.columns_of(self.rows)
+
+    def best(self, stretch: int | None = None) -> list[Row]:
+        """Return a row per combination of settings, means over its runs, most earned first."""
+        groups: dict[tuple[Any, ...], list[Row]] = {}
+        for row in self.rows:
+            if stretch in (None, row["stretch"]):
+                groups.setdefault(tuple(str(row[name]) for name in self.names), []).append(row)
+        found = [
+            {
+                **{name: rows[0][name] for name in self.names},
+                "runs": len(rows),
+                **{name: round(mean(row[name] for row in rows)) for name in NUMBERS[:-1]},
+            }
+            for rows in groups.values()
+        ]
+        return sorted(found, key=lambda row: -row["net"])
+
+    def forward(self) -> list[Row]:
+        """Return, per stretch but the first, what the best settings of the one before earned."""
+        last = max(row["stretch"] for row in self.rows)
+        found = []
+        for stretch in range(last):
+            chosen = self.best(stretch)[0]
+            after = self.best(stretch + 1)
+            settings = {name: chosen[name] for name in self.names}
+            then = next(row for row in after if settings.items() <= row.items())
+            found.append(
+                {"stretch": stretch + 1, **settings, "net": then["net"], "best": after[0]["net"]}
+            )
+        return found
+
+
+def sweep(
+    source: Path | str,
+    policy: str,
+    choices: Mapping[str, Sequence[Any]] | Sequence[Choice],
+    *,
+    draw: int = 0,
+    seeds: int = 1,
+    stretches: int = 1,
+    rivals: str = "one",
+    settings: Settings | None = None,
+    opening: Opening | None = None,
+    how: Reading | None = None,
+    data: Path | str = "",
+    accounts: int | Path | str = 0,
+    out: Path | str | None = None,
+    on: str = "",
+    at_once: int = 0,
+    progress: Callable[[int, int], None] = lambda _done, _all: None,
+) -> Sweep:
+    """Run a policy with many settings and return what each earned.
+
+    Args:
+        source: a record of prices, a price file, or the name of a day.
+        policy: a name, `module:Class` or `file.py:Class`.
+        choices: values per setting.
+        draw: how many combinations to draw; 0: all of them.
+        seeds: worlds per combination.
+        stretches: equal parts of the record, each a run of its own.
+        rivals: `one`, `crowd`, or a JSON file.
+        settings: of the world.
+        opening: the accounts opened at a price file's first price.
+        how: what a price file leaves open.
+        data: the folder with the files of real days; none: the current one.
+        accounts: how many to open, or a file with one's own; 0: as the source has it.
+        out: file of the rows (.csv, .parquet); with it an interrupted sweep goes on.
+        on: a Ray cluster's address, or `ray` for one started here.
+        at_once: processes on this machine; 0: one a core.
+        progress: told (runs done, runs in all).
+
+    Raises:
+        LookupError: there is no such policy, or it has no such setting.
+        OSError: a file cannot be read or written.
+        PolicyFault: the policy broke its contract.
+        RecordError: the record is damaged.
+        ValueError: the choices are none, or too many.
+    """
+    found = (
+        [Choice(name, tuple(values)) for name, values in choices.items()]
+        if isinstance(choices, Mapping)
+        else list(choices)
+    )
+    path = None if out is None else Path(out)
+    if path is not None:
+        export.check_path(path)
+    spec = spec_of(policy)
+    about = describe(spec.target)
+    known = fields_of(about["schema"])
+    for choice in found:
+        if choice.name not in known:
+            raise LookupError(
+                f"{policy} has no setting {choice.name!r} (known: {', '.join(known)})"
+            )
+    world = settings or Settings()
+    world = msgspec.structs.replace(
+        world, rivals=world.rivals or read_rivals(rivals), kind=kind_of([about["kind"]])
+    )
+    configs = combinations(found, draw, world.seed)
+    if len(configs) * seeds * stretches > MAX_RUNS:
+        raise ValueError(f"more than {MAX_RUNS:,} runs; take fewer settings, seeds or stretches")
+    need_use(accounts, world.kind)
+    with as_record(source, how, opening, data, accounts) as record:
+        if is_recorded(record):
+            raise ValueError(f"{source}: a node's record can be backtested; a sweep needs prices")
+        ticks = count_ticks(record)
+        spec = with_accounts(spec, about, record)
+        length = ticks // stretches
+        plans: list[tuple[Row, Run]] = []
+        for config, stretch, seed in itertools.product(configs, range(stretches), range(seeds)):
+            here = msgspec.structs.replace(world, seed=world.seed + seed)
+            if stretches > 1:
+                here = msgspec.structs.replace(here, first=stretch * length, ticks=length)
+            row = {"run": len(plans), **config, "stretch": stretch, "seed": here.seed}
+            plans.append((row, Run(replace(spec, config={**spec.config, **config}), here)))
+        kept = _Kept(path, _digest(record, spec.target, plans))
+        rest = [at for at in range(len(plans)) if at not in kept.rows]
+
+        def note(place: int, score: Score) -> None:
+            at = rest[place]
+            kept.add(at, {**plans[at][0], **{name: getattr(score, name) for name in NUMBERS}})
+            progress(len(kept.rows), len(plans))
+
+        progress(len(kept.rows), len(plans))
+        runs = [plans[at][1] for at in rest]
+        if on:
+            play_on(on, runs, record, length, note)
+        elif runs:
+            in_trio(partial(play, runs, record, length, note, at_once=at_once, closes=False))
+    rows = tuple(kept.rows[at] for at in range(len(plans)))
+    if path is not None:
+        export.save(export.columns_of(rows), path)
+        kept.close()
+    return Sweep(rows, tuple(choice.name for choice in found))
+
+
+def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:
+    """Return what a sweep is: the same record, policy and runs, decided and judged by one code."""
+    digest = hashlib.blake2b(digest_size=16)
+    with record.open("rb") as file:
+        while part := file.read(1 << 20):
+            digest.update(part)
+    digest.update(target.encode())
+    source = source_of(target)
+    framework = sorted(Path(__file__).parents[1].rglob("*.py"))
+    beside_policy = sorted(source.parent.glob("*.py")) if source else []
+    for code in dict.fromkeys([*framework, *beside_policy]):
+        digest.update(code.read_bytes())
+    for _, run in plans:
+        digest.update(msgspec.json.encode((run.policy.config, run.settings)))
+    return digest.hexdigest()
+
+
+class _Kept:
+    """Rows as they are found, on disk beside the result until all are there."""
+
+    def __init__(self, out: Path | None, digest: str) -> None:
+        self.rows: dict[int, Row] = {}
+        self._path = None if out is None else out.with_name(out.name + ".part")
+        if self._path is None:
+            return
+        lines = self._path.read_text("utf-8").splitlines() if self._path.exists() else []
+        if lines and lines[0] == digest:
+            for line in lines[1:]:
+                try:
+                    row = json.loads(line)
+                except ValueError:  # the last line of a process that was killed
+                    break
+                self.rows[row["run"]] = row
+        text = "".join(json.dumps(row) + "\n" for row in self.rows.values())
+        self._path.write_text(f"{digest}\n{text}", encoding="utf-8")
+
+    def add(self, at: int, row: Row) -> None:
+        """Keep a row."""
+        self.rows[at] = row
+        if self._path is not None:
+            with self._path.open("a", encoding="utf-8") as file:
+                file.write(json.dumps(row) + "\n")
+
+    def close(self) -> None:
+        """Drop the file: the result is written."""
+        if self._path is not None:
+            self._path.unlink(missing_ok=True)

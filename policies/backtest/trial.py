@@ -1,0 +1,333 @@
+"""One policy in one world of its own, against the same rivals as every other.
+
+    record ─▶ World.tick ─▶ view ─▶ decide ─▶ Act(price)
+                 ▲                               │ sealed bids, second price
+                 └── settle after `delay` ticks ◀── winner (or a rival, or a no-show)
+
+Rivals take what the policy leaves, so one that bids too little or too late loses tasks. Regret is
+measured per task: what its best moment would have brought at the reserve, less what was earned.
+"""
+
+import random
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from keeper.common.units import PPM, symbol_text
+from policies import api
+from policies.api import Act, MarketView, Price, Task, Wide
+from policies.backtest.rivals import Field, Rival
+from policies.backtest.score import Close, MarketScore, Score
+from policies.backtest.simulators.market import World
+from policies.data.initial_state import USDC, name_of, open_book, reopened
+from policies.lib import sizing
+from policies.lib.view_index import is_lending
+from policies.records.format import (
+    OWN,
+    RecordedMarket,
+    RecordError,
+    RecordReader,
+    StartingBook,
+    head_of,
+)
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """How the world answers.
+
+    Args:
+        delay: ticks from bid to execution.
+        rival_ppm: share of a close's profit that the only rival bids; 0 is no rival.
+        no_show_ppm: how often an award of the policy is not executed.
+        seed: of the no-shows and of what rivals do.
+        rivals: several rivals, instead of the one above.
+        funds: own funds in µUSD; 0: those of the record.
+        first: ticks of the record to leave out; accounts are opened anew after them.
+        ticks: how many to play; 0: all that follow.
+        kind: what the policies decide about, and so what the world asks of them.
+    """
+
+    delay: int = 2
+    rival_ppm: int = 500_000
+    no_show_ppm: int = 0
+    seed: int = 1
+    rivals: tuple[Rival, ...] = ()
+    funds: int = 0
+    first: int = 0
+    ticks: int = 0
+    kind: api.Kind = api.Kind.LIQUIDATION
+
+
+class _Pending(msgspec.Struct, frozen=True):
+    due: int
+    task: Task
+    size: int
+    price: int
+    bid: int
+    by: str
+    act: Act | None = None
+    shows: bool = True
+
+
+def load(path: Path | str) -> tuple[MarketView, Iterator[RecordedMarket]]:
+    """Return the start of a record and its market ticks.
+
+    Raises:
+        RecordError: it is damaged, or holds no book to start from.
+    """
+    entries = iter(RecordReader(path))
+    for entry in entries:
+        if isinstance(entry, StartingBook):
+            return entry.view, (entry for entry in entries if isinstance(entry, RecordedMarket))
+    raise RecordError(f"{path}: holds no book of accounts; make one with `keeper policy convert`")
+
+
+def opened(path: Path | str, settings: Settings) -> tuple[MarketView, Iterator[RecordedMarket]]:
+    """Return where a trial starts and its ticks, as the settings ask.
+
+    Raises:
+        RecordError: the record is damaged, or ends before the trial begins.
+    """
+    start, market = load(path)
+    if settings.first:
+        market = islice(market, settings.first, None)
+        first = next(market, None)
+        if first is None:
+            raise RecordError(f"{path}: has no tick {settings.first}")
+        prices = {name: price for name, price in first.prices if name != USDC}
+        if OWN in head_of(path):
+            start = reopened(start, prices, first.at_ms)
+        else:
+            start = open_book(prices, first.at_ms, len(start.accounts), start.seed)
+    if settings.funds:
+        known = {price.market: price for price in start.prices}
+        own = tuple(
+            msgspec.structs.replace(
+                holding, available=_worth_funds(settings.funds, known[holding.asset])
+            )
+            for holding in start.inventory
+        )
+        start = msgspec.structs.replace(start, inventory=own)
+    return start, islice(market, settings.ticks or None)
+
+
+def _worth_funds(funds: int, price: Price) -> Wide:
+    return Wide(sizing.size_within(funds, price.price, price.decimals))
+
+
+class Trial:
+    """One policy in one world.
+
+    Invariants: a task is awarded once at a time; what is booked follows from record, decisions and
+    settings alone.
+    """
+
+    def __init__(self, name: str, start: MarketView, settings: Settings) -> None:
+        self.world = World(start)
+        self.score = Score(name, capital=_worth_of(start))
+        self.settings = settings
+        usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
+        self._field = Field(settings.rivals or usual, settings.seed)
+        self._chance = random.Random(settings.seed)
+        self._pending: dict[bytes, _Pending] = {}
+        self._most: dict[bytes, int] = {}
+        """What each open task could bring now."""
+        self._best: dict[bytes, int] = {}
+        self._earned: dict[bytes, int] = {}
+        self._places: dict[bytes, MarketScore] = {}
+        self._assets = {price.market: price for price in start.prices}
+
+    def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Settle what is due at the new prices and return what the policy is shown."""
+        view = self.world.tick(at_ms, prices)
+        score = self.score
+        score.ticks += 1
+        due = [pending for pending in self._pending.values() if pending.due <= score.ticks]
+        for pending in due:
+            del self._pending[pending.task.task]
+            self._settle(pending)
+        if due:
+            view = self.world.again()
+        self._most = {task.task: self.world.best_profit(task) for task in view.tasks}
+        for task in view.tasks:
+            self._offer(task, self._most[task.task] - task.reserve)
+        score.worst_bad_debt = max(score.worst_bad_debt, self.world.bad_debt)
+        if not self._pending:
+            return view
+        open_tasks = tuple(task for task in view.tasks if task.task not in self._pending)
+        inventory = tuple(self._held(holding) for holding in view.inventory)
+        return msgspec.structs.replace(view, tasks=open_tasks, inventory=inventory)
+
+    def _offer(self, task: Task, worth: int) -> None:
+        """Note what a task could bring, and count it when it is new."""
+        place = self._places.get(task.task)
+        if place is None:
+            name = f"{kind_of(task)} {symbol_text(task.market)}"
+            place = self.score.places.setdefault(name, MarketScore())
+            self._places[task.task] = place
+            self._best[task.task] = 0
+            self.score.tasks += 1
+            place.tasks += 1
+        if worth > self._best[task.task]:
+            place.possible += worth - self._best[task.task]
+            self._best[task.task] = worth
+
+    def _held(self, holding: api.Holding) -> api.Holding:
+        """Return a holding less what open awards will repay."""
+        reserved = sum(
+            pending.size
+            for pending in self._pending.values()
+            if pending.act is not None
+            and is_lending(pending.task)
+            and pending.task.market == holding.asset
+        )
+        price = self._assets[holding.asset]
+        worth = sizing.value_floor(reserved, price.price, price.decimals)
+        self.score.max_inventory = max(self.score.max_inventory, worth)
+        return msgspec.structs.replace(
+            holding, reserved=Wide(min(int(holding.available), reserved))
+        )
+
+    def _settle(self, pending: _Pending) -> None:
+        score, task, act = self.score, pending.task, pending.act
+        if not pending.shows:
+            score.no_shows += 1
+            score.earn(-task.lock)
+            self._note(pending, "no-show", profit=-task.lock)
+            return
+        settled = self.world.settle(task, pending.size)
+        if settled is None:
+            score.void += act is not None
+            self._note(pending, "void")
+            return
+        place = self._places[task.task]
+        if act is None:
+            score.lost += 1
+            place.lost += 1
+            self._note(pending, "lost", settled.volume)
+            return
+        kept, gas = settled.profit - pending.price, self.world.gas_cost(task)
+        score.executed += 1
+        score.volume += settled.volume
+        score.gross += settled.profit
+        score.paid += pending.price
+        score.gas += gas
+        score.predicted += act.profit - pending.price
+        score.earn(kept)
+        place.executed += 1
+        place.volume += settled.volume
+        place.net += kept
+        self._earned[task.task] = self._earned.get(task.task, 0) + kept
+        self._note(pending, "executed", settled.volume, kept, gas)
+
+    def _note(
+        self, pending: _Pending, result: str, volume: int = 0, profit: int = 0, gas: int = 0
+    ) -> None:
+        task, act = pending.task, pending.act
+        self.score.closes.append(
+            Close(
+                self.world.now_ms,
+                result,
+                kind_of(task),
+                symbol_text(task.market),
+                name_of(task.account),
+                task.task.hex(),
+                pending.by,
+                volume,
+                pending.bid,
+                pending.price,
+                gas,
+                profit,
+                0 if act is None else act.profit - pending.price,
+                "" if act is None else act.why,
+            )
+        )
+
+    def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
+        """Let the policy and its rivals bid; the best bid is executed later, at second price."""
+        acts, refused = possible(view, decisions)
+        self.score.refused += refused
+        due = self.score.ticks + self.settings.delay
+        for task in view.tasks:
+            act = acts.get(task.task)
+            ours = act.price if act is not None and act.price >= task.reserve else None
+            rival = self._field.bid(task, self._most[task.task], self.score.ticks)
+            bid = 0 if ours is None else ours
+            if act is not None and ours is not None and (rival is None or ours >= rival[0]):
+                shows = self._chance.randrange(PPM) >= self.settings.no_show_ppm
+                price = task.reserve if rival is None else rival[0]
+                self._pending[task.task] = _Pending(
+                    due, task, int(act.size), price, bid, self.score.policy, act, shows
+                )
+            elif rival is not None:
+                price, name = rival
+                self._pending[task.task] = _Pending(due, task, int(task.max_size), price, bid, name)
+
+    def sample(self) -> None:
+        """Add a point to the curves."""
+        world = self.world
+        price = next((world.prices[market] for market in world.markets if market != USDC), 0)
+        now = (world.now_ms, price, self.score.net, world.bad_debt, self._regret(), world.worth())
+        for curve, value in zip(self.score.curves.values(), now, strict=True):
+            curve.append(value)
+
+    def _regret(self) -> int:
+        return sum(
+            max(0, best - max(0, self._earned.get(task, 0))) for task, best in self._best.items()
+        )
+
+    def finish(self) -> Score:
+        """Close the books and return the score."""
+        score = self.score
+        score.bad_debt = self.world.bad_debt
+        score.regret = self._regret()
+        score.conclude()
+        return score
+
+
+def possible(view: MarketView, decisions: tuple[api.Decision, ...]) -> tuple[dict[bytes, Act], int]:
+    """Return the acts that a node would try, and how many it would refuse.
+
+    It tries one a task, and together they repay no more than the own funds.
+    """
+    if not decisions:
+        return {}, 0
+    free = {
+        (held.chain, held.asset): int(held.available) - int(held.reserved)
+        for held in view.inventory
+    }
+    tasks = {task.task: task for task in view.tasks}
+    found: dict[bytes, Act] = {}
+    refused = 0
+    for act in decisions:
+        task = tasks.get(act.task)
+        if task is None or not isinstance(act, Act) or act.task in found:
+            continue
+        purse = (task.chain, task.market)
+        repaid = int(act.size) if is_lending(task) and act.size > task.loan else 0
+        if act.size <= 0 or repaid > free.get(purse, 0):
+            refused += 1
+            continue
+        if repaid:
+            free[purse] -= repaid
+        found[act.task] = act
+    return found, refused
+
+
+def kind_of(task: Task) -> str:
+    """Return what kind of venue a task is of."""
+    return "lending" if is_lending(task) else "perp"
+
+
+def _worth_of(start: MarketView) -> int:
+    """Return what this keeper has at the start, µUSD."""
+    prices = {price.market: price for price in start.prices}
+    return sum(
+        int(holding.available)
+        * prices[holding.asset].price
+        // 10 ** (prices[holding.asset].decimals + 2)
+        for holding in start.inventory
+        if holding.asset in prices
+    )

@@ -1,0 +1,261 @@
+"""The process of trials: the world and the policy side by side, rows and a score to the host.
+
+    Job ─▶ Arena.view ─▶ decide ─▶ Arena.award, tick by tick ─▶ Rows … Done, or Fault
+
+Each trial is a fork: it begins as the first one did, whatever a policy kept in its module, and a
+thousand short ones load numpy and the world's code once. It runs under the same limits as a policy
+on a node. No view crosses a pipe, which makes it some times faster; decisions are still encoded and
+checked as frames are.
+"""
+
+import gc
+import hashlib
+import os
+import resource
+import signal
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+from typing import Protocol
+
+import msgspec
+
+from policies import api
+from policies.api import Act, Defer, MarketView
+from policies.backtest.score import MAX_POINTS, Close, Said, Score
+from policies.backtest.simulators.deleverage import Care
+from policies.backtest.simulators.hedging import Scales
+from policies.backtest.simulators.inventory import Errands
+from policies.backtest.trial import Settings, Trial, opened
+from policies.records.format import RecordedMarket, RecordError, decisions_bytes
+from policies.sandbox import worker
+
+BATCH = 2_000
+"""Rows sent to the host at once: far below the longest frame."""
+
+
+class Job(msgspec.Struct, frozen=True):
+    """What the host asks of a trial's process."""
+
+    name: str
+    target: str
+    path: str
+    """Where it is looked for, as `sys.path`."""
+    config: str
+    """Of the policy, as JSON."""
+    memory: int
+    """Bytes that the policy may add to what the world takes."""
+    alarm_s: float
+    """A view that takes longer ends the process."""
+    record: str
+    settings: Settings
+    ticks: int
+    """Of the record, to space the curves."""
+    closes: bool
+    """Whether closes are sent back, and how far it is; else only the score."""
+    decisions: bool
+    """Whether every decision is sent back too."""
+
+
+class Rows(msgspec.Struct, frozen=True, tag="rows"):
+    """Trial to host: closes and decisions since the last ones, and how far it is."""
+
+    ticks: int
+    closes: list[Close]
+    said: list[Said]
+
+
+class Done(msgspec.Struct, frozen=True, tag="done"):
+    """Trial to host, at the end."""
+
+    score: Score
+
+
+class Arena(Protocol):
+    """A world that a policy of some kind plays in."""
+
+    score: Score
+
+    def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
+        """Move to the next prices and return what the policy is shown."""
+        ...
+
+    def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
+        """Take the policy's answer."""
+        ...
+
+    def sample(self) -> None:
+        """Add a point to the curves."""
+        ...
+
+    def finish(self) -> Score:
+        """Close the books and return the score."""
+        ...
+
+
+def arena_of(name: str, start: MarketView, settings: Settings) -> Arena:
+    """Return the world that policies of a kind need."""
+    match settings.kind:
+        case api.Kind.ROUTING | api.Kind.FILLING:
+            return Errands(name, start, settings.kind, settings.seed)
+        case api.Kind.DELEVERAGE:
+            return Care(name, start, settings.delay)
+        case api.Kind.HEDGING:
+            return Scales(name, start, settings.seed)
+        case _:
+            return Trial(name, start, settings)
+
+
+def _quantile(times: Counter[int], percent: int) -> int:
+    """Return a quantile of counted times by nearest rank."""
+    rank = times.total() * percent // 100
+    for time_us in sorted(times):
+        rank -= times[time_us]
+        if rank < 0:
+            return time_us
+    return max(times, default=0)
+
+
+def _said(view: MarketView, decision: api.Decision) -> Said:
+    row = (view.now_ms, view.view, decision.task.hex())
+    match decision:
+        case Act():
+            size = min(int(decision.size), (1 << 63) - 1)
+            return Said(*row, "act", decision.price, size, decision.profit, decision.why)
+        case Defer():
+            return Said(*row, "defer", 0, 0, 0, decision.why)
+        case _:
+            return Said(*row, "skip", 0, 0, 0, decision.why)
+
+
+class _Sized(msgspec.Struct, frozen=True, tag="answer"):
+    """An answer whose decisions are still bytes."""
+
+    decisions: tuple[msgspec.Raw, ...]
+
+
+class _Player:
+    """Asks a policy in this process as a node would over the pipe: same bytes, same refusals."""
+
+    def __init__(self, policy: api.Policy, wire: worker.TripWire) -> None:
+        self._policy, self._wire, self._state = policy, wire, b""
+        self._encode, self._decode = api.encoder().encode, api.decoder(api.Answer)
+        self._sized = api.decoder(_Sized)
+
+    def ask(self, view: MarketView) -> tuple[api.Decision, ...] | api.Fault:
+        """Return the decisions on a view, or what the policy did wrong."""
+        try:
+            decisions, state = self._policy.decide(view, self._state)
+            self._state = bytes(state)
+            if decisions:
+                reply = self._encode(api.Answer(view.view, tuple(decisions), b""))
+                decisions = self._decode(reply).decisions
+                if why := self._too_much(reply, decisions):
+                    return api.Fault("oversize", why)
+        except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
+            return worker.refused(self._wire) or worker.describe_fault(error)
+        if len(self._state) > api.MAX_STATE_BYTES:
+            return api.Fault("oversize", f"state of {len(self._state)} bytes")
+        return worker.refused(self._wire) or tuple(decisions)
+
+    def _too_much(self, reply: bytes, decisions: tuple[api.Decision, ...]) -> str:
+        """Return which bound of an answer a node would refuse it for, or an empty text."""
+        if len(reply) <= api.MAX_DECISION_BYTES:
+            return ""
+        if len(decisions) > api.MAX_DECISIONS:
+            return f"{len(decisions)} decisions"
+        longest = max(len(memoryview(raw)) for raw in self._sized(reply).decisions)
+        if longest > api.MAX_DECISION_BYTES:
+            return f"a decision of {longest} bytes"
+        steps = sum(len(one.steps) for one in decisions if isinstance(one, Act))
+        return f"more than {api.MAX_ALL_STEPS} steps" if steps > api.MAX_ALL_STEPS else ""
+
+
+def main() -> None:
+    """Run one trial after another until the host closes the pipe, or one ends badly."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    gc.freeze()
+    jobs = sys.stdin.buffer
+    while head := jobs.read(4):
+        job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=Job)
+        trial = os.fork()
+        if not trial:
+            _run(job)
+            return
+        if code := os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1]):
+            if code < 0:  # the host is told of the signal as if it were this process's own
+                os.kill(os.getpid(), -code)
+            sys.exit(code)
+
+
+def _run(job: Job) -> None:
+    """Run one trial and report to the host."""
+    pipe = worker.Pipe()
+    sys.path[:] = job.path.split(os.pathsep)
+    try:
+        start, market = opened(job.record, job.settings)
+        arena = arena_of(job.name, start, job.settings)
+    except (RecordError, ValueError, LookupError) as error:
+        pipe.send(api.Fault("record", str(error)))
+        return
+    worker.limit(job.memory + worker.address_space())
+    wire = worker.TripWire()
+    policy = worker.start(pipe, job.target, job.config.encode(), wire)
+    if policy is None:
+        return
+    gc.collect()
+    gc.freeze()
+    try:
+        pipe.send(_play(pipe, arena, market, _Player(policy, wire), job))
+    except RecordError as error:
+        pipe.send(api.Fault("record", str(error)))
+
+
+def _play(
+    pipe: worker.Pipe,
+    arena: Arena,
+    market: Iterator[RecordedMarket],
+    player: _Player,
+    job: Job,
+) -> Done | api.Fault:
+    """Go through the ticks, sending rows on the way; return how it ended."""
+    every = max(1, job.ticks // MAX_POINTS)
+    closes, said = arena.score.closes, arena.score.said
+    clock, count = time.perf_counter_ns, 0
+    digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
+    for tick in market:
+        count += 1
+        view = arena.view(tick.at_ms, tick.prices)
+        signal.setitimer(signal.ITIMER_REAL, job.alarm_s)
+        before = clock()
+        answer = player.ask(view)
+        times_us[(clock() - before) // 1_000] += 1
+        if isinstance(answer, api.Fault):
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            return answer
+        digest.update(decisions_bytes(answer))
+        arena.award(view, answer)
+        if job.decisions:
+            said.extend(_said(view, one) for one in answer)
+        sampled = count % every == 1 or every == 1
+        if sampled:
+            arena.sample()
+        if not job.closes:
+            closes.clear()
+        elif sampled or len(closes) + len(said) > BATCH:
+            pipe.send(Rows(count, closes, said))
+            closes.clear()
+            said.clear()
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    arena.sample()
+    score = arena.finish()
+    if job.closes:
+        pipe.send(Rows(count, closes, said))
+    closes.clear()
+    said.clear()
+    score.decisions_hash = digest.hexdigest()
+    score.decide_p50_us, score.decide_p99_us = (
+        _quantile(times_us, percent) for percent in (50, 99)
+    )
+    return Done(score)

@@ -1,0 +1,1 @@
+"""Read, convert and export the price series and accounts that backtests use."""

@@ -1,0 +1,160 @@
+"""Accounts of one's own out of a file: who holds, owes and has opened what.
+
+    CSV, parquet   a row per holding: account, asset, kind, amount, and of a perp its entry price
+    JSON           the same rows, or holdings within their account
+    a record       of a node: every account that it saw near its limit, as it was then
+
+Where a file says what an asset was worth, its sizes are carried over by worth (`book_with`): an
+account begins as healthy as it was.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from keeper.common.units import symbol_text
+from policies.api import DEBT, PERP, Account, Leg, MarketView, legs_of, pack_legs
+from policies.backtest.columns import MOST_WORTH
+from policies.backtest.simulators.market import World
+from policies.data.holdings import COIN_DECIMALS, Held, decimals_of, market_of, written
+from policies.data.initial_state import (
+    CHAIN,
+    PERPS,
+    POOL,
+    PRICE_UNIT,
+    USDC,
+    name_of,
+    open_book,
+    with_coin_loans,
+)
+from policies.records.format import MAGIC, StartingBook, Viewed, entries_in
+
+MAX_ACCOUNTS = 200_000
+"""Of a file: each is some 300 bytes of every world, and worlds run side by side."""
+
+
+@dataclass(frozen=True, slots=True)
+class Own:
+    """The accounts of a file, by its name."""
+
+    name: str
+    held: Sequence[Held]
+
+    def __len__(self) -> int:
+        return len({holding.account for holding in self.held})
+
+
+def read_accounts(path: Path, decimal: str = "") -> Own:
+    """Return the accounts of a file, whose fractions are written with a `decimal` point or comma.
+
+    Raises:
+        OSError: it cannot be read.
+        RecordError: it is a damaged record.
+        ValueError: it names no holdings, or one that makes no sense; says where.
+    """
+    try:
+        if path.is_dir():
+            found = _recorded(path)
+        else:
+            with path.open("rb") as file:
+                magic = file.read(len(MAGIC))
+            found = _recorded(path) if magic == MAGIC else written(path, decimal)
+        held = [holding for holding in found if holding.size]
+        if not held:
+            raise ValueError("holds no account")
+        own = Own(path.name, held)
+        if len(own) > MAX_ACCOUNTS:
+            raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; take a part of them")
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from error
+    return own
+
+
+def book_with(
+    own: Own, prices: Mapping[bytes, int], at_ms: int, seed: int
+) -> tuple[MarketView, list[str]]:
+    """Return accounts as they stand at the first prices of a backtest, and what was left out.
+
+    Loans stand in the lending pool, perps and their margin beside it.
+
+    Raises:
+        ValueError: none of them can be opened at these prices.
+    """
+    known = {USDC: PRICE_UNIT, **prices}
+    missing = {
+        holding.account: holding.market for holding in own.held if holding.market not in known
+    }
+    owing = {holding.account for holding in own.held if holding.kind == DEBT}
+    accounts: dict[bytes, dict[tuple[bytes, bytes, int], Leg]] = {}
+    for holding in own.held:
+        if holding.account in missing:
+            continue
+        price = known[holding.market]
+        size = (
+            holding.size * (holding.price or price) // price
+            if holding.market != USDC
+            else holding.size
+        )
+        quote = holding.quote
+        if quote is None:
+            quote = -size * price // 10 ** (COIN_DECIMALS + 2) if holding.kind == PERP else 0
+        if abs(size) * price // 10 ** (decimals_of(holding.market) + 2) > MOST_WORTH:
+            raise ValueError(
+                f"{own.name}: {name_of(holding.account)} has {symbol_text(holding.market)} worth"
+                f" more than {MOST_WORTH // 10**6:,} USD; is it in the asset's smallest unit?"
+            )
+        venue = (
+            POOL
+            if holding.kind == DEBT or (holding.kind != PERP and holding.account in owing)
+            else PERPS
+        )
+        legs = accounts.setdefault(holding.account, {})
+        key = (venue, holding.market, holding.kind)
+        before = legs.get(key, Leg(CHAIN, *key, 0, 0, 0))
+        legs[key] = Leg(CHAIN, *key, before.size + size, before.quote + quote, 0)
+    names = ", ".join(sorted({symbol_text(symbol) for symbol in missing.values()}))
+    if not accounts:
+        raise ValueError(f"{own.name}: every account holds {names}, of which there are no prices")
+    rows = tuple(
+        Account(name, 0, 0, 0, 0, 0, pack_legs([legs[key] for key in sorted(legs)]))
+        for name, legs in accounts.items()
+    )
+    owed = {key[1] for legs in accounts.values() for key in legs if key[2] == DEBT} - {USDC}
+    start = replace(open_book(prices, at_ms, 0, seed), accounts=rows)
+    start = with_coin_loans(start, sorted(owed))
+    short = {task.account for task in World(start).tick(at_ms, ()).tasks}
+    notes = [f"{own.name}: left out, as there are no prices of {names}: {_some(missing)}"]
+    more = [f"{own.name}: short from the first price on: {_some(short)}"]
+    return start, notes * bool(missing) + more * bool(short)
+
+
+def _some(accounts: Collection[bytes]) -> str:
+    """Return the first names of accounts, and how many more there are."""
+    names = sorted(map(name_of, accounts))
+    more = f" and {len(names) - 5} more" if len(names) > 5 else ""
+    return ", ".join(names[:5]) + more
+
+
+def _recorded(path: Path) -> Iterator[Held]:
+    """Yield the holdings of every account of a record, as they were when first seen with prices."""
+    seen: set[bytes] = set()
+    for entry in entries_in(path):
+        if not isinstance(entry, Viewed | StartingBook):
+            continue
+        prices = {price.market: price for price in entry.view.prices if price.price > 0}
+        for account in entry.view.accounts:
+            legs = () if account.account in seen else legs_of(account)
+            if not prices.keys() >= {leg.market for leg in legs}:
+                continue  # without one of its holdings it would be another account
+            seen.add(account.account)
+            for leg in legs:
+                price = prices[leg.market]
+                size = leg.size * 10 ** decimals_of(_coin(leg.market)) // 10**price.decimals
+                quote = leg.quote if leg.kind == PERP else None
+                yield Held(account.account, _coin(leg.market), leg.kind, size, quote, price.price)
+
+
+def _coin(market: bytes) -> bytes:
+    return market_of(market.rstrip(b"\0").decode("ascii", "replace"))

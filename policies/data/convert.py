@@ -1,0 +1,231 @@
+"""Makes records out of published price series, so a backtest needs no node of one's own.
+
+    series ─▶ accounts opened at the first prices ─▶ a tick of all markets every step
+
+A period's path is open → low → high → close, a third of it from one to the next: the flash crash
+inside a minute is kept. A gap is cut, not bridged: what nobody saw is not invented. Several markets
+tick together while all of them have prices.
+"""
+
+import heapq
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from itertools import chain, repeat
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from keeper.common.units import symbol, symbol_text
+from policies.data.accounts import Own, book_with
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_book
+from policies.data.series import Bar, Reading, Rows, Series, read, usual_step
+from policies.records.format import (
+    MAX_BODY,
+    NOTES,
+    OWN,
+    RecordedMarket,
+    RecordError,
+    RecordWriter,
+    StartingBook,
+    head_of,
+)
+
+ACCOUNT_BYTES = 64
+"""Of an account in a record, without its legs."""
+MAX_TICKS = 20_000_000
+"""Of a record, some 2 GB: six years at ten seconds. More is a wrong time or too short a step."""
+
+
+def bars_of(path: Path) -> Iterator[Bar]:
+    """Yield the bars of a series file's first market.
+
+    Raises:
+        ValueError: it holds no series.
+    """
+    return iter(read(path)[0])
+
+
+def _lengths(rows: Rows) -> Rows:
+    """Return how long each bar lasts: to the next one, or the usual step before a gap."""
+    apart = np.diff(rows[:, 0])
+    usual = usual_step(rows)
+    lengths = np.where(apart > usual * 3 // 2, usual, apart)
+    return np.append(lengths, lengths[-1:])
+
+
+def path_of(bars: Sequence[Bar] | Series, step_ms: int) -> Iterator[tuple[int, int]]:
+    """Yield (time, price) every `step_ms` along the bars: open, low, high, close."""
+    straight = isinstance(bars, Series) and bars.straight
+    rows = (
+        bars.rows
+        if isinstance(bars, Series)
+        else np.array(
+            [(bar.at_ms, bar.open, bar.low, bar.high, bar.close) for bar in bars], dtype=np.int64
+        )
+    )
+    lengths = _lengths(rows)
+    for at in range(0, len(rows), 4_096):
+        part_of = slice(at, at + 4_096)
+        bars_now = zip(rows[part_of].tolist(), lengths[part_of].tolist(), strict=True)
+        for (at_ms, *corners), length in bars_now:
+            if straight:
+                corners = [corners[0], corners[3]]
+            last = len(corners) - 1
+            for offset in range(0, length, step_ms):
+                place = offset * last
+                part = place // length
+                left, right = corners[part], corners[part + 1]
+                price = left + (right - left) * (place - part * length) // length
+                yield at_ms + offset, price
+
+
+def ticks_of(series: Sequence[Series], step_ms: int) -> Iterator[RecordedMarket]:
+    """Yield the prices of all markets at every time one of them has a new one, and none a gap."""
+    starts, ends = zip(*(_span(one) for one in series), strict=True)
+    start, end = max(starts), min(ends)
+    paths = [map(_placed, path_of(one, step_ms), repeat(place)) for place, one in enumerate(series)]
+    names = [symbol(one.market) for one in series]
+    now, since = [0] * len(series), [0] * len(series)
+    last = -1
+    for at_ms, place, price in chain(heapq.merge(*paths), [(-1, 0, 0)]):
+        if at_ms != last and start <= last < end and last - min(since) < step_ms:
+            yield RecordedMarket(last, (*zip(names, now, strict=True), (USDC, PRICE_UNIT)))
+        now[place], since[place] = price, at_ms
+        last = at_ms
+
+
+def _placed(tick: tuple[int, int], place: int) -> tuple[int, int, int]:
+    at_ms, price = tick
+    return at_ms, place, price
+
+
+def _span(series: Series) -> tuple[int, int]:
+    return int(series.rows[0, 0]), int(series.rows[-1, 0] + _lengths(series.rows)[-1])
+
+
+def joined(series: Sequence[Series]) -> list[Series]:
+    """Return one series per market, files of the same market one after the other.
+
+    Raises:
+        ValueError: one has a single row, two files of a market overlap, or markets never do.
+    """
+    found: dict[str, Series] = {}
+    for one in sorted(series, key=lambda one: (one.market, one.rows[0, 0])):
+        before = found.get(one.market)
+        if before is None:
+            found[one.market] = one
+            continue
+        if one.rows[0, 0] <= before.rows[-1, 0]:
+            day = _day(int(one.rows[0, 0]))
+            raise ValueError(f"two files of {one.market} cover {day}; name each time once")
+        rows = np.concatenate((before.rows, one.rows))
+        found[one.market] = Series(
+            one.market, rows, before.notes + one.notes, before.straight and one.straight
+        )
+    for one in found.values():
+        if len(one) < 2:
+            raise ValueError(f"{one.market} needs at least two rows, has {len(one)}")
+    spans = [_span(series) for series in found.values()]
+    if max(start for start, _ in spans) >= min(end for _, end in spans):
+        raise ValueError(f"{' and '.join(found)} have no time in common")
+    return list(found.values())
+
+
+def _day(at_ms: int) -> str:
+    return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M")
+
+
+def notes_of(series: Sequence[Series]) -> list[str]:
+    """Return what was mended in the series, and which gaps are cut out."""
+    notes = []
+    for one in series:
+        apart, lengths = np.diff(one.rows[:, 0]), _lengths(one.rows)[:-1]
+        gaps = np.flatnonzero(apart > lengths)
+        notes += [f"{one.market}: {note}" for note in one.notes]
+        if len(gaps):
+            longest = gaps[np.argmax(apart[gaps])]
+            notes.append(
+                f"{one.market}: {len(gaps)} gaps cut out, the longest from"
+                f" {_day(int(one.rows[longest, 0]))} to {_day(int(one.rows[longest + 1, 0]))} UTC"
+            )
+    return notes
+
+
+def write(
+    series: Sequence[Series], out: Path, accounts: int | Own, seed: int, step_ms: int, name: str
+) -> int:
+    """Write the record of series, as `joined` gives them, and return how many ticks it has.
+
+    Raises:
+        ValueError: it would be too long, `out` is something else than a record, or none of the
+            accounts can be opened.
+    """
+    count = max(int(np.sum(-(-_lengths(one.rows) // step_ms))) for one in series)
+    if count > MAX_TICKS:
+        least = -(-step_ms * count // MAX_TICKS // 1000)
+        raise ValueError(
+            f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; take a step of at"
+            f" least {least} s, or look at its first and last time"
+        )
+    if out.exists() and out.stat().st_size:
+        try:
+            head_of(out)
+        except RecordError:
+            raise ValueError(f"{out} is no record and would be lost; name another file") from None
+    head: dict[str, object] = {"series": name, "seed": seed, "step_ms": step_ms}
+    markets = [symbol(one.market) for one in series]
+    if markets != [ETH]:
+        head["markets"] = [symbol_text(market) for market in markets]
+    return write_ticks(ticks_of(series, step_ms), out, accounts, head, notes_of(series))
+
+
+def write_ticks(
+    market: Iterator[RecordedMarket],
+    out: Path,
+    accounts: int | Own,
+    head: Mapping[str, Any],
+    notes: Sequence[str] = (),
+) -> int:
+    """Write a record of ticks with accounts opened at the first one; return how many there are.
+
+    Raises:
+        ValueError: there is no tick, none of the accounts can be opened, or they are too many.
+    """
+    first = next(market, None)
+    if first is None:
+        raise ValueError("there is no time at which all markets have prices")
+    prices = {market: price for market, price in first.prices if market != USDC}
+    if isinstance(accounts, Own):
+        book, more = book_with(accounts, prices, first.at_ms, head["seed"])
+        head, notes = {**head, OWN: accounts.name}, [*notes, *more]
+    else:
+        book = open_book(prices, first.at_ms, accounts, head["seed"])
+    if sum(len(one.legs) + ACCOUNT_BYTES for one in book.accounts) > MAX_BODY:
+        raise ValueError(f"{len(book.accounts):,} accounts are too many; take a part of them")
+    head = {**head, "accounts": len(book.accounts)} | ({NOTES: list(notes)} if notes else {})
+    beside = out.with_name(out.name + ".part")
+    beside.unlink(missing_ok=True)
+    ticks = 0
+    try:
+        with RecordWriter(beside, head) as record:
+            record.append(StartingBook(book))
+            for tick in chain([first], market):
+                record.append(tick)
+                ticks += 1
+        beside.replace(out)
+    finally:
+        beside.unlink(missing_ok=True)
+    return ticks
+
+
+def convert(
+    series: Path, out: Path, accounts: int, seed: int, step_ms: int, how: Reading | None = None
+) -> int:
+    """Write the record of a series file and return how many ticks it has.
+
+    Raises:
+        ValueError: the file has too few rows, or is no series.
+    """
+    found = joined(read(series, how or Reading()))
+    return write(found, out, accounts, seed, step_ms, series.name)

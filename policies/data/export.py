@@ -1,0 +1,85 @@
+"""Rows as columns, which pandas and polars take as they are, and as CSV or parquet files."""
+
+import csv
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from policies.backtest.score import Close, Said, Score
+
+Columns = dict[str, list[Any]]
+
+
+def columns_of(rows: Iterable[Mapping[str, Any]]) -> Columns:
+    """Return rows as columns; a row that lacks a name has None there."""
+    held = list(rows)
+    names = dict.fromkeys(name for row in held for name in row)
+    return {name: [row.get(name) for row in held] for name in names}
+
+
+def closes_of(scores: Sequence[Score]) -> Columns:
+    """Return every award of the runs, and how it ended; money in µUSD."""
+    return _table(scores, Close, "closes")
+
+
+def decisions_of(scores: Sequence[Score]) -> Columns:
+    """Return every decision of the runs, with its reason."""
+    return _table(scores, Said, "said")
+
+
+def _table(scores: Sequence[Score], kind: type[msgspec.Struct], name: str) -> Columns:
+    fields = kind.__struct_fields__
+    found: Columns = {"policy": [], "time": []} | {field: [] for field in fields[1:]}
+    for score in scores:
+        for row in getattr(score, name):
+            found["policy"].append(score.policy)
+            found["time"].append(datetime.fromtimestamp(row.at_ms / 1000, UTC))
+            for field in fields[1:]:
+                found[field].append(getattr(row, field))
+    return found
+
+
+def check_path(path: Path) -> None:
+    """Look whether a table can be written there, before there is one.
+
+    Raises:
+        OSError: the folder is not there, or the file cannot be written.
+        ValueError: its ending is neither .csv nor .parquet.
+    """
+    if path.suffix not in (".csv", ".parquet"):
+        raise ValueError(f"{path}: a table is written as .csv or .parquet")
+    if path.suffix == ".parquet":
+        _parquet()
+    if not path.parent.is_dir():
+        raise FileNotFoundError(2, "there is no such folder", str(path.parent))
+
+
+def save(columns: Columns, path: Path) -> None:
+    """Write columns as CSV or parquet, by the ending of the name.
+
+    Raises:
+        OSError: it cannot be written.
+        ValueError: see `check_path`.
+    """
+    check_path(path)
+    if path.suffix == ".parquet":
+        arrow = _parquet()
+        arrow.parquet.write_table(arrow.table(columns), path)
+        return
+    with path.open("w", encoding="utf-8", newline="") as file:
+        writer = csv.writer(file, lineterminator="\n")
+        writer.writerow(columns)
+        for row in zip(*columns.values(), strict=True):
+            writer.writerow(one.isoformat() if isinstance(one, datetime) else one for one in row)
+
+
+def _parquet() -> Any:
+    try:
+        import pyarrow
+        import pyarrow.parquet
+    except ImportError:
+        raise ValueError("parquet needs pyarrow; install the extra `data`") from None
+    return pyarrow

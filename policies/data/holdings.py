@@ -1,0 +1,317 @@
+"""What people's files say of accounts: a row per holding, in the words of exchanges and wallets.
+
+account, asset, kind, amount          a deposit, a debt, or a perp with its entry price
+collateral asset, amount, debt …      a loan whole
+JSON                                  the same rows, or holdings within their account
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any
+from unicodedata import normalize
+
+from keeper.common.files import json_of, read_text
+from keeper.common.units import symbol
+from policies.api import COLLATERAL, DEBT, PERP
+from policies.data import table_reader
+from policies.data.initial_state import PRICE_UNIT, USDC
+from policies.data.parsing import MARKS, decimal_mark, number
+
+MAX_AMOUNT = 10**15
+"""Of an asset; more is counted in its smallest unit."""
+COIN_DECIMALS, DOLLAR_DECIMALS = 18, 6
+
+_ACCOUNTS = [
+    "account", "accountid", "address", "wallet", "owner", "user", "trader", "borrower", "client",
+    "subaccount", "konto",
+]  # fmt: skip
+_ASSETS = [
+    "asset", "market", "symbol", "coin", "token", "currency", "pair", "instrument", "ticker",
+    "contract", "reserve", "position", "währung",
+]  # fmt: skip
+_AMOUNTS = [
+    "amount", "size", "quantity", "qty", "balance", "units", "contracts", "positionsize",
+    "positionamt", "volume", "menge", "betrag", "anzahl",
+]  # fmt: skip
+_ENTRIES = [
+    "entry", "entryprice", "avgprice", "avgentryprice", "averageprice", "openprice",
+    "averageentryprice", "einstiegskurs",
+]  # fmt: skip
+_PRICES = ["price", "markprice", "mark", "indexprice", "currentprice", "lastprice", "kurs"]
+_KINDS = ["kind", "type", "positiontype", "art", "typ"]
+_SIDES = ["side", "direction", "positionside", "richtung"]
+_MARGINS = ["margin", "isolatedmargin", "isolatedwallet", "initialmargin"]
+
+_WORDS = {
+    **dict.fromkeys(["perp", "perpetual", "future", "swap", "linear", "position"], (PERP, 0)),
+    **dict.fromkeys(["long", "buy", "kauf"], (PERP, 1)),
+    **dict.fromkeys(["short", "sell", "verkauf"], (PERP, -1)),
+    **dict.fromkeys(
+        ["collateral", "deposit", "deposited", "supply", "supplied", "supplie", "lend", "cash",
+         "balance", "margin", "spot", "holding", "sicherheit", "guthaben"],
+        (COLLATERAL, 0),
+    ),
+    **dict.fromkeys(
+        ["debt", "borrow", "borrowed", "borrowing", "loan", "owed", "liability", "liabilitie",
+         "variabledebt", "stabledebt", "schuld", "schulden", "kredit"],
+        (DEBT, 0),
+    ),
+}  # fmt: skip
+_DOLLARS = frozenset(
+    ["USD", "USDC", "USDCE", "USDBC", "USDT", "DAI", "BUSD", "FDUSD", "TUSD", "USDS", "GHO", "USDE",
+     "PYUSD", "FRAX", "LUSD", "CRVUSD"]
+)  # fmt: skip
+_WRAPPED = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    """One holding of an account.
+
+    Args:
+        account: 32 bytes.
+        market: or asset, 32 bytes.
+        kind: COLLATERAL, DEBT or PERP; only a perp's size is signed.
+        size: 10**-18 of a coin, 10**-6 of dollars.
+        quote: µUSD that a perp was opened for, negative for a long; None: it opens now.
+        price: 10**-8 USD that the size was worth where it was read; 0: not known.
+    """
+
+    account: bytes
+    market: bytes
+    kind: int
+    size: int
+    quote: int | None = None
+    price: int = 0
+
+
+def id_of(name: str) -> bytes:
+    """Return an account's 32 bytes: an address or id as it is, else its name."""
+    digits = name[2:] if name[:2].lower() == "0x" else ""
+    if len(digits) in (40, 64):
+        try:
+            return bytes.fromhex(digits).ljust(32, b"\0")
+        except ValueError:
+            pass
+    raw = name.encode()
+    if len(raw) > 32:  # no two long names become one
+        raw = raw[:23].decode(errors="ignore").encode() + b"~" + _short(raw)
+    return raw.ljust(32, b"\0")
+
+
+def _short(raw: bytes) -> bytes:
+    return blake2b(raw, digest_size=4).hexdigest().encode()
+
+
+def market_of(text: str) -> bytes:
+    """Return the market of an asset or a pair: WETH, ETH/USDT:USDT and ETH-PERP are ETH-USD."""
+    plain = text.upper().partition(":")[0]
+    plain = "".join(character for character in plain if character.isalnum())
+    for ending in ("PERP", "SWAP", "PERPETUAL"):
+        plain = plain.removesuffix(ending) or plain
+    if plain in _DOLLARS:
+        return USDC
+    for ending in ("USDT", "USDC", "BUSD", "USD"):
+        if plain.endswith(ending):
+            plain = plain.removesuffix(ending)
+            break
+    try:
+        return symbol(f"{_WRAPPED.get(plain, plain)}-USD")
+    except ValueError:
+        raise ValueError(f"{text[:40]!r} is no asset") from None
+
+
+def _folded(name: str) -> str:
+    return "".join(character for character in name.casefold() if character.isalnum())
+
+
+def _is_header(cells: Sequence[str], _line: int) -> bool:
+    names = {_folded(cell) for cell in cells}
+    return not (names.isdisjoint(_ASSETS) or names.isdisjoint(_AMOUNTS)) or _is_wide(names)
+
+
+def _is_wide(names: set[str]) -> bool:
+    """Return whether a row has a loan whole: collateral and debt beside each other."""
+    return any(_columns_of(names, "collateral") + _columns_of(names, "debt"))
+
+
+def _columns_of(names: Sequence[str] | set[str], what: str) -> tuple[str, str]:
+    """Return the names of the columns with the asset and the amount of `what`, or empty texts."""
+    asset = next((f"{what}{ending}" for ending in _ASSETS if f"{what}{ending}" in names), "")
+    amount = next((f"{what}{ending}" for ending in _AMOUNTS if f"{what}{ending}" in names), "")
+    return (asset, amount) if asset and amount else ("", "")
+
+
+def decimals_of(market: bytes) -> int:
+    """Return the decimals that sizes of a market are held in."""
+    return DOLLAR_DECIMALS if market == USDC else COIN_DECIMALS
+
+
+def written(path: Path, decimal: str = "") -> Iterator[Held]:
+    """Yield the holdings that the rows of a table or a JSON file name.
+
+    Raises:
+        OSError: it cannot be read.
+        ValueError: a row makes no sense, or can be read in two ways.
+    """
+    table = _json(path) or table_reader.read(path, _is_header, "assets and amounts")
+    names = [_folded(title) for title in table.header]
+    if not _is_header(table.header, 0):
+        raise ValueError(
+            f"no columns of assets and amounts among {', '.join(table.header)}; name them `asset`"
+            " and `amount`"
+        )
+    figures = [*_AMOUNTS, *_ENTRIES, *_PRICES, *_MARGINS]
+    figures += [_columns_of(names, what)[1] for what in ("collateral", "debt")]
+    at = [place for place, name in enumerate(names) if name in figures]
+    mark = MARKS.get(decimal) or decimal_mark(
+        ((line, row[one]) for line, row in table.rows() for one in at if one < len(row)),
+        table.separator,
+    )
+    for line, row in table.rows():
+        if not table_reader.is_sum(row):
+            try:
+                cells = {name: cell for name, cell in zip(names, row, strict=False) if cell}
+                yield from _holdings(cells, mark, path.stem)
+            except ValueError as error:
+                raise ValueError(f"row {line}: {error}") from None
+
+
+def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[Held]:
+    """Yield what one row says: a holding, a loan with its collateral, or a perp with its margin."""
+
+    def text(names: Sequence[str]) -> str:
+        return next((row[name] for name in names if name in row), "")
+
+    def figure(names: Sequence[str], what: str) -> Decimal:
+        cell = text(names)
+        try:
+            value = number(cell, mark) if cell else Decimal()
+        except ValueError as error:
+            raise ValueError(f"its {what} {error}") from None
+        if abs(value) >= MAX_AMOUNT:
+            raise ValueError(f"its {what} is {cell[:40]}; is it in the asset's smallest unit?")
+        return value
+
+    account = id_of(text(_ACCOUNTS) or usual)
+    if _is_wide(set(row)):
+        for what, kind in (("collateral", COLLATERAL), ("debt", DEBT)):
+            asset, amount = _columns_of(tuple(row), what)
+            if size := figure([amount], amount):
+                yield _held(account, market_of(row[asset]), kind, size)
+        return
+    size, asset_name = figure(_AMOUNTS, "amount"), text(_ASSETS)
+    if not size:
+        return
+    if not asset_name:
+        raise ValueError("names no asset")
+    kind, sign = _kind(text(_KINDS), text(_SIDES), opened=bool(text(_ENTRIES)))
+    market, price = market_of(asset_name), figure(_PRICES, "price")
+    if kind != PERP:
+        yield _held(account, market, kind, size, price=price)
+        return
+    if market == USDC:
+        raise ValueError(f"{asset_name} is a dollar, and no perp")
+    size = abs(size) * sign if sign else size
+    yield _held(account, market, kind, size, figure(_ENTRIES, "entry price"), price)
+    if margin := figure(_MARGINS, "margin"):
+        yield _held(account, USDC, COLLATERAL, margin)
+
+
+def _kind(kind: str, side: str, *, opened: bool) -> tuple[int, int]:
+    """Return what a holding is, and its sign where that is said."""
+    found = [
+        _WORDS.get(_folded(one).removesuffix("s"), _WORDS.get(_folded(one)))
+        for one in (kind, side)
+        if one and _folded(one) != "both"
+    ]
+    if None in found:
+        raise ValueError(f"{(kind or side)[:40]!r} is neither perp, collateral nor debt")
+    known = [one for one in found if one is not None]
+    if known:
+        return known[0][0], next((sign for _, sign in known if sign), 0)
+    if not opened:
+        raise ValueError("is it a perp, collateral or debt? say so in a column `kind`")
+    return PERP, 0
+
+
+def _held(
+    account: bytes,
+    market: bytes,
+    kind: int,
+    size: Decimal,
+    entry: Decimal = Decimal(),
+    price: Decimal = Decimal(),
+) -> Held:
+    if kind != PERP and size < 0:
+        size = -size if kind == DEBT else size
+        if size < 0:
+            raise ValueError("a collateral is above zero; what is owed is a debt")
+    if entry < 0 or price < 0:
+        raise ValueError("a price is above zero")
+    whole = int(size * 10 ** decimals_of(market))
+    quote = -int(size * entry * 10**DOLLAR_DECIMALS) if entry else None
+    return Held(account, market, kind, whole, quote, int(price * PRICE_UNIT))
+
+
+def _json(path: Path) -> table_reader.Table | None:
+    """Return the rows of a JSON file, however deep they stand; None where it is something else."""
+    with path.open("rb") as file:
+        head = file.read(64).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
+    if head[:1] not in (b"[", b"{"):
+        return None
+    text = normalize("NFC", read_text(path, table_reader.MAX_JSON))
+    try:
+        value = json_of(text, str)
+    except ValueError as error:
+        try:  # an object a line
+            value = [json_of(line, str) for line in text.splitlines() if line.strip()]
+        except ValueError:
+            raise ValueError(f"cannot be read as JSON: {error}") from None
+    rows = list(_flat(value, {}))
+    header = tuple(dict.fromkeys(name for row in rows for name in row))
+    cells = [[row.get(name, "") for name in header] for row in rows]
+    return table_reader.Table(header or ("nothing",), lambda: enumerate(cells, 1))
+
+
+def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:
+    """Yield rows of texts; what stands around a row belongs to it."""
+    if isinstance(value, list):
+        for one in value:
+            yield from _flat(one, above)
+        return
+    if not isinstance(value, dict):
+        raise ValueError(f"{str(value)[:40]!r} stands where a holding should")
+    own = {
+        name: "" if one is None else str(one).strip()
+        for name, one in value.items()
+        if not isinstance(one, dict | list)
+    }
+    inner = {name: one for name, one in value.items() if isinstance(one, dict | list)}
+    if not inner:
+        yield {**above, **own}
+    elif titles := [name for name in own if _folded(name) in ("name", "id", "label")]:
+        own["account"] = own.get("account") or own.pop(titles[0])
+    for name, one in inner.items():
+        word = _folded(name).removesuffix("s")
+        here = {**above, **own}
+        if word in _WORDS and word not in ("position", "balance", "holding"):
+            here["kind"] = word
+            one = _by_asset(one)
+        elif word not in ("position", "balance", "holding", "account", "leg", "data", "result"):
+            here["account"] = name
+        yield from _flat(one, here)
+
+
+def _by_asset(value: Any) -> Any:
+    """Return {ETH: 30} as rows, and everything else as it is."""
+    if (
+        not isinstance(value, dict)
+        or not {_folded(name) for name in value}.isdisjoint([*_ASSETS, *_AMOUNTS])
+        or any(isinstance(one, dict | list) for one in value.values())
+    ):
+        return value
+    return [{"asset": asset, "amount": amount} for asset, amount in value.items()]

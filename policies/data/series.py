@@ -1,0 +1,401 @@
+"""Price series as people have them, as bars in order: exchanges' exports, spreadsheets, indices.
+
+    columns by name ─▶ times, prices ─▶ sorted, equal rows once ─▶ Series(market, bars, notes)
+
+    open high low close     bars: ccxt, Binance (without a header too), Coinbase, Yahoo
+    price, indexPrice …     one price a row: a bar goes from the price before to this one
+    openTick … closeTick    Uniswap v3 ticks of USDC and an 18-decimals coin
+    BTC-USD ETH-USD …       a column a market
+
+Whatever was mended is said in `notes`; what can be read in two ways, or is no price, is refused
+with its row. Prices are 10**-8 USD, times milliseconds.
+"""
+
+import re
+from array import array
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal, localcontext
+from functools import cache, partial
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from policies.data import table_reader
+from policies.data.initial_state import PRICE_UNIT
+from policies.data.market_names import is_market, market_in, market_named, market_told
+from policies.data.parsing import MARKS, day_first, decimal_mark, moment, number
+
+MAX_PRICE = 900_000
+"""USD: above it a leg's value no longer fits the columns of a backtest."""
+Rows = np.ndarray[Any, np.dtype[np.int64]]
+
+_TIMES = [
+    "unix",
+    "unixtime",
+    "unixtimestamp",
+    "timestamp",
+    "timestampms",
+    "opentime",
+    "time",
+    "datetime",
+    "date",
+    "gmttime",
+    "localtime",
+    "datum",
+    "zeit",
+    "zeitstempel",
+    "snappedat",
+    "day",
+]
+_NAMES: Mapping[str, Sequence[str]] = {
+    "open": ["open", "o", "openprice", "first", "eröffnung", "openusd"],
+    "low": ["low", "l", "lowprice", "tief", "lowusd"],
+    "high": ["high", "h", "highprice", "hoch", "highusd"],
+    "close": [
+        "close",
+        "c",
+        "closeprice",
+        "last",
+        "lastprice",
+        "schluss",
+        "schlusskurs",
+        "closeusd",
+        "price",
+        "indexprice",
+        "markprice",
+        "mid",
+        "midprice",
+        "priceusd",
+        "kurs",
+        "value",
+        "adjclose",
+    ],
+}
+_TICKS = {"open": "opentick", "low": "highesttick", "high": "lowesttick", "close": "closetick"}
+"""A higher tick is a lower price of the coin in USDC."""
+_MARKETS = ["symbol", "market", "pair", "ticker", "instrument", "coin", "productid"]
+
+
+@dataclass(frozen=True, slots=True)
+class Bar:
+    """One period of a series; prices in 10**-8 USD."""
+
+    at_ms: int
+    open: int
+    low: int
+    high: int
+    close: int
+
+
+@dataclass(frozen=True, slots=True)
+class Series:
+    """The bars of one market, oldest first.
+
+    Args:
+        market: its name.
+        rows: time, open, low, high and close of each.
+        notes: what was mended on the way.
+        straight: each goes from its open to its close, as no other price is known.
+    """
+
+    market: str
+    rows: Rows
+    notes: tuple[str, ...] = ()
+    straight: bool = False
+
+    def __iter__(self) -> Iterator[Bar]:
+        return (Bar(*row) for row in self.rows.tolist())
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """What a file leaves open and its owner says.
+
+    Args:
+        market: its name; of a file with several, the one to take.
+        decimal: `point` or `comma`.
+        dates: `day-first` or `month-first`.
+        skip_bad: leave rows out that have no price or time, instead of refusing the file.
+        timed: whether rows need a time.
+    """
+
+    market: str = ""
+    decimal: str = ""
+    dates: str = ""
+    skip_bad: bool = False
+    timed: bool = True
+
+
+_PLAIN = Reading()
+
+
+def _folded(name: str) -> str:
+    return re.sub(r"[\W_]", "", name.casefold())
+
+
+def _is_bare(cells: Sequence[str]) -> bool:
+    """Return whether a first line is already data: a time and four prices or more."""
+    if len(cells) < 5:
+        return False
+    try:
+        moment(cells[0], days_first=False)
+        return all(number(cell, ".") > 0 for cell in cells[1:5])
+    except ValueError:
+        return False
+
+
+def _is_header(cells: Sequence[str], line: int, *, timed: bool) -> bool:
+    names = {_folded(cell) for cell in cells}
+    if timed and len(names - {""}) < 2:
+        return False
+    priced = any(not names.isdisjoint(known) for known in (_NAMES["close"], {"closetick"}))
+    return priced or any(map(is_market, cells)) or (line == 1 and _is_bare(cells))
+
+
+MAX_TICK = 887_272
+"""Of Uniswap v3."""
+
+
+@cache
+def _tick_price(tick: int) -> int:
+    """Return the coin's price at a tick, which is below 0 where the coin is the pool's first."""
+    with localcontext() as context:
+        context.prec = 40
+        return int(Decimal("1.0001") ** -abs(tick) * 10**12 * PRICE_UNIT)
+
+
+@dataclass(frozen=True, slots=True)
+class _Layout:
+    """Which columns hold what: a time, sometimes its clock apart, a market's name, prices."""
+
+    time: int | None
+    clock: int | None
+    name: int | None
+    prices: tuple[tuple[str, tuple[int, ...]], ...]
+    """Per market ("" where a column names it) the columns of open, low, high, close, or of one."""
+    ticks: bool = False
+
+
+def _layout(header: Sequence[str]) -> _Layout:
+    if _is_bare(header):
+        return _Layout(0, None, None, (("", (1, 3, 2, 4)),))
+    folded = [_folded(name) for name in header]
+
+    def first(names: Sequence[str]) -> int | None:
+        return next((folded.index(name) for name in names if name in folded), None)
+
+    time = first(_TIMES)
+    if time is None and folded[0] in ("", "unnamed0", "index"):
+        time = 0
+    clock = folded.index("time") if "time" in folded and "date" in folded else None
+    if clock is not None and time is not None and folded[time] in ("date", "time"):
+        time = folded.index("date")
+    else:
+        clock = None
+    if "closetick" in folded:
+        ticks = tuple(folded.index(_TICKS[column]) for column in _NAMES if _TICKS[column] in folded)
+        return _Layout(time, clock, None, (("", ticks if len(ticks) == 4 else ticks[-1:]),), True)
+    found = [first(_NAMES[column]) for column in _NAMES]
+    if found[3] is not None:
+        whole = tuple(one for one in found if one is not None)
+        columns = whole if len(whole) == 4 else (found[3],)
+        return _Layout(time, clock, first(_MARKETS), (("", columns),))
+    apart: dict[str, int] = {}
+    for at, name in enumerate(header):
+        if is_market(name):
+            other = apart.setdefault(market_named(name), at)
+            if other != at:
+                raise ValueError(f"{header[other]} and {name} are one market; leave one column out")
+    if not apart:
+        raise ValueError(f"no column of prices among {', '.join(header)}; name one `price`")
+    return _Layout(time, clock, None, tuple((market, (at,)) for market, at in apart.items()))
+
+
+class _Bars:
+    """The bars of each market as they are read, five numbers a bar."""
+
+    def __init__(self) -> None:
+        self.found: dict[str, array[int]] = {}
+
+    def add(self, market: str, at_ms: int, prices: list[int]) -> None:
+        """Add a row; one price stands for all four."""
+        self.found.setdefault(market, array("q")).extend((at_ms, *(prices * (4 // len(prices)))))
+
+
+def read(path: Path, how: Reading = _PLAIN) -> tuple[Series, ...]:
+    """Return the series of a file, one per market, by name.
+
+    Raises:
+        OSError: the file cannot be read.
+        ValueError: it holds no series, or one that can be read in two ways; says where.
+    """
+    try:
+        return _read(path, how)
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from error
+
+
+def _read(path: Path, how: Reading) -> tuple[Series, ...]:
+    table = table_reader.read(path, partial(_is_header, timed=how.timed))
+    layout, header = _layout(table.header), table.header
+    if layout.time is None and how.timed:
+        raise ValueError(f"no column of times among {', '.join(header)}; name one `timestamp`")
+    columns = [at for _, places in layout.prices for at in places]
+    mark = MARKS.get(how.decimal) or decimal_mark(
+        ((line, row[at]) for line, row in table.rows() for at in columns if at < len(row)),
+        table.separator,
+    )
+    time = layout.time
+    days = how.dates == "day-first" or (
+        not how.dates
+        and time is not None
+        and day_first((line, row[time]) for line, row in table.rows() if time < len(row))
+    )
+    bars, skipped, sums = _Bars(), 0, 0
+    named: dict[str, str] = {}
+    rows = table.rows()
+    if _is_bare(header):
+        rows = chain([(table.line, header)], rows)
+    for line, row in rows:
+        if table_reader.is_sum(row):
+            sums += 1
+            continue
+        try:
+            if len(row) > len(header) and any(row[len(header) :]):
+                raise ValueError(f"{len(row)} cells under {len(header)} names")
+            at_ms = line if time is None else _time(row, layout, days)
+            for market, places in layout.prices:
+                if layout.name is not None:
+                    text = row[layout.name] if layout.name < len(row) else ""
+                    market = named.get(text) or named.setdefault(text, market_in(text, how.market))
+                prices = [_price(header, row, at, layout, mark) for at in places]
+                if layout.ticks:
+                    prices[1:3] = sorted(prices[1:3])
+                bars.add(market, at_ms, prices)
+        except ValueError as error:
+            if not how.skip_bad:
+                raise ValueError(f"row {line}: {error}; mend it, or pass --skip-bad") from None
+            skipped += 1
+    notes = [f"{sums} row of sums left out"] if sums else []
+    notes += [f"{skipped} rows without a price or time left out"] if skipped else []
+    return _of_market(
+        partial(market_told, path.name, table.titles),
+        how,
+        bars.found,
+        notes,
+        single=len(layout.prices[0][1]) == 1,
+        bare=_is_bare(header),
+    )
+
+
+def _time(row: Sequence[str], layout: _Layout, days: bool) -> int:
+    assert layout.time is not None
+    text = row[layout.time] if layout.time < len(row) else ""
+    if layout.clock is not None and layout.clock < len(row):
+        text = f"{text} {row[layout.clock]}"
+    try:
+        return moment(text, days)
+    except ValueError as error:
+        raise ValueError(f"its time {error}") from None
+
+
+def _price(header: Sequence[str], row: Sequence[str], at: int, layout: _Layout, mark: str) -> int:
+    text = row[at] if at < len(row) else ""
+    name = f"column {at + 1}" if _is_bare(header) else header[at]
+    try:
+        value = number(text, mark)
+    except ValueError as error:
+        raise ValueError(f"{name} {error}") from None
+    if layout.ticks:
+        price = _tick_price(int(value)) if abs(value) <= MAX_TICK else 0
+        if not 0 < price < MAX_PRICE * PRICE_UNIT:
+            raise ValueError(f"{name} is {text}, which is no tick of USDC and an 18-decimals coin")
+        return price
+    if not 0 < value < MAX_PRICE or value * PRICE_UNIT < 1:
+        raise ValueError(f"{name} is {text}; a price is above 0 and below {MAX_PRICE} USD")
+    return int(value * PRICE_UNIT)
+
+
+def _of_market(
+    told: Callable[[], str],
+    how: Reading,
+    found: Mapping[str, "array[int]"],
+    notes: list[str],
+    *,
+    single: bool,
+    bare: bool,
+) -> tuple[Series, ...]:
+    """Return the series in order of their markets, the wished one alone where one is named."""
+    wished = market_named(how.market) if how.market else ""
+    if not found:
+        raise ValueError("no row has a price")
+    if len(found) > 1 and wished:
+        if wished not in found:
+            raise ValueError(f"has no {wished}, but {', '.join(sorted(found))}")
+        found = {wished: found[wished]}
+    series = []
+    for market, flat in sorted(found.items()):
+        name = wished or market or told()
+        rows = np.frombuffer(flat, dtype=np.int64).reshape(-1, 5)
+        rows, more = _ordered(_in_order(rows) if bare else rows, single=single)
+        series.append(Series(name, rows, (*notes, *more), straight=single))
+    return tuple(series)
+
+
+def _in_order(rows: Rows) -> Rows:
+    """Return the bars of a file without a header, whichever of two orders its columns have.
+
+    Raises:
+        ValueError: open, high, low, close is as impossible as low, high, open, close.
+    """
+    for order in ([0, 1, 2, 3, 4], [0, 2, 1, 3, 4]):
+        bars = rows[:, order]
+        if np.all(bars[:, 2] <= bars[:, 1:].min(1)) and np.all(bars[:, 3] >= bars[:, 1:].max(1)):
+            return bars
+    raise ValueError("has no header, and its columns are in no known order; add a first row")
+
+
+def _ordered(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
+    """Return rows by time, equal ones once; single prices go from the one before to their own."""
+    notes = []
+    if np.any(np.diff(rows[:, 0]) < 0):
+        if rows[0, 0] > rows[-1, 0]:  # newest first, also among those of one time
+            rows = rows[::-1]
+        rows = rows[np.argsort(rows[:, 0], kind="stable")]
+        notes.append("rows put in the order of their times")
+    again = np.flatnonzero(np.all(rows[1:] == rows[:-1], axis=1)) + 1
+    if len(again):
+        rows = np.delete(rows, again, axis=0)
+        notes.append(f"{len(again)} doubled rows left out")
+    twice = np.flatnonzero(rows[1:, 0] == rows[:-1, 0])
+    if len(twice):
+        at, one, other = rows[twice[0], 0], rows[twice[0], 4], rows[twice[0] + 1, 4]
+        when = datetime.fromtimestamp(at / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
+        if not single:
+            raise ValueError(
+                f"two rows of {when} UTC close at {one / PRICE_UNIT:g} and {other / PRICE_UNIT:g};"
+                " is it a local time at the end of summer, or two markets in one file?"
+            )
+        last = np.append(rows[1:, 0] != rows[:-1, 0], True)
+        starts = np.append(0, np.flatnonzero(last)[:-1] + 1)
+        low, high = (one.reduceat(rows[:, 4], starts) for one in (np.minimum, np.maximum))
+        rows = rows[last].copy()
+        rows[:, 2], rows[:, 3] = low, high
+    if single:
+        rows = rows.copy()
+        rows[1:, 1] = rows[:-1, 4]
+        rows[:, 2] = np.minimum(rows[:, 2], rows[:, 1])
+        rows[:, 3] = np.maximum(rows[:, 3], rows[:, 1])
+    return rows, notes
+
+
+def usual_step(rows: Rows) -> int:
+    """Return how far apart rows usually are at most, in milliseconds: what is longer is a gap."""
+    return int(np.percentile(np.diff(rows[:, 0]), 90, method="lower")) if len(rows) > 1 else 0

@@ -1,0 +1,164 @@
+"""What a backtest may be run over, and the record behind it.
+
+    a record · a node's folder of them · any price file · the name of a day ─▶ one record
+
+Prices become a record in a folder of their own for as long as they are needed. Whoever needs no
+accounts takes the prices of one market out of it.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from keeper.common.units import symbol_text
+from policies.backtest.recorded import is_recorded
+from policies.backtest.trial import load
+from policies.data.accounts import Own, read_accounts
+from policies.data.convert import joined, write, write_ticks
+from policies.data.datasets import DAYS, series_of
+from policies.data.holdings import market_of
+from policies.data.initial_state import USDC
+from policies.data.series import Reading, read
+from policies.records.format import MAGIC, NOTES, OWN, RecordedMarket, Viewed, entries_in, head_of
+
+
+@dataclass(frozen=True, slots=True)
+class Opening:
+    """How prices become a record: accounts to open, the seed of their sizes, seconds a tick."""
+
+    accounts: int = 200
+    seed: int = 1
+    step_s: int = 10
+
+
+@contextmanager
+def as_record(
+    source: Path | str,
+    how: Reading | None = None,
+    opening: Opening | None = None,
+    data: Path | str = "",
+    accounts: int | Path | str = 0,
+) -> Iterator[Path]:
+    """Yield the path of a record: the source itself, or one made of its prices.
+
+    Args:
+        source: text that names a day is that day; a path is a file first.
+        how: what a price file leaves open, and a file of accounts.
+        opening: how its prices become a record.
+        data: the folder with the files of real days.
+        accounts: how many to open, or a file with one's own; 0: as `opening` or the record has it.
+
+    Raises:
+        OSError: the source cannot be read.
+        ValueError: it is neither a record nor a series, nor the name of a day, or has no use for
+            accounts.
+    """
+    own = own_or_count(accounts, how.decimal if how else "")
+    path = Path(source)
+    day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
+    if day is None and (path.is_dir() or (path.exists() and _is_record(path))):
+        if not own:
+            yield path
+            return
+        with TemporaryDirectory(prefix="flowkeeper-") as folder:
+            out = Path(folder) / path.name
+            _open_again(path, out, own)
+            yield out
+        return
+    with TemporaryDirectory(prefix="flowkeeper-") as folder:
+        out = Path(folder) / f"{path.name.partition('.')[0] or 'series'}.fkrec"
+        if day is not None:
+            opening = opening or Opening(day.accounts, day.seed, day.step_s)
+            series = [series_of(str(source), data)]
+        elif path.exists():
+            series = joined(read(path, how or Reading()))
+        else:
+            names = ", ".join(DAYS)
+            raise ValueError(f"there is no file {source}, and no scenario of that name ({names})")
+        opening = opening or Opening()
+        write(series, out, own or opening.accounts, opening.seed, opening.step_s * 1000, path.name)
+        yield out
+
+
+def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | Own:
+    """Return how many accounts are meant, or those of the file that is named.
+
+    Its fractions are written with a `decimal` point or comma.
+
+    Raises:
+        OSError: there is no such file.
+        ValueError: it holds no accounts, or the number is below 0.
+    """
+    count = str(accounts).strip()
+    if not count.removeprefix("-").isdecimal():
+        return read_accounts(Path(accounts), decimal)  # type: ignore[arg-type]
+    if int(count) < 0:
+        raise ValueError(f"{count} accounts cannot be opened")
+    return int(count)
+
+
+def notes_in(record: Path) -> tuple[str, ...]:
+    """Return what was mended in a record's prices and accounts."""
+    found = head_of(record).get(NOTES)
+    return tuple(map(str, found)) if isinstance(found, list) else ()
+
+
+def _open_again(record: Path, out: Path, accounts: int | Own) -> None:
+    """Write the ticks of a record again, with other accounts at its first prices."""
+    if record.is_dir() or is_recorded(record):
+        raise ValueError(f"{record}: a node recorded its accounts itself; others need prices")
+    _, market = load(record)
+    head = {key: value for key, value in head_of(record).items() if key not in (OWN, NOTES)}
+    write_ticks(market, out, accounts, {"seed": 1, **head})
+
+
+def _is_record(path: Path) -> bool:
+    with path.open("rb") as file:
+        return file.read(len(MAGIC)) == MAGIC
+
+
+def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]:
+    """Yield (unix seconds, price in 10**-8 USD) of one market of a record, by time.
+
+    A venue's record names assets as their tokens do: ETH is its WETH.
+
+    Raises:
+        RecordError: the record is damaged.
+        ValueError: it has no such market, or several and none is named.
+    """
+    wished = b""
+    last, prices = -1, dict[bytes, int]()
+    for entry in entries_in(record):
+        if isinstance(entry, RecordedMarket):
+            at_ms, prices = entry.at_ms, dict(entry.prices)
+        elif isinstance(entry, Viewed):
+            at_ms = entry.view.now_ms
+            prices = {price.market: price.price for price in entry.view.prices}
+        else:
+            continue
+        wished = wished or (_like(market, prices) if market else _only(prices))
+        if at_ms > last and prices.get(wished, 0) > 0:
+            last = at_ms
+            yield at_ms // 1000, prices[wished]
+    if last < 0:
+        raise ValueError(f"there are no prices of {market or 'a coin'}, but of {_names(prices)}")
+
+
+def _like(market: str, prices: Mapping[bytes, int]) -> bytes:
+    """Return the name under which a record has a market, or nothing where it has none."""
+    names = {symbol_text(price): price for price in prices}
+    same = (price for name, price in names.items() if market_of(name) == market_of(market))
+    return names.get(market) or next(same, b"")
+
+
+def _only(prices: Mapping[bytes, int]) -> bytes:
+    coins = [price for price in prices if price != USDC]
+    if len(coins) > 1:
+        raise ValueError(f"there are prices of {_names(prices)}; name one with --market")
+    return coins[0] if coins else b""
+
+
+def _names(prices: Mapping[bytes, int]) -> str:
+    return ", ".join(sorted(symbol_text(price) for price in prices if price != USDC)) or "none"

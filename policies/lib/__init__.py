@@ -1,0 +1,1 @@
+"""Calculations that the built-in policies share."""

@@ -1,0 +1,46 @@
+"""A view as a person reads it: names for padded ids, packed legs opened, everything by its name."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from keeper.common.units import symbol_text
+from policies.api import Account, MarketView, legs_of
+from policies.backtest.recorded import is_recorded
+from policies.backtest.simulators.market import World
+from policies.backtest.trial import load
+from policies.records.format import views_of
+
+
+def views_in(path: Path) -> Iterator[MarketView]:
+    """Yield the views of a node's record, or those that a record of prices makes untouched.
+
+    Raises:
+        RecordError: the record is damaged.
+    """
+    if is_recorded(path):
+        yield from views_of(path)
+        return
+    start, market = load(path)
+    world = World(start)
+    for tick in market:
+        yield world.tick(tick.at_ms, tick.prices)
+
+
+def readable(value: Any) -> Any:
+    """Return frames as plain data: ids of markets as their symbols, other bytes in hex."""
+    if isinstance(value, msgspec.Struct):
+        row = {name: readable(getattr(value, name)) for name in value.__struct_fields__}
+        if isinstance(value, Account):
+            row["legs"] = [readable(leg) for leg in legs_of(value)]
+        return row
+    if isinstance(value, (tuple, list)):
+        return [readable(one) for one in value]
+    if isinstance(value, bytes):
+        name = value.rstrip(b"\0")
+        if len(value) == 32 and name and name.isascii() and name.decode().isprintable():
+            return symbol_text(value)
+        return f"0x{value.hex()}"
+    return int(value) if isinstance(value, int) and not isinstance(value, bool) else value

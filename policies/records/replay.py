@@ -1,0 +1,318 @@
+"""Reading decisions back: why a task was bid on, and whether the policy would say so again.
+
+`explain` collects everything a record holds about one task and asks the policy the same question in
+a fresh child; `compare` follows a record that a node is writing and sets a policy that sends
+nothing beside the keeper that won.
+"""
+
+import hashlib
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from policies import api
+from policies.api import Act, Decision, MarketView
+from policies.backtest.recorded import need_decisions
+from policies.records.format import (
+    Awarded,
+    Decided,
+    Entry,
+    Received,
+    RecordedBid,
+    Sent,
+    Viewed,
+    decisions_bytes,
+    entries_in,
+    view_hash,
+)
+from policies.sandbox.process import Child, PolicyFault, PolicySpec
+
+PATIENCE_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Story:
+    """All a record says of one task."""
+
+    task: bytes
+    decisions: tuple[tuple[Decided, Decision], ...]
+    views: tuple[tuple[int, bytes], ...]
+    bids: tuple[RecordedBid, ...]
+    awards: tuple[Awarded, ...]
+    sent: tuple[Sent, ...]
+    received: tuple[Received, ...]
+
+
+def tasks_like(path: Path, prefix: bytes | str) -> list[bytes]:
+    """Return the tasks of a record whose hex starts with `prefix`."""
+    text = prefix.hex() if isinstance(prefix, bytes) else prefix.lower().removeprefix("0x")
+    found = {
+        decision.task
+        for entry in entries_in(path)
+        if isinstance(entry, Decided)
+        for decision in entry.decisions
+        if decision.task.hex().startswith(text)
+    }
+    return sorted(found)
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """One task of a record, in a line."""
+
+    task: bytes
+    desk: str
+    first_view: int
+    decisions: int
+    last: str
+    bid: int
+    price: int | None
+    """Of its award; None where it had none."""
+    realised: int | None
+
+
+def tasks_of(path: Path) -> list[Listed]:
+    """Return every task a record has a decision on, in the order they came up.
+
+    Raises:
+        RecordError: the record is damaged, or holds no decisions.
+    """
+    need_decisions(path)
+    found: dict[bytes, Listed] = {}
+    for entry in entries_in(path):
+        if isinstance(entry, Decided):
+            for decision in entry.decisions:
+                row = found.get(decision.task) or Listed(
+                    decision.task, entry.desk, entry.view, 0, "", 0, None, None
+                )
+                bid = decision.price if isinstance(decision, Act) else row.bid
+                found[decision.task] = replace(
+                    row, decisions=row.decisions + 1, last=sentence(decision), bid=bid
+                )
+        elif isinstance(entry, Awarded) and entry.task in found:
+            found[entry.task] = replace(found[entry.task], price=entry.price)
+        elif isinstance(entry, Received) and entry.task in found and entry.realised:
+            found[entry.task] = replace(found[entry.task], realised=entry.realised)
+    return list(found.values())
+
+
+def story_of(path: Path, task: bytes) -> Story:
+    """Return what a record holds about a task.
+
+    Raises:
+        RecordError: the record is damaged.
+    """
+    decisions: list[tuple[Decided, Decision]] = []
+    hashes: dict[tuple[str, int], bytes] = {}
+    bids, awards, sent, received = [], [], [], []
+    for entry in entries_in(path):
+        match entry:
+            case Viewed(view=view, desk=desk):
+                hashes[desk, view.view] = view_hash(view)
+            case Decided():
+                decisions.extend(
+                    (entry, decision) for decision in entry.decisions if decision.task == task
+                )
+            case RecordedBid() if entry.task == task:
+                bids.append(entry)
+            case Awarded() if entry.task == task:
+                awards.append(entry)
+            case Sent() if entry.task == task:
+                sent.append(entry)
+            case Received() if entry.task == task:
+                received.append(entry)
+            case _:
+                continue
+    views = tuple((one.view, hashes.get((one.desk, one.view), b"")) for one, _ in decisions)
+    return Story(
+        task, tuple(decisions), views, tuple(bids), tuple(awards), tuple(sent), tuple(received)
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A decision that a second run made otherwise."""
+
+    view: int
+    task: bytes
+    then: str
+    now: str
+
+
+MAX_CHANGES = 100
+"""Changes told one by one; all views that differ are counted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """How a second run of the same policy over the same views went.
+
+    `digest` hashes every decision of the second run: equal digests are equal decisions.
+    """
+
+    views: int
+    different: tuple[int, ...]
+    digest: str = ""
+    changes: tuple[Change, ...] = ()
+
+
+def sentence(decision: Decision | None) -> str:
+    """Return a decision in words, its reason last."""
+    match decision:
+        case None:
+            return "nothing"
+        case Act():
+            return f"bid {decision.price / 10**6:,.2f} USD: {decision.why}"
+        case api.Defer():
+            return f"wait until {decision.until_ms}: {decision.why}"
+        case _:
+            return f"left it: {decision.why}"
+
+
+def _changes(view: int, then: tuple[Decision, ...], now: tuple[Decision, ...]) -> Iterator[Change]:
+    before, after = {bid.task: bid for bid in then}, {bid.task: bid for bid in now}
+    for task in sorted(before.keys() | after.keys()):
+        old, new = before.get(task), after.get(task)
+        if old == new:
+            continue
+        words = sentence(old), sentence(new)
+        if words[0] == words[1]:
+            names = [
+                name
+                for name in getattr(old, "__struct_fields__", ())
+                if getattr(old, name) != getattr(new, name, None)
+            ]
+            words = words[0], f"the same, with another {' and '.join(names)}"
+        yield Change(view, task, *words)
+    if before == after:
+        yield Change(view, b"", "the same decisions", "in another order")
+
+
+def decider_of(path: Path, desk: str = "") -> str:
+    """Return the name of the policy that decided first in a record.
+
+    Raises:
+        RecordError: the record is damaged, or holds no decisions of a node.
+    """
+    need_decisions(path)
+    names = (
+        entry.policy
+        for entry in entries_in(path)
+        if isinstance(entry, Decided) and entry.desk == desk
+    )
+    return next(names, "liquidation")
+
+
+async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | None = None) -> Replay:
+    """Return whether a policy decides on a record's views as it did.
+
+    Views that the fall-back answered are not shown: the policy never saw them, nor did its state.
+    Changes are told of all tasks, or of the one that is named.
+
+    Raises:
+        PolicyFault: it broke its contract.
+        RecordError: the record is damaged.
+    """
+    need_decisions(path)
+    different: list[int] = []
+    changes: list[Change] = []
+    digest, count = hashlib.blake2b(digest_size=16), 0
+    async with _Asker(spec) as asker:
+        view: MarketView | None = None
+        for entry in entries_in(path):
+            if isinstance(entry, Viewed) and entry.desk == desk:
+                view = entry.view
+                asker.carry(entry.state)
+            elif isinstance(entry, Decided) and entry.desk == desk and view is not None:
+                if entry.view != view.view or entry.source == "fallback":
+                    continue
+                decisions = await asker.ask(view)
+                answer = decisions_bytes(decisions)
+                digest.update(answer)
+                count += 1
+                if answer != decisions_bytes(entry.decisions):
+                    different.append(view.view)
+                    changed = _changes(view.view, entry.decisions, decisions)
+                    changes += (one for one in changed if task in (None, one.task))
+                    del changes[MAX_CHANGES:]
+    return Replay(count, tuple(different), digest.hexdigest(), tuple(changes))
+
+
+@dataclass(frozen=True, slots=True)
+class Shadow:
+    """What a policy would have bid on tasks that were awarded."""
+
+    views: int
+    bids: int
+    awarded: int
+    would_win: int
+    would_lose: int
+    unseen: int
+    profit: int
+
+
+async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
+    """Return how a policy that sends nothing does beside the real winners of the network's tasks.
+
+    Its state is its own: what the record says was carried is that of the policy that decided.
+
+    Raises:
+        PolicyFault: it broke its contract.
+    """
+    best: dict[bytes, Act] = {}
+    views = awarded = win = lose = unseen = profit = 0
+    async with _Asker(spec) as asker:
+        for entry in entries:
+            if isinstance(entry, Viewed) and not entry.desk:
+                views += 1
+                for decision in await asker.ask(entry.view):
+                    if isinstance(decision, Act):
+                        best[decision.task] = decision
+            elif isinstance(entry, Awarded):
+                awarded += 1
+                act = best.get(entry.task)
+                if act is None:
+                    unseen += 1
+                elif act.price > entry.price:
+                    win += 1
+                    profit += act.profit - entry.price
+                else:
+                    lose += 1
+    return Shadow(views, len(best), awarded, win, lose, unseen, profit)
+
+
+class _Asker:
+    """A child that is asked one view after the other, with its state carried along."""
+
+    def __init__(self, spec: PolicySpec) -> None:
+        self._spec, self._state = spec, b""
+        self._encode = api.encoder().encode
+        self._child: Child | None = None
+
+    async def __aenter__(self) -> "_Asker":
+        self._child = await Child.open(self._spec, self._spec.mem_mb or 512, PATIENCE_S, quiet=True)
+        return self
+
+    async def __aexit__(self, *_: Any) -> None:
+        if self._child is not None:
+            await self._child.close()
+
+    def carry(self, state: bytes | None) -> None:
+        """Take over the state that the record says was carried into the next view."""
+        self._state = self._state if state is None else state
+
+    async def ask(self, view: MarketView) -> tuple[Decision, ...]:
+        """Return the decisions on a view."""
+        assert self._child is not None
+        try:
+            with trio.fail_after(PATIENCE_S):
+                answer = await self._child.ask(
+                    self._encode(api.Request(view, self._state)), view.view
+                )
+        except trio.TooSlowError:
+            raise PolicyFault("slow", f"no answer within {PATIENCE_S:g} s") from None
+        self._state = answer.state
+        return answer.decisions

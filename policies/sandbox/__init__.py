@@ -1,0 +1,1 @@
+"""Discover policies and run each one in a restricted child process."""

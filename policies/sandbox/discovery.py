@@ -1,0 +1,200 @@
+"""Finding policies: names from the entry-point group, or a path; no plug-in code runs here.
+
+    [project.entry-points."keeper.policies"]
+    half_close = "acme_policies.half:HalfClose"
+
+What a policy says of itself (its manifest) is asked in a child process with the worker's limits, so
+even `list` and `schema` never import a stranger's code into this one.
+"""
+
+import contextlib
+import importlib.util
+import json
+import subprocess
+import sys
+import tomllib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from importlib.machinery import PathFinder
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Any
+
+from keeper.common.files import any_figure, json_of, read_text
+from policies.sandbox.process import PolicyFault, PolicySpec, search_path
+
+GROUP = "keeper.policies"
+DESCRIBE_S = 20.0
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """One installed policy."""
+
+    name: str
+    target: str
+    distribution: str
+    version: str
+
+
+def installed() -> tuple[Found, ...]:
+    """Return the installed policies by name, without importing any."""
+    found = []
+    for point in entry_points(group=GROUP):
+        dist = point.dist
+        found.append(
+            Found(
+                point.name,
+                point.value,
+                dist.name if dist is not None else "",
+                dist.version if dist is not None else "",
+            )
+        )
+    return tuple(sorted(found, key=lambda one: one.name))
+
+
+def resolve(name: str) -> tuple[str, str]:
+    """Return (name, target) of an installed name, a `module:Class` or a `path.py:Class`.
+
+    Raises:
+        LookupError: nothing of that name is installed, and it is not a path.
+    """
+    place, colon, kind = name.rpartition(":")
+    if colon and place.endswith(".py"):
+        path = Path(place).resolve()
+        if not path.is_file():
+            raise LookupError(f"there is no file {path}")
+        return kind.lower(), f"{path}:{kind}"
+    if colon:
+        return kind.lower(), name
+    if name.endswith(".py"):
+        raise LookupError(f"name the class in it, too: {name}:Class")
+    known = {finding.name: finding.target for finding in installed()}
+    if name not in known:
+        raise LookupError(
+            f"no policy {name!r} is installed (known: {', '.join(known)});"
+            " give a name, module:Class or path/to/file.py:Class"
+        )
+    return name, known[name]
+
+
+def source_of(target: str) -> Path | None:
+    """Return the file of a target without importing it."""
+    place = target.rpartition(":")[0]
+    if place.endswith(".py"):
+        return Path(place)
+    names = place.split(".")
+    spec = importlib.util.find_spec(names[0])
+    for depth in range(2, len(names) + 1):  # find_spec would import the packages above
+        if spec is None or spec.submodule_search_locations is None:
+            return None
+        spec = PathFinder.find_spec(".".join(names[:depth]), spec.submodule_search_locations)
+    return Path(spec.origin) if spec is not None and spec.origin else None
+
+
+def spec_of(
+    name: str, config: Mapping[str, Any] | None = None, budget_ms: int = 0, mem_mb: int = 0
+) -> PolicySpec:
+    """Return the spec of a policy by name or path.
+
+    `name@close_most=true,min_profit=0` and `name@FILE` set what `config` does not.
+
+    Raises:
+        LookupError: there is none.
+        OSError: a file of settings cannot be read.
+        ValueError: its settings are none.
+    """
+    plain, own = with_settings(name)
+    label, target = resolve(plain)
+    label += name[len(plain) :]
+    return PolicySpec(label, target, {**own, **(config or {})}, budget_ms, mem_mb)
+
+
+def with_settings(name: str) -> tuple[str, dict[str, Any]]:
+    """Return a policy's name and the settings written behind it.
+
+    Raises:
+        OSError: a file of settings cannot be read.
+        ValueError: they are none.
+    """
+    plain, _, text = name.rpartition("@")
+    if plain and text.endswith((".json", ".toml")):
+        return plain, read_settings(Path(text))
+    if not plain or "=" not in text:
+        return name, {}
+    pairs = (part.partition("=") for part in text.split(","))
+    return plain, {key.strip(): value_of(value) for key, _, value in pairs}
+
+
+def value_of(text: str) -> Any:
+    """Return a setting as it is typed: a number, true, false, a list, else text."""
+    text = text.strip()
+    with contextlib.suppress(ValueError):
+        return int(text)
+    try:
+        return json.loads(text)
+    except ValueError:
+        return text
+
+
+def read_settings(path: Path) -> dict[str, Any]:
+    """Return the settings of a policy from a JSON or TOML file.
+
+    Raises:
+        OSError: it cannot be read.
+        ValueError: it is neither.
+    """
+    try:
+        text = read_text(path)
+        if not text.strip():
+            raise ValueError("the file is empty")
+        is_json = text.lstrip()[0] == "{" or path.suffix.lower() == ".json"
+        found = json_of(text, any_figure) if is_json else tomllib.loads(text)
+    except ValueError as error:
+        raise ValueError(f"{path}: no settings in JSON or TOML: {error}") from error
+    if not isinstance(found, dict):
+        raise ValueError(f"{path}: settings are names with values, not a list")
+    return found
+
+
+_DESCRIBE = (
+    "import sys,os;sys.path[:]=sys.argv[1].split(os.pathsep);"
+    "from policies.sandbox.worker import describe;describe(sys.argv[2])"
+)
+
+
+def describe(target: str) -> dict[str, Any]:
+    """Return what a policy says of itself: manifest and the JSON schema of its configuration.
+
+    Raises:
+        PolicyFault: it cannot be loaded.
+    """
+    try:
+        done = subprocess.run(  # noqa: S603  our own interpreter; the target is an argument
+            [sys.executable, "-S", "-s", "-P", "-B", "-c", _DESCRIBE, search_path(target), target],
+            capture_output=True,
+            env={"PYTHONHASHSEED": "0"},
+            timeout=DESCRIBE_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise PolicyFault("boot", f"did not load within {DESCRIBE_S:g} s") from None
+    if done.returncode:
+        last = done.stderr.decode(errors="replace").strip().splitlines()[-1:]
+        raise PolicyFault("boot", last[0] if last else f"exit status {done.returncode}")
+    found: dict[str, Any] = json.loads(done.stdout)
+    return found
+
+
+def fields_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a configuration schema's fields: name → default, range, description, updatable."""
+    found: Mapping[str, Any] = body_of(schema).get("properties", {})
+    return found
+
+
+def body_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the object a schema describes, behind its reference."""
+    if "$ref" not in schema:
+        return schema
+    found: Mapping[str, Any] = schema["$defs"][schema["$ref"].rpartition("/")[2]]
+    return found
