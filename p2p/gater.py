@@ -31,9 +31,9 @@ from p2p.scoring import (
     Ignore,
     PeerScore,
     PeerStanding,
+    RateLimiter,
     Reject,
     Scores,
-    TokenBucket,
     Verdict,
 )
 
@@ -61,7 +61,7 @@ CATCH_UP_S = 10.0
 """How long after that we work off what piled up; nobody pays for its rate until then."""
 
 
-class ScoreBook(Protocol):
+class ScoreStore(Protocol):
     """Where scores survive a restart."""
 
     def load(self) -> tuple[PeerScore, ...]:
@@ -77,10 +77,10 @@ class ScoreBook(Protocol):
 class PeerTraffic:
     """What we count about one peer."""
 
-    frames: TokenBucket
-    bytes: TokenBucket
-    requests: TokenBucket
-    connects: TokenBucket
+    frames: RateLimiter
+    bytes: RateLimiter
+    requests: RateLimiter
+    connects: RateLimiter
     connected: bool = False
     round_trip_s: float | None = None
     least_round_trip_s: float | None = None
@@ -105,7 +105,7 @@ class Gate:
         metrics: Metrics,
         clock: Callable[[], float],
         cut: Callable[[bytes, Reason], None],
-        book: ScoreBook | None = None,
+        book: ScoreStore | None = None,
     ) -> None:
         """Create a gate.
 
@@ -374,10 +374,10 @@ class Gate:
             self._forget_strangers()
             limits = self.limits
             found = self._traffic[peer] = PeerTraffic(
-                TokenBucket(limits.frames_per_s, limits.frames_burst),
-                TokenBucket(limits.bytes_per_s, limits.bytes_burst),
-                TokenBucket(limits.requests_per_s, limits.requests_burst),
-                TokenBucket(limits.connects_per_s, limits.connects_burst),
+                RateLimiter(limits.frames_per_s, limits.frames_burst),
+                RateLimiter(limits.bytes_per_s, limits.bytes_burst),
+                RateLimiter(limits.requests_per_s, limits.requests_burst),
+                RateLimiter(limits.connects_per_s, limits.connects_burst),
             )
         return found
 

@@ -20,7 +20,7 @@ from keeper.common.units import Instant
 from p2p.scoring import PeerStanding, Verdict
 
 
-class Road(StrEnum):
+class StreamProtocol(StrEnum):
     """Protocol ids of direct streams; the number at the end is the wire version."""
 
     CONSENSUS = "/flowkeeper/consensus/1"
@@ -175,7 +175,7 @@ class Network(Protocol):
         """
         ...
 
-    async def request(self, peer: bytes, road: Road, frame: bytes) -> bytes:
+    async def request(self, peer: bytes, road: StreamProtocol, frame: bytes) -> bytes:
         """Return a peer's answer; the deadline is the caller's cancel scope.
 
         Raises:
@@ -183,7 +183,7 @@ class Network(Protocol):
         """
         ...
 
-    def serve(self, road: Road, handler: Handler) -> None:
+    def serve(self, road: StreamProtocol, handler: Handler) -> None:
         """Answer requests of a road; size, rate and concurrency limits apply before `handler`."""
         ...
 

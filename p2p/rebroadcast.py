@@ -32,7 +32,7 @@ Fact = tuple[Kind | None, int, bytes]
 """What can be known: a certificate by its kind, or a block (None), of a view."""
 
 
-class Echoes:
+class Rebroadcaster:
     """Holds echoes back and drops what turns out to be known; pure, driven by a service.
 
     `now` is any clock that is never set back.

@@ -95,7 +95,7 @@ class PeerStanding(StrEnum):
 
 
 @dataclass(slots=True)
-class TokenBucket:
+class RateLimiter:
     """`rate` tokens a second up to `burst`; starts full."""
 
     rate: float

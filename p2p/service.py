@@ -19,7 +19,7 @@ import trio
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
     Broadcast,
     Effect,
@@ -33,8 +33,8 @@ from p2p.consensus.effects import (
 )
 from p2p.consensus.wal import VoteLog, must_last
 from p2p.identity import peer_id_text
-from p2p.port import Inbound, Network, Road, Topic
-from p2p.rebroadcast import NEAR_S, Echoes
+from p2p.port import Inbound, Network, StreamProtocol, Topic
+from p2p.rebroadcast import NEAR_S, Rebroadcaster
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.types import (
     Certificate,
@@ -101,8 +101,8 @@ def epoch_of(message: Message) -> int | None:
             return message.epoch
 
 
-class AgreementService:
-    """Runs one `Agreement` on a `Network` and hands other frames to whoever takes them.
+class ConsensusService:
+    """Runs one `Consensus` on a `Network` and hands other frames to whoever takes them.
 
     Invariants: effects are performed in order, and nothing is sent before what precedes it is
     durable; only this task calls the core.
@@ -110,7 +110,7 @@ class AgreementService:
 
     def __init__(
         self,
-        core: Agreement,
+        core: Consensus,
         network: Network,
         log: VoteLog,
         tell: Callable[[Effect], None],
@@ -139,7 +139,7 @@ class AgreementService:
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
-        self._echoes = Echoes(
+        self._echoes = Rebroadcaster(
             core.committee, core.me, lambda member: self._is_near(members[member].peer_id)
         )
         self._firsts: OrderedDict[tuple[int, int], float] = OrderedDict()
@@ -202,7 +202,7 @@ class AgreementService:
     def _taken(self, item: Inbound) -> Sequence[Effect]:
         try:
             match item.road:
-                case Road.CONSENSUS:
+                case StreamProtocol.CONSENSUS:
                     return self._on_link(item)
                 case Topic.OBSERVATIONS:  # as members of the first releases say it
                     return self._on_observation(item, decode(item.frame, peer_id_text(item.peer)))

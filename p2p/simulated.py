@@ -20,14 +20,14 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from p2p.gater import Gate, ScoreBook
+from p2p.gater import Gate, ScoreStore
 from p2p.identity import peer_id_of, peer_id_text
-from p2p.port import Handler, Limits, PeerView, Road, Role, Topic, check_size
+from p2p.port import Handler, Limits, PeerView, Role, StreamProtocol, Topic, check_size
 from p2p.scoring import Reject, Verdict
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class LinkFaults:
     """What the world does to messages. Seconds and probabilities."""
 
     delay_s: tuple[float, float] = (0.02, 0.08)
@@ -37,16 +37,16 @@ class Weather:
     """Probability that a message takes ten times its delay, so later ones overtake it."""
 
 
-class World:
+class SimulatedWire:
     """The air between simulated nodes.
 
     Invariants: every choice comes from one seeded stream in the order of calls; delivery happens
     only while the receiver runs.
     """
 
-    def __init__(self, seed: int, weather: Weather | None = None) -> None:
+    def __init__(self, seed: int, weather: LinkFaults | None = None) -> None:
         self._random = random.Random(seed)
-        self.weather = weather or Weather()
+        self.weather = weather or LinkFaults()
         self._nodes: dict[bytes, SimulatedNetwork] = {}
         self._sides: tuple[frozenset[bytes], ...] = ()
         self._count = 0
@@ -121,15 +121,15 @@ class World:
 
 
 class SimulatedNetwork:
-    """Implements `p2p.port.Network` in a `World`."""
+    """Implements `p2p.port.Network` in a `SimulatedWire`."""
 
     def __init__(
         self,
-        world: World,
+        world: SimulatedWire,
         seed: bytes,
         limits: Limits | None = None,
         metrics: Metrics | None = None,
-        book: ScoreBook | None = None,
+        book: ScoreStore | None = None,
     ) -> None:
         """Create a node of the world; it takes part while `run` runs.
 
@@ -152,7 +152,7 @@ class SimulatedNetwork:
             book,
         )
         self.inbox = self.gate.inbox
-        self._handlers: dict[Road, Handler] = {}
+        self._handlers: dict[StreamProtocol, Handler] = {}
         self._answers: trio.MemorySendChannel[Callable[[], Any]] | None = None
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -212,7 +212,11 @@ class SimulatedNetwork:
             node.gate.report(self.me, node.gate.not_a_member(self.me))
             return
         node.gate.take(
-            self.me, Road.CONSENSUS, frame, Instant(trio.current_time()), node.limits.frame_bytes
+            self.me,
+            StreamProtocol.CONSENSUS,
+            frame,
+            Instant(trio.current_time()),
+            node.limits.frame_bytes,
         )
 
     def admitted(self, peer: bytes) -> bool:
@@ -223,7 +227,7 @@ class SimulatedNetwork:
         self.gate.connected(peer, reason is None)
         return reason is None
 
-    async def request(self, peer: bytes, road: Road, frame: bytes) -> bytes:
+    async def request(self, peer: bytes, road: StreamProtocol, frame: bytes) -> bytes:
         """Return a peer's answer; a lost question or answer waits for the caller's deadline."""
         node = self._world.node(peer)
         if node is None or not self._world.hears(self.me, peer) or not node.admitted(self.me):
@@ -247,7 +251,11 @@ class SimulatedNetwork:
         return answer
 
     def ask(
-        self, peer: bytes, road: Road, frame: bytes, back: Callable[[bytes | RemoteFault], None]
+        self,
+        peer: bytes,
+        road: StreamProtocol,
+        frame: bytes,
+        back: Callable[[bytes | RemoteFault], None],
     ) -> None:
         """Answer a question that arrived, through the air."""
         handler = self._handlers.get(road)
@@ -280,7 +288,7 @@ class SimulatedNetwork:
             except trio.WouldBlock:
                 reply(refused)
 
-    def serve(self, road: Road, handler: Handler) -> None:
+    def serve(self, road: StreamProtocol, handler: Handler) -> None:
         """Answer requests of a road."""
         self._handlers[road] = handler
 

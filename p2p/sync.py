@@ -21,7 +21,7 @@ from p2p.consensus.signing import Ecdsa
 from p2p.consensus.voting import verify_certificate
 from p2p.consensus.wal import Final, VoteLog
 from p2p.identity import peer_id_text
-from p2p.port import Inbound, Network, Road, Role, Topic
+from p2p.port import Inbound, Network, Role, StreamProtocol, Topic
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.service import Take
 from p2p.types import Certificate, Committee, History, Kind, Need, Sync
@@ -42,8 +42,8 @@ class HistoryServer:
 
     def attach(self, network: Network) -> None:
         """Answer on a network from now on."""
-        network.serve(Road.SYNC, self.sync)
-        network.serve(Road.NEED, self.need)
+        network.serve(StreamProtocol.SYNC, self.sync)
+        network.serve(StreamProtocol.NEED, self.need)
 
     def sync(self, peer: bytes, frame: bytes) -> bytes:
         """Return an encoded `History`, or nothing if there is none after that view.
@@ -122,7 +122,7 @@ class Follower:
                 return self._on_certificate(item)
             if item.road == Topic.SEALS and self._seals is not None:
                 return self._seals(item.peer, item.frame)
-            if item.road == Road.CONSENSUS and self._links is not None:
+            if item.road == StreamProtocol.CONSENSUS and self._links is not None:
                 return self._links(item.peer, item.frame)
         except RemoteFault as fault:
             return Reject(fault.reason)
@@ -164,7 +164,7 @@ class Follower:
         try:
             question = Sync(self.committee.epoch, self.view)
             with trio.fail_after(PATIENCE_S):
-                raw = await self._network.request(peer, Road.SYNC, encode(question))
+                raw = await self._network.request(peer, StreamProtocol.SYNC, encode(question))
             if not raw:
                 return False
             return self._adopt(peer, decode(raw, peer_id_text(peer)))

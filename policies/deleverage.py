@@ -29,7 +29,7 @@ from policies.api import (
     legs_of,
 )
 from policies.lib import sizing
-from policies.lib.view_index import Books
+from policies.lib.view_index import ViewIndex
 
 
 class DeleverageConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -80,7 +80,7 @@ class Deleverage:
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per trusted account that is below the start."""
-        books = Books(view)
+        books = ViewIndex(view)
         found: list[Decision] = [
             self._reduce(books, account)
             for account in sorted(view.accounts, key=lambda one: one.account)
@@ -89,7 +89,7 @@ class Deleverage:
         ]
         return found, state
 
-    def _reduce(self, books: Books, account: Account) -> Decision:
+    def _reduce(self, books: ViewIndex, account: Account) -> Decision:
         task = task_of(account.account)
         legs = [leg for leg in legs_of(account) if leg.kind == PERP and leg.size]
         if not legs:
@@ -131,6 +131,6 @@ class Deleverage:
         return Act(task, 0, Wide(size), 5_000, why, 0, tuple(steps))
 
 
-def _notional(books: Books, leg: Leg) -> int:
+def _notional(books: ViewIndex, leg: Leg) -> int:
     price = books.prices[leg.market]
     return sizing.value_ceil(abs(leg.size), price.price, price.decimals)

@@ -31,7 +31,7 @@ from policies.api import (
     legs_of,
 )
 from policies.lib import sizing
-from policies.lib.view_index import INCREASE, REDUCE, Books
+from policies.lib.view_index import INCREASE, REDUCE, ViewIndex
 
 USD = 10**6
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
@@ -87,7 +87,7 @@ class HedgingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max_age_ms: Annotated[int, _number("Oldest price to act on, in milliseconds.")] = 60_000
 
 
-class Choice(msgspec.Struct, frozen=True):
+class HedgeOption(msgspec.Struct, frozen=True):
     """A trade that could be made at a venue: at most so much, at such a cost."""
 
     venue: Venue
@@ -184,14 +184,14 @@ class Hedging:
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return a decision per coin that some venue trades; it keeps no state."""
-        books, held = Books(view), Exposure(view, self._accounts, self.config.inventory)
+        books, held = ViewIndex(view), Exposure(view, self._accounts, self.config.inventory)
         coins: dict[bytes, list[Venue]] = {}
         for venue in view.venues:
             price = books.prices.get(venue.market)
             coins.setdefault(coin_of(price) if price else venue.market, []).append(venue)
         return [self._coin(books, held, coin, coins[coin]) for coin in sorted(coins)], state
 
-    def _coin(self, books: Books, held: Exposure, coin: bytes, venues: list[Venue]) -> Decision:
+    def _coin(self, books: ViewIndex, held: Exposure, coin: bytes, venues: list[Venue]) -> Decision:
         """Return what to trade of a coin, or why nothing."""
         config, task, name = self.config, task_of(coin), symbol_text(coin)
         fault = books.price_fault(
@@ -223,10 +223,10 @@ class Hedging:
         return Act(task, 0, Wide(size), 60_000, why, 0, tuple(steps))
 
     def _choices(
-        self, books: Books, held: Exposure, venues: list[Venue], side: int, need: int
-    ) -> tuple[list[Choice], list[str]]:
+        self, books: ViewIndex, held: Exposure, venues: list[Venue], side: int, need: int
+    ) -> tuple[list[HedgeOption], list[str]]:
         """Return the trades that are possible, the best first, and what forbids the others."""
-        found, faults = list[Choice](), list[str]()
+        found, faults = list[HedgeOption](), list[str]()
         sizes = [held.size_at(venue) for venue in venues]
         longs, shorts = (sum(max(0, way * size) for size in sizes) for way in (1, -1))
         basis = 0 < max(longs, shorts) <= BASIS * min(longs, shorts)
@@ -247,7 +247,7 @@ class Hedging:
 
     def _choice(
         self,
-        books: Books,
+        books: ViewIndex,
         held: Exposure,
         venue: Venue,
         size: int,
@@ -255,7 +255,7 @@ class Hedging:
         need: int,
         *,
         twice: bool,
-    ) -> Choice | str:
+    ) -> HedgeOption | str:
         """Return what could be traded at a venue and what it costs, or why nothing.
 
         The fee counts `twice` where a trade is to be undone one day: a basis that is left, or a
@@ -291,9 +291,9 @@ class Hedging:
         cost += ceil_div(config.waiting_ppm * venue.latency_ms, HOUR_MS)
         if cost > config.max_cost_ppm:
             return f"it costs {cost} ppm"
-        return Choice(venue, closes, most, cost)
+        return HedgeOption(venue, closes, most, cost)
 
-    def _impact(self, books: Books, venue: Venue, size: int) -> int | None:
+    def _impact(self, books: ViewIndex, venue: Venue, size: int) -> int | None:
         """Return how far a trade moves the price, ppm; a venue without a curve trades at one."""
         curves = [
             depth
@@ -303,7 +303,9 @@ class Hedging:
         return sizing.impact_ppm(curves[0].points, size) if curves else 0
 
 
-def _step(number: int, choice: Choice, held: Exposure, worth: int, side: int) -> PlanStep | None:
+def _step(
+    number: int, choice: HedgeOption, held: Exposure, worth: int, side: int
+) -> PlanStep | None:
     """Return the step of a trade, or nothing where it is less than one unit."""
     venue, price = choice.venue, held.prices[choice.venue.market]
     size = sizing.size_within(worth, price.price, price.decimals)
@@ -322,7 +324,7 @@ def _step(number: int, choice: Choice, held: Exposure, worth: int, side: int) ->
     )
 
 
-def _said(choice: Choice, worth: int, side: int) -> str:
+def _said(choice: HedgeOption, worth: int, side: int) -> str:
     """Return a trade in words, with what its cost is made of."""
     venue = choice.venue
     does = "close" if choice.closes else "open"

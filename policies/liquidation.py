@@ -17,8 +17,8 @@ import msgspec
 
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, Decision, Kind, Manifest, MarketView, Skip, Task, Wide
-from policies.lib.offers import Limits, Offer, best_offer
-from policies.lib.view_index import Books, is_lending
+from policies.lib.offers import CloseOffer, OfferLimits, best_offer
+from policies.lib.view_index import ViewIndex, is_lending
 
 _LIVE = {"updatable": True}
 
@@ -104,7 +104,7 @@ class Liquidation:
         """Return one decision per distinct open task, most urgent first."""
         if not view.tasks:
             return (), state
-        books = Books(view)
+        books = ViewIndex(view)
         spending = Spending(state, view.now_ms - self.config.window_ms, view.bond_free)
         tasks = {task.task: task for task in view.tasks}
         decisions = [
@@ -113,7 +113,7 @@ class Liquidation:
         ]
         return decisions, spending.pack()
 
-    def _decide(self, books: Books, task: Task, spending: Spending) -> Decision:
+    def _decide(self, books: ViewIndex, task: Task, spending: Spending) -> Decision:
         offer = self._offer(books, task, spending)
         if isinstance(offer, str):
             return Skip(task.task, offer)
@@ -138,7 +138,7 @@ class Liquidation:
         why = f"{offer.how}; profit {profit} µUSD before the price"
         return Act(task.task, price, Wide(offer.size), self.config.ttl_ms, why, profit, offer.steps)
 
-    def _offer(self, books: Books, task: Task, spending: Spending) -> Offer | str:
+    def _offer(self, books: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:
         """Return the best offer, or the first guard that refuses."""
         account = books.accounts.get(task.account)
         if account is None:
@@ -159,7 +159,7 @@ class Liquidation:
         if is_lending(task):
             spent = spending.funds.get((task.chain, task.market), 0)
             funds = books.free(task.chain, task.market) - spent
-        limits = Limits(
+        limits = OfferLimits(
             self.config.target_ppm,
             self.config.max_impact_ppm,
             room,
@@ -169,7 +169,7 @@ class Liquidation:
         return best_offer(books, task, account, legs, limits)
 
 
-def urgency(books: Books, task: Task) -> tuple[int, bytes]:
+def urgency(books: ViewIndex, task: Task) -> tuple[int, bytes]:
     """Return the sort key of a task: largest requirement first, then its id."""
     account = books.accounts.get(task.account)
     return (0 if account is None else -account.mmr, task.task)

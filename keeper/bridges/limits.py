@@ -57,7 +57,7 @@ class Quoted:
 
 
 @dataclass(frozen=True, slots=True)
-class Price:
+class AssetPrice:
     """10**-8 USD for a whole unit of an asset of so many decimals."""
 
     price: int
@@ -90,7 +90,7 @@ class Board:
     now_ms: int
     available: Mapping[Place, int]
     quotes: Mapping[tuple[bytes, Crossing], Quoted]
-    prices: Mapping[bytes, Price]
+    prices: Mapping[bytes, AssetPrice]
     known: Sequence[Shipment]
     leaving: Collection[ChainId]
     stopped: Callable[[Quoted], bool]
@@ -172,7 +172,7 @@ def _lane(board: Board, task: bytes, steps: Sequence[Step]) -> tuple[Step, Cross
     return step, crossing, quoted, amount
 
 
-def _checked(board: Board, quoted: Quoted) -> Price:
+def _checked(board: Board, quoted: Quoted) -> AssetPrice:
     """Return the asset's price, if nothing rules a lane out whatever goes over it.
 
     Raises:
@@ -249,7 +249,7 @@ def _sends(
     return step_sends([quoted.bridge], step, board.account, quoted.terms, limits.coin_wei)
 
 
-def _value(board: Board, quoted: Quoted, price: Price, amount: int) -> int:
+def _value(board: Board, quoted: Quoted, price: AssetPrice, amount: int) -> int:
     """Return the µUSD an amount is worth, within the operator's limits."""
     value = price.value(amount)
     left, limit = _left(board, quoted.lane.verifier)

@@ -53,7 +53,7 @@ class SignedMessage:
 
 
 @dataclass(frozen=True, slots=True)
-class Ready:
+class ReadyDelivery:
     """A delivery that can be brought, and this keeper's place in the order of who does first."""
 
     id: bytes
@@ -81,7 +81,7 @@ class Origin(Protocol):
         """Take a peer's frame; return why it is not accepted, if it is not."""
         ...
 
-    def ready(self) -> tuple[Ready, ...]:
+    def ready(self) -> tuple[ReadyDelivery, ...]:
         """Return what has enough signatures, oldest first."""
         ...
 

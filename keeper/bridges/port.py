@@ -46,7 +46,7 @@ class Crossing:
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class BridgeRead:
     """A call to be read on a chain."""
 
     chain: ChainId
@@ -157,7 +157,7 @@ class Bridge(Protocol):
         """Return the token it takes on the origin and the one it gives on the destination."""
         ...
 
-    def quote_reads(self, crossing: Crossing) -> tuple[Read, ...]:
+    def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return what must be read to quote a crossing."""
         ...
 
@@ -175,7 +175,7 @@ class Bridge(Protocol):
         """Return what the logs of one transaction on the origin sent over this crossing."""
         ...
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return what tells how far a transfer is."""
         ...
 
@@ -220,7 +220,7 @@ class Proven(Protocol):
 
 
 @runtime_checkable
-class Calling(Protocol):
+class CallingBridge(Protocol):
     """What a bridge has besides, where the money can be put to work within its delivery."""
 
     def handler(self, crossing: Crossing) -> bytes:

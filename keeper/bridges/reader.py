@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from keeper.bridges.port import Bridge, Crossing, LaneTerms, Read, lane_of
+from keeper.bridges.port import Bridge, BridgeRead, Crossing, LaneTerms, lane_of
 from keeper.chain.port import BlockRef, Call, Chain, Level
 from keeper.common.abi import answers, calldata
 from keeper.common.errors import RemoteFault
@@ -76,7 +76,7 @@ async def read_ticks(
 
 
 async def read_all(
-    chains: Mapping[ChainId, Chain], reads: Sequence[Read], heads: Mapping[ChainId, BlockRef]
+    chains: Mapping[ChainId, Chain], reads: Sequence[BridgeRead], heads: Mapping[ChainId, BlockRef]
 ) -> list[bytes | None]:
     """Return the answers in order, each at its chain's head in one batch.
 

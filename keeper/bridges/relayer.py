@@ -15,13 +15,13 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
-from keeper.bridges.origin import Origin, Ready, SignedMessage
+from keeper.bridges.origin import Origin, ReadyDelivery, SignedMessage
 from keeper.bridges.origins import FRAMES
 from keeper.bridges.port import BridgeCall, Crossing, Stage
 from keeper.chain.port import Chain, Header, Level
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.round_robin import Turns
+from keeper.common.round_robin import RoundRobin
 from keeper.common.units import BlockNumber, ChainId
 
 log = structlog.get_logger(__name__)
@@ -40,7 +40,7 @@ class _Followed:
     """An origin; the next block to read of it, and when what is on its way was sent."""
 
     origin: Origin
-    turns: Turns[bytes]
+    turns: RoundRobin[bytes]
     next: BlockNumber
     said_at: float = 0.0
     sent_at: dict[bytes, int] = field(default_factory=dict)
@@ -50,7 +50,7 @@ class _Followed:
         return self.origin.watch.chain
 
 
-class Courier:
+class BridgeRelayer:
     """One keeper's service for the messages that it signs.
 
     Args:
@@ -78,7 +78,9 @@ class Courier:
         self._heard, self._poll_s = heard, poll_s
         self._followed = [
             _Followed(
-                origin, Turns(origin.watch.keepers, patience_s, MAX_DOUBLINGS), origin.watch.start
+                origin,
+                RoundRobin(origin.watch.keepers, patience_s, MAX_DOUBLINGS),
+                origin.watch.start,
             )
             for origin in origins
         ]
@@ -160,13 +162,13 @@ class Courier:
                 there = [each for each in ready if each.id in mine and each.send.chain == chain]
                 nursery.start_soon(self._bring_all, one, there)
 
-    async def _bring_all(self, one: _Followed, ready: Sequence[Ready]) -> None:
+    async def _bring_all(self, one: _Followed, ready: Sequence[ReadyDelivery]) -> None:
         """Bring what goes to one chain, beside the other chains."""
         with trio.move_on_after(BRING_S):
             for each in ready:
                 await self._send(one, each)
 
-    async def _send(self, one: _Followed, ready: Ready) -> None:
+    async def _send(self, one: _Followed, ready: ReadyDelivery) -> None:
         send = ready.send
         try:
             done = await self._bring(send)

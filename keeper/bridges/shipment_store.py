@@ -25,7 +25,7 @@ KEPT = 512
 """Shipments that ended: twice what a lane's quantiles are made of, 0.5 kB each."""
 
 
-class ShipmentBook:
+class ShipmentStore:
     """The table of shipments.
 
     Invariants: a shipment is on disk before anything of it is sent; `all` is in the order in which

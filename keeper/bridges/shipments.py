@@ -218,7 +218,7 @@ def trouble(one: Shipment, facts: ShipmentFacts, now_ms: int, patience: int) -> 
 
 
 @dataclass(frozen=True, slots=True)
-class Stock:
+class PlaceInventory:
     """One place as a policy is shown it."""
 
     available: int
@@ -231,7 +231,7 @@ def stocks(
     shipments: Iterable[Shipment],
     facts: Mapping[bytes, ShipmentFacts],
     promised: Mapping[Place, int],
-) -> dict[Place, Stock]:
+) -> dict[Place, PlaceInventory]:
     """Return what is at every place, and what comes there.
 
     What is about to leave no longer counts as available, so that its leaving changes nothing; what
@@ -255,7 +255,7 @@ def stocks(
         if shipment.destination in coming and not (left and stage is Stage.ARRIVED):
             coming[shipment.destination] += shipment.arrives
     return {
-        place: Stock(max(held[place], 0), coming[place], promised.get(place, 0))
+        place: PlaceInventory(max(held[place], 0), coming[place], promised.get(place, 0))
         for place in sorted(balances)
     }
 

@@ -28,7 +28,7 @@ _SETTLED_S = 300.0
 """A start reads much at once; what follows says how a day will be."""
 
 
-class Fitted:
+class AdaptiveBatcher:
     """An endpoint that is asked as much at once as it takes."""
 
     def __init__(self, rpc: Rpc) -> None:

@@ -24,7 +24,7 @@ AGENT = ("User-Agent", "flowkeeper")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Address:
+class EndpointUrl:
     """One endpoint.
 
     Args:
@@ -70,7 +70,7 @@ def shown(url: str) -> str:
     return f"{scheme}://{re.split('[/?#]', rest.split('@')[-1])[0]}" if rest else scheme
 
 
-def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> Address:
+def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
     """Read an address.
 
     Raises:
@@ -98,7 +98,7 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> Address:
         secrets += [password, unquote(parts.username) if not password else ""]
     if all(name.lower() != AGENT[0].lower() for name, _ in headers):
         headers.append(AGENT)
-    return Address(
+    return EndpointUrl(
         parts.scheme,
         parts.hostname,
         port or _PORTS[parts.scheme],

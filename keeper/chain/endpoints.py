@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from keeper.chain.batching import Fitted
+from keeper.chain.batching import AdaptiveBatcher
 from keeper.chain.provider_limits import RESTS, EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import ConfigError, RemoteFault
@@ -56,7 +56,7 @@ class TooFewAnswers(RemoteFault):
 class EndpointHealth:
     """What was measured of one endpoint; it rests until `rest_until`."""
 
-    rpc: Fitted
+    rpc: AdaptiveBatcher
     latency_s: float = 0.05
     failures: int = 0
     open_until: float = 0.0
@@ -92,7 +92,7 @@ class Endpoints:
         self.quorum = len(rpcs) // 2 + 1 if quorum is None else quorum
         if not 1 <= self.quorum <= len(rpcs):
             raise ConfigError(f"quorum {self.quorum} is not within 1 to {len(rpcs)} endpoints")
-        self.health = tuple(EndpointHealth(Fitted(rpc)) for rpc in rpcs)
+        self.health = tuple(EndpointHealth(AdaptiveBatcher(rpc)) for rpc in rpcs)
         self._attempt_s = attempt_s
 
     @property

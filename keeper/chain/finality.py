@@ -17,7 +17,7 @@ class Tag:
 
 
 @dataclass(frozen=True, slots=True)
-class Depth:
+class DepthFinality:
     """Final is the block this many below the head."""
 
     blocks: int
@@ -34,4 +34,4 @@ class Anchored:
     anchor: Callable[[], Header | None]
 
 
-FinalityRule = Tag | Depth | Anchored
+FinalityRule = Tag | DepthFinality | Anchored

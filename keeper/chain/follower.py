@@ -6,7 +6,7 @@
 
 It looks when the next block is due, by what it saw of the last ones, and asks for the final block
 the more rarely, the further that lies back. It starts at the final block, if the window reaches it.
-What it asks comes from `Headers`: whoever implements that has agreed on them already.
+What it asks comes from `HeaderSource`: whoever implements that has agreed on them already.
 """
 
 import math
@@ -16,7 +16,7 @@ from typing import Protocol
 
 import trio
 
-from keeper.chain.finality import Anchored, Depth, FinalityRule, Tag
+from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
 from keeper.chain.port import BlockRef, Emit, Header, Level, Stalled, Unfinal
 from keeper.chain.tracker import WINDOW, Event, Tracker, Wants
 from keeper.common.errors import RemoteFault
@@ -44,7 +44,7 @@ _FINAL_OLD_S = 3600
 """Every chain we know makes blocks final within the hour; an older one is worth a person's look."""
 
 
-class Headers(Protocol):
+class HeaderSource(Protocol):
     """Where headers come from: agreed upon, or proven by their hash."""
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
@@ -79,7 +79,7 @@ class ChainFollower:
     def __init__(
         self,
         chain: ChainId,
-        source: Headers,
+        source: HeaderSource,
         finality: FinalityRule,
         *,
         window: int = WINDOW,
@@ -223,9 +223,11 @@ class ChainFollower:
 
     async def _start(self, head: Header) -> Header:
         """Return where to begin: at the final block if the window reaches it."""
-        depth = self._finality.blocks if isinstance(self._finality, Depth) else self._window - 1
+        depth = (
+            self._finality.blocks if isinstance(self._finality, DepthFinality) else self._window - 1
+        )
         number = max(head.ref.number - min(depth, self._window - 1), 0)
-        if not isinstance(self._finality, Depth):
+        if not isinstance(self._finality, DepthFinality):
             try:
                 final = await self._final()
             except RemoteFault:
@@ -264,7 +266,7 @@ class ChainFollower:
 
     async def _final(self) -> Header | None:
         match self._finality:
-            case Depth(blocks):
+            case DepthFinality(blocks):
                 return self.tracker.at_depth(blocks)
             case Tag():
                 return await self._source.head(Level.FINAL)

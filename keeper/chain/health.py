@@ -23,7 +23,7 @@ RETRY_S = 0.5
 """Pause after an endpoint's fault: half a block of the fastest chain we watch."""
 
 
-class Pulse:
+class ChainHealth:
     """Follows one chain.
 
     Args:

@@ -179,7 +179,7 @@ class HttpRpc:
                 raise trio.BrokenResourceError("connection closed")
 
 
-async def dial(at: endpoint_url.Address, tls: ssl.SSLContext | None) -> trio.abc.Stream:
+async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio.abc.Stream:
     """Return an open connection to an address.
 
     Raises:

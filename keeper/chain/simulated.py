@@ -15,7 +15,7 @@ import trio
 from eth_account import Account
 
 from keeper.chain.evm import mpt, rlp
-from keeper.chain.finality import Anchored, Depth
+from keeper.chain.finality import Anchored, DepthFinality
 from keeper.chain.port import (
     AccountProof,
     BlockRef,
@@ -48,16 +48,16 @@ class Reverted(Exception):
 
 
 @dataclass(slots=True)
-class World:
+class ChainState:
     """Balances, nonces and storage after a block."""
 
     balances: dict[bytes, int] = field(default_factory=dict)
     nonces: dict[bytes, int] = field(default_factory=dict)
     storage: dict[tuple[bytes, int], int] = field(default_factory=dict)
 
-    def copy(self) -> "World":
+    def copy(self) -> "ChainState":
         """Return an independent copy."""
-        return World(dict(self.balances), dict(self.nonces), dict(self.storage))
+        return ChainState(dict(self.balances), dict(self.nonces), dict(self.storage))
 
     def digest(self) -> bytes:
         """Return a hash of everything: the simulated state root."""
@@ -68,16 +68,16 @@ class World:
 
 
 @dataclass(slots=True)
-class Frame:
+class CallFrame:
     """What a contract sees of a call; it writes to `world` and appends (topics, data) to `logs`."""
 
-    world: World
+    world: ChainState
     address: bytes
     call: Call
     logs: list[tuple[bytes, tuple[bytes, ...], bytes]] = field(default_factory=list)
 
 
-Contract = Callable[[Frame], bytes]
+Contract = Callable[[CallFrame], bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class _Transaction:
 @dataclass(frozen=True, slots=True)
 class _Block:
     header: Header
-    world: World
+    world: ChainState
     receipts: dict[bytes, Receipt]
     transactions: tuple[_Transaction, ...]
 
@@ -133,7 +133,7 @@ class SimulatedChain:
     def __init__(
         self,
         chain: ChainId,
-        finality: Depth | Anchored | None = None,
+        finality: DepthFinality | Anchored | None = None,
         *,
         balances: dict[bytes, int] | None = None,
         contracts: dict[bytes, Contract] | None = None,
@@ -141,7 +141,7 @@ class SimulatedChain:
         window: int = WINDOW,
     ) -> None:
         self.id = chain
-        self.finality: Depth | Anchored = finality or Depth(2)
+        self.finality: DepthFinality | Anchored = finality or DepthFinality(2)
         self.contracts = contracts or {}
         self.base_fee, self.tip = Wei(10**9), Wei(10**9)
         self.broken: RemoteFault | None = None
@@ -152,7 +152,7 @@ class SimulatedChain:
         self._pool: dict[bytes, _Transaction] = {}
         self._all: dict[bytes, _Block] = {}
         self._blocks: list[_Block] = []
-        self._append(World(balances=dict(balances or {})), {}, ())
+        self._append(ChainState(balances=dict(balances or {})), {}, ())
 
     @property
     def calls_a_day(self) -> int:
@@ -196,7 +196,7 @@ class SimulatedChain:
     # blocks ----------------------------------------------------------------------------------
 
     def _append(
-        self, world: World, receipts: dict[bytes, Receipt], mined: tuple[_Transaction, ...]
+        self, world: ChainState, receipts: dict[bytes, Receipt], mined: tuple[_Transaction, ...]
     ) -> None:
         number = len(self._blocks)
         parent = self._blocks[-1].header.ref.hash if self._blocks else bytes(32)
@@ -264,7 +264,7 @@ class SimulatedChain:
         self._pool = {h: t for h, t in self._pool.items() if t.nonce >= nonces.get(t.sender, 0)}
 
     def _execute(
-        self, world: World, call: Call
+        self, world: ChainState, call: Call
     ) -> tuple[bool, bytes, int, list[tuple[bytes, tuple[bytes, ...], bytes]]]:
         """Return (succeeded, output, gas, logs); a revert leaves the world as it was."""
         gas = _INTRINSIC_GAS + 16 * len(call.data)
@@ -276,7 +276,7 @@ class SimulatedChain:
         contract = self.contracts.get(call.to)
         if contract is None:
             return True, b"", gas, []
-        frame = Frame(world, call.to, call)
+        frame = CallFrame(world, call.to, call)
         try:
             output = contract(frame)
         except Reverted as revert:
@@ -307,7 +307,7 @@ class SimulatedChain:
         events: list[Event] = []
         at = self.tracker.head
         if at is None:
-            depth = self.finality.blocks if isinstance(self.finality, Depth) else 0
+            depth = self.finality.blocks if isinstance(self.finality, DepthFinality) else 0
             path = [block.header for block in self._blocks[-1 - depth :]]
         else:
             path = [block.header for block in self._blocks[at.ref.number + 1 :]]
@@ -325,7 +325,7 @@ class SimulatedChain:
 
     def _final(self) -> Header | None:
         match self.finality:
-            case Depth(blocks):
+            case DepthFinality(blocks):
                 return self._blocks[max(len(self._blocks) - 1 - blocks, 0)].header
             case Anchored(anchor):
                 return anchor()

@@ -23,7 +23,7 @@ import trio
 import trio_websocket
 
 from keeper.chain import endpoint_url, rpc
-from keeper.chain.endpoint_url import Address
+from keeper.chain.endpoint_url import EndpointUrl
 from keeper.chain.http import dial
 from keeper.chain.rpc import Poke, Request
 from keeper.common.errors import ConfigError, RemoteFault
@@ -39,7 +39,7 @@ _MESSAGES = 64
 """Messages the websocket library may queue before it stops reading from the network."""
 
 
-class Link(Protocol):
+class MessageSocket(Protocol):
     """A connection that carries whole messages."""
 
     async def send(self, message: bytes) -> None:
@@ -107,7 +107,7 @@ class IpcLink:
 
 
 @asynccontextmanager
-async def _websocket(at: Address, tls: ssl.SSLContext | None) -> AsyncIterator[Link]:
+async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterator[MessageSocket]:
     """Open a websocket over our own stream: the library leaves one open that the peer ended.
 
     Its reader is a task beside ours. Where the peer refuses or babbles it ends in a group of
@@ -150,12 +150,12 @@ async def _websocket(at: Address, tls: ssl.SSLContext | None) -> AsyncIterator[L
 
 
 @asynccontextmanager
-async def _ipc(path: str) -> AsyncIterator[Link]:
+async def _ipc(path: str) -> AsyncIterator[MessageSocket]:
     async with await trio.open_unix_socket(path) as stream:
         yield IpcLink(stream)
 
 
-class MuxRpc:
+class SocketRpc:
     """One websocket (ws, wss) or IPC (a path, or ipc://path) endpoint."""
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
@@ -171,7 +171,7 @@ class MuxRpc:
             at = endpoint_url.parse(url, ("ws", "wss"))
             self.name, self._hide = at.name, at.hide
             context = (tls or ssl.create_default_context()) if scheme == "wss" else None
-            self._open: Callable[[], AbstractAsyncContextManager[Link]] = partial(
+            self._open: Callable[[], AbstractAsyncContextManager[MessageSocket]] = partial(
                 _websocket, at, context
             )
         elif scheme in ("", "ipc"):
@@ -181,7 +181,7 @@ class MuxRpc:
         else:
             raise ConfigError("endpoint must be a ws(s) URL or a socket path", where=scheme)
         self._ids = itertools.count(1)
-        self._link: Link | None = None
+        self._link: MessageSocket | None = None
         self._connected, self._closed = trio.Event(), trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Any]]] = {}
         self._batches: set[int] = set()
@@ -220,7 +220,7 @@ class MuxRpc:
             event.set()
         self._waiting.clear()
 
-    async def _next(self, link: Link) -> bytes:
+    async def _next(self, link: MessageSocket) -> bytes:
         """Return the next message, however late, unless it is overdue."""
         while (now := trio.current_time()) < self._asked + _SILENT_S:
             with trio.move_on_at(min(self._asked, now) + _SILENT_S):
@@ -229,7 +229,7 @@ class MuxRpc:
                 return message
         raise trio.BrokenResourceError(f"silent for {_SILENT_S:g} s")
 
-    async def _read(self, link: Link) -> None:
+    async def _read(self, link: MessageSocket) -> None:
         while True:
             message = rpc.decode(self.name, await self._next(link))
             if isinstance(message, list):

@@ -17,7 +17,7 @@ from keeper.common.units import symbol_text
 from keeper.flows.certified_state import open_archive
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.state import AwardState, Flying, OpenAward, decode
-from keeper.snapshot.competition.task import Task
+from keeper.snapshot.competition.task import LiquidationTask
 
 app = typer.Typer(no_args_is_help=True, help="The competition for tasks.")
 
@@ -29,7 +29,7 @@ def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
     return held[0], decode(held[1].rules["award"])
 
 
-def _task(task: Task) -> dict[str, Any]:
+def _task(task: LiquidationTask) -> dict[str, Any]:
     return {
         "task": task.id,
         "account": task.target.account,

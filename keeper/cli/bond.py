@@ -22,8 +22,8 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.competition.cooldown import Rest, rest_of
-from keeper.transactions.batch_sender import Send
+from keeper.snapshot.competition.cooldown import Cooldown, rest_of
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Bonds on the hub chain.")
 
@@ -64,7 +64,7 @@ class _Bonds:
 
     def send(self, secret: bytes, function: str, *args: object, value: int = 0) -> str:
         """Send one transaction and return its hash."""
-        one = Send(self.contract, encode_call("Bonds", function, *args), value, gas=GAS)
+        one = BatchCall(self.contract, encode_call("Bonds", function, *args), value, gas=GAS)
         return send(self.settings, self.spec.hub, secret, [one])[0]
 
     def ask(self, function: str, *args: object) -> Any:
@@ -100,7 +100,7 @@ class _Bonds:
                 value[name] = at.isoformat(timespec="minutes")
         print_rows("Bond", value.items())
 
-    def _rest(self, keeper: bytes) -> Rest | None:
+    def _rest(self, keeper: bytes) -> Cooldown | None:
         """Return what the newest final view of this home, if it has one, holds against a keeper."""
         if not self.settings.store_file.exists():
             return None

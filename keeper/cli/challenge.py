@@ -21,7 +21,7 @@ from keeper.settings import config
 from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.seals import leaves_of, seal_tuple
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer()
 GAS = 500_000
@@ -82,7 +82,7 @@ def challenge(
             seal_tuple(archived),
             raw,
         )
-        one = Send(call.to, call.data, gas=GAS)
+        one = BatchCall(call.to, call.data, gas=GAS)
         value["transaction"] = send(settings, call.chain, read_secret(key), [one])[0]
     if as_json:
         print_json(value)

@@ -17,7 +17,7 @@ from coincurve import PrivateKey
 
 from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
-from keeper.chain.bitcoin.exit import WayOut, leave, read_line
+from keeper.chain.bitcoin.exit import ExitPath, leave, read_line
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
@@ -31,7 +31,7 @@ from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.deposits import deposit_of
 from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Coins of the Bitcoin family as collateral.")
 
@@ -152,7 +152,7 @@ def exit_(
 
 
 async def _exit(
-    way: WayOut, secret: bytes, to: bytes, daemon: str, rate: int, dry: bool
+    way: ExitPath, secret: bytes, to: bytes, daemon: str, rate: int, dry: bool
 ) -> dict[str, Any]:
     rpc = HttpRpc(daemon)
     try:
@@ -232,5 +232,5 @@ def _say(
     if vault is None or not spec.has_coins:
         raise ConfigError("this network takes no coins", where=str(settings.network_file))
     data = encode_call("Vault", "request_withdraw", index, token, amount, to)
-    sent = send(settings, spec.hub, read_secret(wallet), [Send(vault, data)])
+    sent = send(settings, spec.hub, read_secret(wallet), [BatchCall(vault, data)])
     print_value("Sent on the hub", {"transaction": sent[0]}, as_json=as_json)

@@ -20,7 +20,7 @@ from keeper.common.hex_input import read_bytes
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.settings import config, keys, network
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from p2p.consensus.journal import Journal
 from p2p.consensus.signing import Ecdsa, recover, vote_hash
 from p2p.consensus.voting import Evidence, slash_arguments, verify_evidence
@@ -183,7 +183,7 @@ def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> No
         raise ConfigError("the hub has no Bonds contract", where=str(settings.network_file))
     opened = keys.load(settings.keys, settings.password())
 
-    call = Send(contract, slash_call(pair), 0, gas=_GAS)
+    call = BatchCall(contract, slash_call(pair), 0, gas=_GAS)
     (sent,) = send(settings, spec.hub, opened.operator, [call])
     rows = {"slashed": "0x" + (culprit or b"").hex(), "transaction": sent}
     print_value("Evidence", rows, as_json=as_json)

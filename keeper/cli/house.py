@@ -24,14 +24,14 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, QUOTE_DECIMALS, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import Lender, Shares
+from keeper.contracts.records.house import Lender, PoolShares
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import LEDGER_STATE, accounts, house_account
 from keeper.flows.certified_state import account_id, load_state
-from keeper.margin.incremental import Live
+from keeper.margin.incremental import IncrementalMargins
 from keeper.settings import config, network
-from keeper.snapshot.clearing.pool_value import Worth, books, worth
-from keeper.transactions.batch_sender import Send
+from keeper.snapshot.clearing.pool_value import PoolValue, books, worth
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Lend to the house of a venue, and get out again.")
 
@@ -46,7 +46,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     state = load_state(home)
     ledger = decode(state.book.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
     legs, engine = accounts(state.spec, state.tables, state.book.rules), state.engine()
-    found = books(state.spec, state.parameters, Live(engine, legs), engine)
+    found = books(state.spec, state.parameters, IncrementalMargins(engine, legs), engine)
     account = account_id(state.spec, name, index) if name else b""
     rows = []
     for spec in state.spec.chains:
@@ -54,7 +54,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         if book is None:
             continue
         value = None if book.unknown else worth(book, ledger, house_account(state.spec, spec.id))
-        shares, records = ledger.houses.get(spec.id, Shares()), state.tables[spec.id]
+        shares, records = ledger.houses.get(spec.id, PoolShares()), state.tables[spec.id]
         lent = perps.credit_limit(spec, records, house_account(state.spec, spec.id))
         rows.append(
             {
@@ -75,7 +75,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     print_table(columns, cells, f"Houses at view {state.view.header.view}, dollars")
 
 
-def _part(shares: Shares, account: bytes, value: Worth | None) -> dict[str, int]:
+def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
     """Return what a lender's shares are worth, and how much of that waits to be paid."""
     held = shares.lenders.get(account, Lender(0))
     least, total = max(0, value.least) if value else 0, max(1, shares.total)
@@ -103,7 +103,7 @@ def _wish(home: Path, chain: int, key: Path, function: str, *args: int) -> dict[
             f"the venue on chain {chain} is of release 0.1.0: nobody can lend to its house",
             where="--chain",
         )
-    call = Send(house, encode_call("House", function, *args))
+    call = BatchCall(house, encode_call("House", function, *args))
     (sent,) = send(settings, found.id, read_secret(key), [call])
     return {"transaction": sent, "state": "asked: keepers answer once every chain has shown it"}
 

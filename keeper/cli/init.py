@@ -15,7 +15,7 @@ from keeper.common.units import ChainId
 from keeper.settings import home as home_folder
 from keeper.settings.config import password_given
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK, SAFE
 from p2p.identity import peer_id_text
 
@@ -125,7 +125,8 @@ def init(
     if not alone:
         value["peer"] = peer_id_text(made.peer_id)
         value["lanes"] = {
-            lane.value: to_checksum_address(lane_address(made.operator, lane)) for lane in Lane
+            lane.value: to_checksum_address(lane_address(made.operator, lane))
+            for lane in SenderRole
         }
     if as_json:
         print_json(value)

@@ -25,9 +25,9 @@ from keeper.devnet.litecoind import CHAIN
 from keeper.settings import home as home_folder
 from keeper.settings import network
 from keeper.settings.keys import Keys, load
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 
 app = typer.Typer()
@@ -113,14 +113,14 @@ async def _fund(running: control.Control, keys: Keys) -> None:
     for chain in [chain for chain in spec.chains if not chain.ledger]:
         rpc = HttpRpc(running.chains[str(chain.id)])
         sends = [
-            Send(
+            BatchCall(
                 lane_address(keys.operator, lane),
-                value=KEEPER_FUNDS_WEI if lane is Lane.URGENT else LANE_FUNDS_WEI,
+                value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
                 gas=21_000,
             )
-            for lane in Lane
+            for lane in SenderRole
         ]
         try:
-            await Wallet(rpc, chain.id, mnemonic_key(FUNDER)).send(*sends)
+            await BatchSender(rpc, chain.id, mnemonic_key(FUNDER)).send(*sends)
         finally:
             await rpc.aclose()

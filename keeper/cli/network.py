@@ -32,19 +32,19 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts import artifact
 from keeper.devnet import network_plan
 from keeper.devnet.deploy import (
-    Begun,
     Delays,
-    Given,
+    DeploymentStart,
+    ExistingContracts,
     NewMarket,
     account_id,
     deploy_chain,
     install_committee,
 )
-from keeper.devnet.network_plan import ChainPace, ChainPlan, NetworkPlan
+from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import Wallet
+from keeper.transactions.batch_sender import BatchSender
 
 app = typer.Typer(no_args_is_help=True, help="Put a network of your own on real chains.")
 
@@ -79,7 +79,7 @@ def new(
     typer.echo(f"{path}: name tokens, feeds and markets, then keeper network verify {path}")
 
 
-async def _paces(plan: NetworkPlan) -> dict[ChainId, ChainPace]:
+async def _paces(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     paces = {}
     for chain in plan.chains:
         feeds = [*(one.feed for one in chain.tokens), *(one.feed for one in chain.markets)]
@@ -88,7 +88,7 @@ async def _paces(plan: NetworkPlan) -> dict[ChainId, ChainPace]:
     return paces
 
 
-def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, ChainPace], Parameters]:
+def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]:
     """Return how the chains go and the set.
 
     Raises:
@@ -173,7 +173,7 @@ def deploy(path: File, key: Key) -> None:
     paces, numbers = _checked(plan)
     secret, notes = read_secret(key), path.with_suffix(".begun")
     if not notes.exists():
-        notes.write_text(json.dumps(trio.run(_begin, plan, Wallet.account(secret))) + "\n")
+        notes.write_text(json.dumps(trio.run(_begin, plan, BatchSender.account(secret))) + "\n")
     begun = json.loads(notes.read_text())
     spec = trio.run(_deploy, plan, paces, numbers, secret, begun)
     made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
@@ -183,7 +183,7 @@ def deploy(path: File, key: Key) -> None:
 
 async def _deploy(
     plan: NetworkPlan,
-    paces: Mapping[ChainId, ChainPace],
+    paces: Mapping[ChainId, BlockTiming],
     numbers: Parameters,
     secret: bytes,
     begun: Mapping[str, Any],
@@ -192,11 +192,13 @@ async def _deploy(
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     specs = []
     for chain in plan.chains:
-        at = Begun(**begun["chains"][str(chain.id)])
+        at = DeploymentStart(**begun["chains"][str(chain.id)])
 
-        async def work(port: EvmChain, one: ChainPlan = chain, at: Begun = at) -> ChainSpec:
+        async def work(
+            port: EvmChain, one: ChainPlan = chain, at: DeploymentStart = at
+        ) -> ChainSpec:
             given = await _given(port, one)
-            wallet = Wallet(port.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
+            wallet = BatchSender(port.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
             return await deploy_chain(
                 wallet,
                 network,
@@ -249,7 +251,7 @@ async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
     return {"network": network, "genesis_time_ms": 1000 * now, "chains": chains}
 
 
-async def _given(port: EvmChain, plan: ChainPlan) -> Given:
+async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
     """Read what the tokens and feeds say of themselves.
 
     Raises:
@@ -278,7 +280,7 @@ async def _given(port: EvmChain, plan: ChainPlan) -> Given:
         price = int.from_bytes(latest.output[32:64], "big") * 10**8 // 10 ** scale.output[31]
         tokens.append(Token(symbol(token.symbol), token.address, decimals.output[31]))
         prices.append(price)
-    return Given(tuple(tokens), tuple(prices), tuple(feeds.values()))
+    return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
 
 
 @app.command()
@@ -304,7 +306,7 @@ def found(
         for chain in plan.chains:
 
             async def work(port: EvmChain, one: ChainPlan = chain) -> None:
-                wallet = Wallet(port.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
+                wallet = BatchSender(port.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
                 await install_committee(
                     {one.id: wallet},
                     [spec.chain(one.id)],

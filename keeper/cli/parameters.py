@@ -18,7 +18,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.change_limits import refused_change, wait_s
 from keeper.settings.parameters.json_format import differences, parse, plain
 from keeper.snapshot import governance
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="The numbers that all keepers share.")
 
@@ -158,7 +158,7 @@ def _propose(home: Path, spec: NetworkSpec, key: Path, raw: bytes) -> list[str]:
     if breaker is None:
         raise ConfigError("the hub has no Breaker contract", where="network.json")
     data = encode_call("Breaker", "propose_parameters", raw)
-    return send(config.load(home.resolve()), spec.hub, read_secret(key), [Send(breaker, data)])
+    return send(config.load(home.resolve()), spec.hub, read_secret(key), [BatchCall(breaker, data)])
 
 
 def _date(at: int) -> str:

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from keeper.common.errors import ConfigError
 from keeper.node import supervisor
 from keeper.node.dashboard.formatting import short
-from keeper.node.log_writer import LogLines
+from keeper.node.log_writer import LogWriter
 from keeper.node.node import Node
-from keeper.node.standalone import Alone
+from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys, network
 from p2p.frost.keyfile import QUICK, SAFE
 
@@ -38,7 +38,7 @@ def share_heaps() -> None:
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, _HEAPS)
 
 
-def start_logging(level: str, *, as_json: bool, into: LogLines) -> None:
+def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
     """Send structured log lines to where stderr goes.
 
     Raises:
@@ -86,7 +86,7 @@ def run(
     """Run the keeper. Stop it with Ctrl-C or SIGTERM; it goes on from its database."""
     share_heaps()
     with contextlib.ExitStack() as stack:
-        lines = stack.enter_context(LogLines(sys.stderr.fileno()))
+        lines = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=lines)
         settings = config.load(home.resolve())
         if follow:
@@ -95,11 +95,11 @@ def run(
         spec = None if settings.alone else network.load(settings.network_file)
         work = QUICK if quick_keys else SAFE
         stack.enter_context(supervisor.locked(settings.home))
-        opener = None if record is None else Records(record, stack).open
+        opener = None if record is None else FlightRecordFiles(record, stack).open
 
-        def make() -> Node | Alone:
+        def make() -> Node | StandaloneNode:
             node = (
-                Alone(settings, opened)
+                StandaloneNode(settings, opened)
                 if spec is None
                 else Node(settings, spec, opened, work, opener)
             )
@@ -110,7 +110,7 @@ def run(
         trio.run(_run, settings, make, name)
 
 
-class Records:
+class FlightRecordFiles:
     """One flight record an epoch: PATH for the first, PATH.EPOCH for each after it.
 
     A node that was started again goes on with PATH.EPOCH, and one that had to begin an epoch anew
@@ -135,7 +135,9 @@ class Records:
         return self._stack.enter_context(path.open("xb"))
 
 
-async def _run(settings: config.Config, make: Callable[[], Node | Alone], name: str) -> None:
+async def _run(
+    settings: config.Config, make: Callable[[], Node | StandaloneNode], name: str
+) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
         await supervisor.live(settings, make, name)

@@ -159,7 +159,7 @@ def open_(
     print_value("The statement is by the owner of", value, as_json=as_json)
 
 
-def _read(file: Path) -> files.Standing:
+def _read(file: Path) -> files.AccountStatement:
     try:
         return files.read_file(read_text(file))
     except (OSError, ValueError) as error:

@@ -40,7 +40,7 @@ from keeper.contracts.records.vault import BALANCE
 from keeper.devnet.deploy import VaultRules, deploy_vault
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 app = typer.Typer(no_args_is_help=True, help="A chain's vault, and how another one takes over.")
 
@@ -53,7 +53,7 @@ AT_ONCE = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class VaultStatus:
     """One vault of a chain as its head has it.
 
     Args:
@@ -80,9 +80,9 @@ class Standing:
         }
 
 
-async def standings(port: EvmChain, chain: ChainSpec) -> list[Standing]:
+async def standings(port: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
     """Return a chain's vaults, the present one last."""
-    head, at, found = await port.head(), chain.contract("Vault"), dict[bytes, Standing]()
+    head, at, found = await port.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
     while at is not None and at not in found:
         held: dict[tuple[bytes, bytes], int] = {}
         for log in await port.history([at], BlockNumber(chain.start_block), head.ref, [BALANCE]):
@@ -90,10 +90,10 @@ async def standings(port: EvmChain, chain: ChainSpec) -> list[Standing]:
         held = {place: amount for place, amount in held.items() if amount}
         (answer,) = await port.calls([Call(at, encode_call("Vault", "successor"))], head.ref)
         if not answer.ok or not answer.output:
-            found[at] = Standing(at, held=held)
+            found[at] = VaultStatus(at, held=held)
             break
         heir, ready, delay = decode_result("Vault", "successor", answer.output)
-        found[at] = Standing(at, bytes.fromhex(heir[2:]), ready, delay, held)
+        found[at] = VaultStatus(at, bytes.fromhex(heir[2:]), ready, delay, held)
         at = found[at].successor if 0 < ready <= head.timestamp else None
     return list(found.values())
 
@@ -109,14 +109,14 @@ class _Place:
             chains = ", ".join(str(chain.id) for chain in known if chain.vault and not chain.ledger)
             raise ConfigError(f"no vault on chain {chain}", where="--chain", remedy=f"of {chains}")
         self.spec, self.id = found[0], found[0].id
-        self.vaults: list[Standing] = self.visit(partial(standings, chain=self.spec))
+        self.vaults: list[VaultStatus] = self.visit(partial(standings, chain=self.spec))
 
     def visit(self, work: Any) -> Any:
         """Return what some work on the chain returns."""
         return trio.run(over, self.settings.endpoints[self.id], self.id, work)
 
     @property
-    def present(self) -> Standing:
+    def present(self) -> VaultStatus:
         """The vault that tokens go to today.
 
         Raises:
@@ -137,7 +137,7 @@ class _Place:
 
     def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
-        one = Send(to, encode_call(name, function, *args), gas=GAS, least=LEAST_GAS)
+        one = BatchCall(to, encode_call(name, function, *args), gas=GAS, least=LEAST_GAS)
         return send(self.settings, self.id, key, [one])[0]
 
 
@@ -179,7 +179,7 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     rules = VaultRules(big, leave, old.delay, sums, bytes.fromhex(breaker[2:]))
 
     async def work(port: EvmChain) -> bytes:
-        wallet = Wallet(port.endpoints.ranked()[0].rpc, place.id, secret, WAIT_S)
+        wallet = BatchSender(port.endpoints.ranked()[0].rpc, place.id, secret, WAIT_S)
         return await deploy_vault(wallet, spec, rules)
 
     made = place.visit(work)
@@ -239,7 +239,7 @@ def hand_over(
         typer.echo("voted; a quorum has not yet")
 
 
-def _check(place: _Place, old: Standing, to: bytes) -> None:
+def _check(place: _Place, old: VaultStatus, to: bytes) -> None:
     """Refuse a successor that this release does not know, or that is looser than the present one.
 
     Raises:
@@ -267,7 +267,7 @@ def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False)
     """Move what still lies in vaults that have handed over. Anyone may, for everybody."""
     place, secret = _Place(home, chain), read_secret(key)
     left = [(vault.vault, *balance) for vault in place.vaults[:-1] for balance in vault.held]
-    sends = [Send(at, encode_call("Vault", "move", *rest), gas=GAS) for at, *rest in left]
+    sends = [BatchCall(at, encode_call("Vault", "move", *rest), gas=GAS) for at, *rest in left]
     done: list[str] = []
     for first in range(0, len(sends), AT_ONCE):
         done += send(place.settings, place.id, secret, sends[first : first + AT_ONCE])

@@ -33,8 +33,8 @@ from keeper.settings import config, keys
 from keeper.settings.home import write_settings
 from keeper.settings.template import value_text
 from keeper.transactions.accounts import sender_of_lane
-from keeper.transactions.batch_sender import Send
-from keeper.transactions.request import Lane
+from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
 from keeper.venues.kinds import kind_of, names
 from keeper.venues.port import outputs
@@ -205,9 +205,9 @@ def deploy_helper(
                 where="0x" + close_contract.DEPLOYER.hex(),
                 remedy="github.com/Arachnid/deterministic-deployment-proxy says how to create it",
             )
-        payer = sender_of_lane(keys.of(settings), Lane.URGENT)
+        payer = sender_of_lane(keys.of(settings), SenderRole.URGENT)
         call = close_contract.deploy(where)
-        order = Send(call.to, call.data, gas=close_contract.DEPLOY_GAS)
+        order = BatchCall(call.to, call.data, gas=close_contract.DEPLOY_GAS)
         sent = send(settings, where, payer, [order])
     if as_json:
         print_json({"helper": address, "chain": chain, "transactions": sent})

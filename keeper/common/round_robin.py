@@ -20,7 +20,7 @@ def turn_of(me: int, size: int, first: int) -> int:
     return (me - first) % size
 
 
-class Turns(Generic[Name]):
+class RoundRobin(Generic[Name]):
     """When one keeper may bring each thing that is ready. Times are in the unit of `patience`.
 
     Invariant: only what is ready now is kept.

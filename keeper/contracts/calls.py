@@ -67,7 +67,7 @@ BY_VOTES: dict[str, tuple[str, tuple[str, ...]]] = {
 """The same of what no seal is enough for, in contracts that go by seconds."""
 
 
-class Sealed(Protocol):
+class SealedDecision(Protocol):
     """A decision under a seal; `keeper.snapshot.decisions.Decision` is one."""
 
     @property
@@ -91,7 +91,7 @@ def _data(name: str, types: Sequence[str], values: Sequence[object]) -> bytes:
     return calldata(f"{name}({','.join(types)})", *values)
 
 
-def bring(decision: Sealed, seal: SealTuple, proof: Sequence[bytes]) -> Call:
+def bring(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> Call:
     """Return the call that brings a decision to its contract; an award needs `execute` instead.
 
     Raises:
@@ -104,7 +104,9 @@ def bring(decision: Sealed, seal: SealTuple, proof: Sequence[bytes]) -> Call:
     return Call(decision.chain, decision.contract, data)
 
 
-def bring_by_votes(decision: Sealed, votes: Sequence[object], proof: Sequence[bytes]) -> Call:
+def bring_by_votes(
+    decision: SealedDecision, votes: Sequence[object], proof: Sequence[bytes]
+) -> Call:
     """Return the call that brings a decision about committees.
 
     Args:
@@ -125,7 +127,7 @@ def _award(fields: Sequence[object]) -> tuple[object, ...]:
 
 
 def execute(
-    decision: Sealed, seal: SealTuple, proof: Sequence[bytes], size: int, purse: bytes
+    decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes], size: int, purse: bytes
 ) -> Call:
     """Return the winner's call: close `size`, credit the bonus less the price to `purse`."""
     first = len(decision.fields) == len(FIRST_AWARD.types)

@@ -17,7 +17,7 @@ from typing import Any
 from eth_abi.abi import encode
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, Workshop, linked
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness, linked
 from keeper.devnet.packages import compiled, package
 
 SOLC = "solc@0.8.27"
@@ -73,7 +73,7 @@ def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
 class Aave:
     """A deployment: its contracts, the parts a reserve is made of, and what changes it."""
 
-    shop: Workshop
+    shop: ContractHarness
     book: Contract
     pool: Contract
     configurator: Contract
@@ -139,7 +139,9 @@ class Aave:
         return Contract(self.shop, to_checksum_address(where), self.made["ATokenInstance"]["abi"])
 
 
-async def deploy_aave(shop: Workshop, cache: Path, at: Mapping[str, str] | None = None) -> Aave:
+async def deploy_aave(
+    shop: ContractHarness, cache: Path, at: Mapping[str, str] | None = None
+) -> Aave:
     """Deploy the whole of Aave v3 with the shop's first account as every kind of admin.
 
     Args:

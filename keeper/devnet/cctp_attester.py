@@ -28,7 +28,7 @@ FEE_PPM = 100
 
 
 @dataclass
-class Issuer:
+class CctpAttester:
     """Attests the burns of some chains.
 
     Args:

@@ -23,7 +23,7 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import LightClientConfig
-from keeper.transactions.batch_sender import Wallet
+from keeper.transactions.batch_sender import BatchSender
 from keeper.web.client import get_json
 
 STOP_S = 10.0
@@ -115,7 +115,7 @@ class Cluster:
     chains: dict[ChainId, Anvil]
     spec: NetworkSpec
     parameters: Parameters
-    wallets: dict[ChainId, Wallet]
+    wallets: dict[ChainId, BatchSender]
     keepers: list[KeeperProcess] = field(default_factory=list)
     light_clients: dict[ChainId, LightClientConfig] = field(default_factory=dict)
     guard: Guard | None = None

@@ -44,7 +44,7 @@ def linked(made: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
 class Contract:
     """One deployed contract: `tx` waits for success, `call` reads."""
 
-    chain: "Workshop"
+    chain: "ContractHarness"
     address: str
     abi: Sequence[Mapping[str, Any]]
 
@@ -91,7 +91,7 @@ def _signature(entry: Mapping[str, Any]) -> str:
     return f"{entry['name']}({','.join(_types(entry['inputs']))})"
 
 
-class Workshop:
+class ContractHarness:
     """Deploys artefacts from unlocked accounts of an anvil; `me` is the first of its people."""
 
     def __init__(self, anvil: Anvil) -> None:

@@ -17,7 +17,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import Send, Wallet, created
+from keeper.transactions.batch_sender import BatchCall, BatchSender, created
 
 HOURLY = 10_000_000 * 10**6
 """µUSD of a token that may leave a vault, and that may move in it, in an hour without waiting."""
@@ -90,7 +90,7 @@ class Delays:
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class ExistingContracts:
     """What a chain has already: tokens, their prices (10**-8 USD) in the same order, and feeds."""
 
     tokens: tuple[Token, ...]
@@ -99,7 +99,7 @@ class Given:
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class DeploymentStart:
     """Where a deployment began on one chain: the deployer's nonce, and the head."""
 
     nonce: int
@@ -152,7 +152,7 @@ def _markets(
 
 
 async def deploy_chain(
-    wallet: Wallet,
+    wallet: BatchSender,
     network: bytes,
     parameters: Parameters,
     *,
@@ -162,8 +162,8 @@ async def deploy_chain(
     assets: Sequence[tuple[str, int]],
     receivers: Sequence[bytes],
     delays: Delays = Delays(),
-    given: Given | None = None,
-    begun: Begun | None = None,
+    given: ExistingContracts | None = None,
+    begun: DeploymentStart | None = None,
     finality_depth: int = 2,
     sequencer: bytes = bytes(20),
     fill_fee: int = FILL_FEE,
@@ -277,7 +277,7 @@ async def deploy_chain(
     )
 
 
-async def deploy_vault(wallet: Wallet, chain: ChainSpec, rules: VaultRules) -> bytes:
+async def deploy_vault(wallet: BatchSender, chain: ChainSpec, rules: VaultRules) -> bytes:
     """Deploy one more vault beside a chain's contracts and return its address."""
     batch = _Batch(wallet.address, await wallet.nonce())
     venue = chain.contract("Perps")
@@ -299,7 +299,7 @@ class _Batch:
 
     def __init__(self, deployer: bytes, nonce: int) -> None:
         self._deployer, self.first = deployer, nonce
-        self.sends: list[Send] = []
+        self.sends: list[BatchCall] = []
 
     @property
     def next_address(self) -> bytes:
@@ -309,12 +309,12 @@ class _Batch:
     def create(self, name: str, *args: object) -> bytes:
         """Add a creation and return its address."""
         address = self.next_address
-        self.sends.append(Send(None, deploy_data(name, *args)))
+        self.sends.append(BatchCall(None, deploy_data(name, *args)))
         return address
 
     def call(self, name: str, to: bytes, function: str, *args: object) -> None:
         """Add a call."""
-        self.sends.append(Send(to, encode_call(name, function, *args), gas=500_000))
+        self.sends.append(BatchCall(to, encode_call(name, function, *args), gas=500_000))
 
 
 def _limit(
@@ -339,7 +339,7 @@ def _limit(
 
 
 async def install_committee(
-    wallets: Mapping[ChainId, Wallet],
+    wallets: Mapping[ChainId, BatchSender],
     chains: Sequence[ChainSpec],
     *,
     epoch: int,
@@ -351,4 +351,4 @@ async def install_committee(
     for chain in chains:
         committee = chain.contract("Committee")
         data = encode_call("Committee", "genesis", epoch, group_key, config, list(members))
-        await wallets[chain.id].send(Send(committee, data, gas=2_000_000))
+        await wallets[chain.id].send(BatchCall(committee, data, gas=2_000_000))

@@ -15,7 +15,7 @@ from keeper.contracts import encode_call
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.control import take_wishes
 from keeper.devnet.litecoind import FIRST_PRICE
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from policies.data.series import Reading, read
 
 FRESH_S = 15.0
@@ -51,7 +51,7 @@ class Feeds:
         """Publish every price now and wait until it is mined."""
         for chain in self.cluster.spec.chains:
             sends = [
-                Send(
+                BatchCall(
                     feed.address,
                     encode_call("DevFeed", "set_answer", self.prices[symbol_text(feed.market)]),
                     gas=200_000,

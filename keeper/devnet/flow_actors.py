@@ -18,7 +18,7 @@ from keeper.devnet.cluster import Cluster
 from keeper.flows.lanes import MakerOffer
 from keeper.margin.breaker import Action, BreakerLevel
 from keeper.settings.keys import address_of
-from keeper.transactions.batch_sender import Send, Sent, Wallet, broadcast
+from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
 GAS = 600_000
 ENDLESS = 2**200
@@ -37,28 +37,28 @@ class Party:
         return address_of(self.secret)
 
 
-class Floor:
+class FlowActors:
     """Acts for parties on a cluster's chains."""
 
     def __init__(self, cluster: Cluster, parties: Sequence[Party]) -> None:
         self.cluster = cluster
         self.parties = {party.address: party for party in parties}
 
-    def wallet(self, who: bytes, chain: ChainId) -> Wallet:
+    def wallet(self, who: bytes, chain: ChainId) -> BatchSender:
         """Return somebody's wallet on a chain."""
-        return Wallet(self.cluster.chains[chain].rpc, chain, self.parties[who].secret)
+        return BatchSender(self.cluster.chains[chain].rpc, chain, self.parties[who].secret)
 
     def token(self, chain: ChainId) -> bytes:
         """Return the chain's only token."""
         return self.cluster.spec.chain(chain).tokens[0].address
 
     async def send(
-        self, sends: Mapping[ChainId, Mapping[bytes, Sequence[Send]]]
-    ) -> dict[ChainId, list[Sent]]:
+        self, sends: Mapping[ChainId, Mapping[bytes, Sequence[BatchCall]]]
+    ) -> dict[ChainId, list[MinedCall]]:
         """Send what each party wants on each chain, a batch a chain, all chains at once."""
-        done: dict[ChainId, list[Sent]] = {}
+        done: dict[ChainId, list[MinedCall]] = {}
 
-        async def on(chain: ChainId, wanted: Mapping[bytes, Sequence[Send]]) -> None:
+        async def on(chain: ChainId, wanted: Mapping[bytes, Sequence[BatchCall]]) -> None:
             raws: list[str] = []
             for who, some in wanted.items():
                 raws += await self.wallet(who, chain).sign(some)
@@ -72,34 +72,34 @@ class Floor:
 
     async def fund(self, holdings: Mapping[tuple[ChainId, bytes], int]) -> None:
         """Mint tokens for parties, and let every escrow pull them."""
-        wanted: dict[ChainId, dict[bytes, list[Send]]] = {}
+        wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for (chain, who), amount in sorted(holdings.items()):
             token, escrow = self.token(chain), self.contract(chain, "Escrow")
             wanted.setdefault(chain, {})[who] = [
-                Send(token, encode_call("DevToken", "mint", who, amount), gas=GAS),
-                Send(token, encode_call("DevToken", "approve", escrow, ENDLESS), gas=GAS),
+                BatchCall(token, encode_call("DevToken", "mint", who, amount), gas=GAS),
+                BatchCall(token, encode_call("DevToken", "approve", escrow, ENDLESS), gas=GAS),
             ]
         await self.send(wanted)
 
     async def enter(
         self, flow: Flow, function: str, who: Iterable[bytes] | None = None
-    ) -> dict[ChainId, list[Sent]]:
+    ) -> dict[ChainId, list[MinedCall]]:
         """Let payers pledge or lock their legs of a flow: all of them, or only some."""
         payers = {leg.payer for leg in flow.legs} if who is None else set(who)
-        wanted: dict[ChainId, dict[bytes, list[Send]]] = {}
+        wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for index, leg in enumerate(flow.legs):
             if leg.payer in payers:
                 data = encode_call("Escrow", function, *flow.entry(index))
                 some = wanted.setdefault(leg.chain, {}).setdefault(leg.payer, [])
-                some.append(Send(leg.escrow, data, gas=GAS))
+                some.append(BatchCall(leg.escrow, data, gas=GAS))
         return await self.send(wanted)
 
     async def call(self, calls: Sequence[Call], who: bytes) -> None:
         """Send calls as one party, in order on each chain."""
-        wanted: dict[ChainId, dict[bytes, list[Send]]] = {}
+        wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for call in calls:
             some = wanted.setdefault(call.chain, {}).setdefault(who, [])
-            some.append(Send(call.to, call.data, gas=GAS))
+            some.append(BatchCall(call.to, call.data, gas=GAS))
         await self.send(wanted)
 
     def contract(self, chain: ChainId, name: str) -> bytes:

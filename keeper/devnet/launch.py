@@ -41,9 +41,9 @@ from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.template import section_text
-from keeper.transactions.batch_sender import Send, Wallet, broadcast
+from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 from p2p.identity import peer_id_text
 
@@ -156,7 +156,9 @@ async def _deploy(
         parameters = with_coins(parameters)
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     markets = [NewMarket(symbol("ETH-USD"), 3_000 * 10**8)]
-    wallets = {chain: Wallet(anvil.rpc, chain, anvil.key(0)) for chain, anvil in anvils.items()}
+    wallets = {
+        chain: BatchSender(anvil.rpc, chain, anvil.key(0)) for chain, anvil in anvils.items()
+    }
     hub = min(anvils)
     specs = [
         await deploy_chain(
@@ -209,9 +211,9 @@ def _deep(parameters: Parameters, accounts: int) -> Parameters:
     return replace(parameters, liquidation=replace(liquidation, window_value=value))
 
 
-async def _priced(wallet: Wallet, hub: ChainSpec) -> ChainSpec:
+async def _priced(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
     """Return the hub with a feed for litecoin."""
-    (sent,) = await wallet.send(Send(None, deploy_data("DevFeed", "LTC", FIRST_PRICE)))
+    (sent,) = await wallet.send(BatchCall(None, deploy_data("DevFeed", "LTC", FIRST_PRICE)))
     assert sent.contract is not None, "a creation names its contract"
     feeds = sorted((*hub.feeds, Feed(LTC, sent.contract)), key=lambda feed: feed.market)
     return replace(hub, feeds=tuple(feeds))
@@ -264,14 +266,14 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     for wallet in cluster.wallets.values():
         await wallet.send(
             *(
-                Send(
+                BatchCall(
                     lane_address(keeper.keys.operator, lane),
-                    value=KEEPER_FUNDS_WEI if lane is Lane.URGENT else LANE_FUNDS_WEI,
+                    value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
                     gas=21_000,
                 )
                 for keeper in keepers
                 if keeper.keys is not None
-                for lane in Lane
+                for lane in SenderRole
             )
         )
 
@@ -285,8 +287,8 @@ async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     for keeper in keepers:
         assert keeper.keys is not None
         data = encode_call("Bonds", "join", admin, keeper.keys.peer_id)
-        wallet = Wallet(hub.rpc, hub.chain, keeper.keys.operator)
-        raws += await wallet.sign([Send(bonds, data, BOND_WEI, gas=500_000)])
+        wallet = BatchSender(hub.rpc, hub.chain, keeper.keys.operator)
+        raws += await wallet.sign([BatchCall(bonds, data, BOND_WEI, gas=500_000)])
     await broadcast(hub.rpc, raws)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
-from keeper.devnet.contract_harness import MOST, Contract, Workshop
+from keeper.devnet.contract_harness import MOST, Contract, ContractHarness
 from keeper.devnet.packages import compiled, package
 
 SETTINGS = {
@@ -27,7 +27,7 @@ PARAMS = ("address", "address", "address", "address", "uint256")
 class Morpho:
     """A deployment with one market: `loan` is lent against `collateral`."""
 
-    shop: Workshop
+    shop: ContractHarness
     blue: Contract
     oracle: Contract
     loan: Contract
@@ -52,7 +52,7 @@ class Morpho:
 
 
 async def deploy_morpho(
-    shop: Workshop, loan: Contract, collateral: Contract, lent: int, cache: Path
+    shop: ContractHarness, loan: Contract, collateral: Contract, lent: int, cache: Path
 ) -> Morpho:
     """Deploy Morpho Blue and lend an amount in one market.
 

@@ -127,7 +127,7 @@ class NetworkPlan:
 
 
 @dataclass(frozen=True, slots=True)
-class ChainPace:
+class BlockTiming:
     """How a chain goes: time of a block, age of the newest final one, if contracts know blocks.
 
     And how long each feed has been silent, or None where there is no feed.
@@ -238,7 +238,7 @@ def read(path: Path) -> NetworkPlan:
     return plan
 
 
-async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> ChainPace:
+async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     """Return a chain's pace, and that of its feeds, as its endpoints show them.
 
     Raises:
@@ -263,7 +263,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> ChainPace:
         else None
         for feed, one in zip(feeds, rounds, strict=True)
     }
-    return ChainPace(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s)
+    return BlockTiming(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s)
 
 
 async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool:
@@ -275,7 +275,7 @@ async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool
     return bool(await ask("eth_call", [asked, "latest"]) == "0x" + block_hash.hex())
 
 
-def parameters(plan: NetworkPlan, paces: Mapping[ChainId, ChainPace]) -> Parameters:
+def parameters(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return the numbers that the network's keepers share.
 
     Raises:
@@ -298,7 +298,7 @@ def _json(path: Path) -> Any:
     return found.get("set", found) if isinstance(found, dict) else found
 
 
-def main_set(base: Parameters, paces: Mapping[ChainId, ChainPace]) -> Parameters:
+def main_set(base: Parameters, paces: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return a set whose times fit the chains: nothing is stale only because finality is slow."""
     slowest = max(pace.final_s for pace in paces.values())
     life, outage = 2 * slowest + 600, 4 * slowest + 1_800
@@ -331,7 +331,7 @@ def main_set(base: Parameters, paces: Mapping[ChainId, ChainPace]) -> Parameters
 
 
 def faults(
-    plan: NetworkPlan, paces: Mapping[ChainId, ChainPace], numbers: Parameters
+    plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming], numbers: Parameters
 ) -> Iterator[str]:
     """Yield what cannot work on these chains, naming both numbers."""
     limits, clearing = numbers.breakers, numbers.clearing

@@ -19,7 +19,7 @@ from keeper.contracts import topic
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.archive import Archive, Archived
-from keeper.snapshot.state import Book
+from keeper.snapshot.state import SnapshotState
 
 ACCEPTED = topic("Snapshots", "Accepted")
 EXECUTED = topic("Awards", "Executed")
@@ -134,7 +134,7 @@ class StoreFacts:
     """What one keeper's store holds: its final views in order, and its newest book."""
 
     views: tuple[Archived, ...]
-    book: Book | None
+    book: SnapshotState | None
 
 
 async def read_store(keeper: KeeperProcess) -> StoreFacts:

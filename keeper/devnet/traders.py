@@ -18,7 +18,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster, patient
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import Send, Sent, Wallet, broadcast
+from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
 USD = 10**6
 FIRST_ACCOUNT = 10
@@ -76,7 +76,7 @@ def make_trader(
     """Return the trader of a mnemonic account with so much collateral and leverage."""
     market = cluster.parameters.margin.market_of[symbol("ETH-USD")]
     secret = cluster.hub.key(FIRST_ACCOUNT + at)
-    owner = Wallet(cluster.hub.rpc, cluster.spec.hub, secret).address
+    owner = BatchSender(cluster.hub.rpc, cluster.spec.hub, secret).address
     notional = deposit * leverage_ppm // PPM
     size = notional * 10 ** (market.decimals + 2) // price_e8
     credit = ceil_div(ceil_div(notional * market.initial_ppm, PPM) * CREDIT_SLACK_PPM, PPM)
@@ -91,7 +91,7 @@ def make_trader(
     )
 
 
-class TradersDesk:
+class TraderActions:
     """Acts for all traders: one batch per step and chain."""
 
     def __init__(
@@ -104,12 +104,12 @@ class TradersDesk:
     def _house(self) -> bytes:
         return self.cluster.spec.account(_contract(self.venue, "Perps"))
 
-    def _wallet(self, trader: Trader, chain: ChainId) -> Wallet:
-        return Wallet(self.cluster.chains[chain].rpc, chain, trader.secret)
+    def _wallet(self, trader: Trader, chain: ChainId) -> BatchSender:
+        return BatchSender(self.cluster.chains[chain].rpc, chain, trader.secret)
 
     async def _each(
-        self, chain: ChainId, sends: Sequence[tuple[Trader, Sequence[Send]]]
-    ) -> list[Sent]:
+        self, chain: ChainId, sends: Sequence[tuple[Trader, Sequence[BatchCall]]]
+    ) -> list[MinedCall]:
         raws: list[str] = []
         for trader, wanted in sends:
             raws += await self._wallet(trader, chain).sign(wanted)
@@ -121,19 +121,19 @@ class TradersDesk:
         for chain in self.cluster.contracts:
             wallet, token, vault = self._money(chain)
             sends = [
-                Send(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
+                BatchCall(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
                 for trader in self.traders
                 for amount in (self._deposit(trader, chain.id),)
                 if amount
             ]
             sends += [
-                Send(token, encode_call("DevToken", "mint", wallet.address, funds)),
-                Send(token, encode_call("DevToken", "approve", vault, funds)),
-                Send(vault, encode_call("Vault", "deposit_for", self._house, token, funds)),
+                BatchCall(token, encode_call("DevToken", "mint", wallet.address, funds)),
+                BatchCall(token, encode_call("DevToken", "approve", vault, funds)),
+                BatchCall(vault, encode_call("Vault", "deposit_for", self._house, token, funds)),
             ]
             await wallet.send(*sends)
 
-    def _money(self, chain: ChainSpec) -> tuple[Wallet, bytes, bytes]:
+    def _money(self, chain: ChainSpec) -> tuple[BatchSender, bytes, bytes]:
         return self.cluster.wallets[chain.id], chain.tokens[0].address, _contract(chain, "Vault")
 
     def _deposit(self, trader: Trader, chain: ChainId) -> int:
@@ -151,8 +151,8 @@ class TradersDesk:
                     (
                         trader,
                         [
-                            Send(token, encode_call("DevToken", "approve", vault, amount)),
-                            Send(vault, encode_call("Vault", "deposit", 0, token, amount)),
+                            BatchCall(token, encode_call("DevToken", "approve", vault, amount)),
+                            BatchCall(vault, encode_call("Vault", "deposit", 0, token, amount)),
                         ],
                     )
                     for trader in self.traders
@@ -164,7 +164,10 @@ class TradersDesk:
         await self._each(
             self.venue.id,
             [
-                (trader, [Send(perps, encode_call("Perps", "request_credit", 0, trader.credit))])
+                (
+                    trader,
+                    [BatchCall(perps, encode_call("Perps", "request_credit", 0, trader.credit))],
+                )
                 for trader in self.traders
             ],
         )
@@ -197,9 +200,9 @@ class TradersDesk:
         """
         perps, market = _contract(self.venue, "Perps"), symbol("ETH-USD")
 
-        def order(trader: Trader) -> Send:
+        def order(trader: Trader) -> BatchCall:
             size = abs(trader.size) if closes else trader.size
-            return Send(perps, encode_call("Perps", "order", 0, market, size, closes, 0))
+            return BatchCall(perps, encode_call("Perps", "order", 0, market, size, closes, 0))
 
         await self._each(self.venue.id, [(trader, [order(trader)]) for trader in traders])
         rpc = self.cluster.chains[self.venue.id].rpc
@@ -232,7 +235,7 @@ class TradersDesk:
                 (
                     trader,
                     [
-                        Send(
+                        BatchCall(
                             vault,
                             encode_call(
                                 "Vault",

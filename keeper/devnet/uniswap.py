@@ -10,7 +10,7 @@ from typing import Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, Workshop, linked
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness, linked
 from keeper.devnet.packages import artifact
 
 CORE = "@uniswap/v3-core@1.0.1"
@@ -25,7 +25,7 @@ LATER = 2**40
 class Uniswap:
     """A deployment: factory, both routers, positions, quoter."""
 
-    shop: Workshop
+    shop: ContractHarness
     cache: Path
     factory: Contract
     router: Contract
@@ -76,7 +76,7 @@ def _path(name: str, folder: str = "") -> str:
     return f"artifacts/contracts/{folder}{name}.sol/{name}.json"
 
 
-async def deploy_uniswap(shop: Workshop, coin: str, cache: Path) -> Uniswap:
+async def deploy_uniswap(shop: ContractHarness, coin: str, cache: Path) -> Uniswap:
     """Deploy Uniswap v3 core and periphery; `coin` is the wrapped native coin.
 
     Raises:

@@ -33,7 +33,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.decisions import CutBlock
-from keeper.snapshot.state import Book
+from keeper.snapshot.state import SnapshotState
 
 SPAN = 5_000
 """Blocks asked of an endpoint at once: what public endpoints allow."""
@@ -45,7 +45,7 @@ class CertifiedState:
 
     spec: NetworkSpec
     view: Archived
-    book: Book
+    book: SnapshotState
     tables: dict[ChainId, Table]
     differing: tuple[ChainId, ...]
 

@@ -17,10 +17,10 @@ from itertools import chain
 
 from keeper.chain.port import BlockRef
 from keeper.common.units import PPM, BlockNumber, ChainId, ceil_div, ppm_ceil
-from keeper.guard.decision import USD, Means, Way, Wish, begins_at, decide
-from keeper.guard.position import NO_DEBT, Part, Position
+from keeper.guard.decision import USD, FundingSource, GuardSettings, RescueMethod, begins_at, decide
+from keeper.guard.position import NO_DEBT, Position, TokenPosition
 from keeper.guard.rescue import DAY_S, OpenRescue, Rescue, RescueState, going, is_late
-from keeper.guard.volatility import Pace
+from keeper.guard.volatility import Volatility
 
 THRESHOLD_PPM = 830_000
 SLOW_S = 4
@@ -63,7 +63,7 @@ def draw(chance: random.Random, least: float, most: float) -> Case:
 
 
 @dataclass(slots=True)
-class Moved:
+class RescueTotals:
     """Rescues of one kind: how many, what they moved, and what that cost, in µUSD."""
 
     count: int = 0
@@ -72,7 +72,7 @@ class Moved:
 
 
 @dataclass(slots=True)
-class Found:
+class BacktestOutcomes:
     """How positions ended.
 
     Args:
@@ -90,7 +90,9 @@ class Found:
     lost: int = 0
     savable: int = 0
     lost_though_savable: int = 0
-    moved: dict[Way, Moved] = field(default_factory=lambda: {way: Moved() for way in Way})
+    moved: dict[RescueMethod, RescueTotals] = field(
+        default_factory=lambda: {way: RescueTotals() for way in RescueMethod}
+    )
     worst_ppm: int = NO_DEBT
 
 
@@ -121,12 +123,14 @@ class _Loan:
 class Guarded(_Loan):
     """A position under guard, or, without a wish, under nobody's."""
 
-    def __init__(self, case: Case, price: int, wish: Wish | None, pace: Pace) -> None:
+    def __init__(
+        self, case: Case, price: int, wish: GuardSettings | None, pace: Volatility
+    ) -> None:
         """Open it at a price."""
         super().__init__(case, price, PPM if wish is None else earliest(wish, pace))
         self.wish, self.pace = wish, pace
         self.here, self.far = case.here, case.elsewhere
-        self.moved = {way: Moved() for way in Way}
+        self.moved = {way: RescueTotals() for way in RescueMethod}
         self.worst = NO_DEBT
         self._rescues: list[Rescue] = []
         self._works_s: dict[bytes, int] = {}
@@ -143,11 +147,11 @@ class Guarded(_Loan):
         if self.wish is None:
             return
         position = Position(
-            b"\x03" * 20, AT, health, (Part(USDC, "USDC", 6, self.debt, 10**8),),
-            (Part(WETH, "WETH", 18, self.ether, price, THRESHOLD_PPM),),
+            b"\x03" * 20, AT, health, (TokenPosition(USDC, "USDC", 6, self.debt, 10**8),),
+            (TokenPosition(WETH, "WETH", 18, self.ether, price, THRESHOLD_PPM),),
         )  # fmt: skip
         at = {
-            rescue.id: OpenRescue.COMING if rescue.way is Way.BRING else OpenRescue.SENDING
+            rescue.id: OpenRescue.COMING if rescue.way is RescueMethod.BRING else OpenRescue.SENDING
             for rescue in self._rescues
             if rescue.id in self._works_s
         }
@@ -166,12 +170,12 @@ class Guarded(_Loan):
         begun = min((rescue.began_s for rescue in self._rescues), default=NEVER)
         self.next_s = now if self._works_s else begun + DAY_S
 
-    def _start(self, means: Means, amount: int, health: int, now: int) -> None:
+    def _start(self, means: FundingSource, amount: int, health: int, now: int) -> None:
         done = self.moved[means.way]
         works = now + SLOW_S
-        if means.way is Way.REPAY:
+        if means.way is RescueMethod.REPAY:
             self.here -= amount
-        elif means.way is Way.BRING:
+        elif means.way is RescueMethod.BRING:
             self.far -= amount
             works += self.case.latency[done.count % len(self.case.latency)]
         assert min(self.here, self.far) >= 0, "the guard spends what is there"
@@ -188,11 +192,11 @@ class Guarded(_Loan):
             if self._works_s.get(rescue.id, NEVER) <= now:
                 del self._works_s[rescue.id]
                 repaid = min(rescue.amount, self.debt)
-                if rescue.way is Way.BRING:
+                if rescue.way is RescueMethod.BRING:
                     self.here += rescue.amount
                 else:
                     self.debt -= repaid
-                if rescue.way is Way.UNWIND:
+                if rescue.way is RescueMethod.UNWIND:
                     sold = ppm_ceil(repaid, PPM + UNWIND_PPM)
                     self.ether -= min(self.ether, ceil_div(sold * 10**20, price))
                 rescue = rescue.ended(RescueState.DONE, now, "")
@@ -200,25 +204,31 @@ class Guarded(_Loan):
                 left.append(rescue)
         self._rescues = left
 
-    def _means(self, position: Position, now: int) -> list[Means]:
+    def _means(self, position: Position, now: int) -> list[FundingSource]:
         debt = position.debt
         late = any(rescue.id in self._works_s and is_late(rescue, now) for rescue in self._rescues)
         far = 0 if late else min(self.far, debt)
         found = [
-            Means(Way.REPAY, "USDC here", USDC, min(self.here, debt), 2, USD // 10),
-            Means(Way.BRING, "USDC from there", USDC, far, LANE_S, USD, 1_000),
+            FundingSource(
+                RescueMethod.REPAY, "USDC here", USDC, min(self.here, debt), 2, USD // 10
+            ),
+            FundingSource(RescueMethod.BRING, "USDC from there", USDC, far, LANE_S, USD, 1_000),
         ]
         if self.case.order:
             most = min(debt, position.collaterals[0].value * PPM // (PPM + UNWIND_PPM + 500))
             name = "its own WETH"
-            found.append(Means(Way.UNWIND, name, USDC, most, 2, USD, UNWIND_PPM, THRESHOLD_PPM))
+            found.append(
+                FundingSource(
+                    RescueMethod.UNWIND, name, USDC, most, 2, USD, UNWIND_PPM, THRESHOLD_PPM
+                )
+            )
         return found
 
 
 class Savable(_Loan):
     """A position to which all that may be spent is sent as soon as the guard may begin."""
 
-    def __init__(self, case: Case, price: int, wish: Wish, pace: Pace) -> None:
+    def __init__(self, case: Case, price: int, wish: GuardSettings, pace: Volatility) -> None:
         """Open it at a price."""
         super().__init__(case, price, earliest(wish, pace))
         here = min(case.here, wish.most)
@@ -240,14 +250,17 @@ class Savable(_Loan):
             self.next_s = now
 
 
-def earliest(wish: Wish, pace: Pace) -> int:
+def earliest(wish: GuardSettings, pace: Volatility) -> int:
     """Return a health above which the guard never begins, whatever it needs."""
     return max(wish.floor_ppm, begins_at(pace, LANE_S))
 
 
 def replay(
-    cases: Sequence[Case], wish: Wish, prices: Iterable[tuple[int, int]], pace: Pace | None = None
-) -> Found:
+    cases: Sequence[Case],
+    wish: GuardSettings,
+    prices: Iterable[tuple[int, int]],
+    pace: Volatility | None = None,
+) -> BacktestOutcomes:
     """Return how positions end that are opened at the first of some prices.
 
     Args:
@@ -259,7 +272,7 @@ def replay(
     Raises:
         ValueError: there are no prices.
     """
-    ticks, pace = iter(prices), pace or Pace()
+    ticks, pace = iter(prices), pace or Volatility()
     first = next(ticks, None)
     if first is None:
         raise ValueError("there are no prices")
@@ -277,7 +290,7 @@ def replay(
                 loan.look(now, price)
         wake = max(loan.wake for loan in loans)
         next_s = min(loan.next_s for loan in loans)
-    found = Found(len(cases))
+    found = BacktestOutcomes(len(cases))
     for kept, alone, best in zip(guarded, control, savable, strict=True):
         found.unguarded_lost += alone.lost
         found.lost += kept.lost

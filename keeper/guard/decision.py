@@ -23,7 +23,7 @@ from keeper.guard.position import (
     to_repay,
     to_unwind,
 )
-from keeper.guard.volatility import Pace
+from keeper.guard.volatility import Volatility
 
 RESERVE_PPM = 10_000
 """Health that is to be left when the money works: prices are read a moment before."""
@@ -36,7 +36,7 @@ SECONDS = 4
 USD = 1_000_000
 
 
-class Way(StrEnum):
+class RescueMethod(StrEnum):
     """How money reaches a debt."""
 
     REPAY = "repay"
@@ -45,7 +45,7 @@ class Way(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Means:
+class FundingSource:
     """One way to lower one debt; µUSD and ppm.
 
     Args:
@@ -61,7 +61,7 @@ class Means:
         whole: it repays all of the debt or nothing.
     """
 
-    way: Way
+    way: RescueMethod
     name: str
     token: bytes
     most: int
@@ -80,7 +80,7 @@ class Means:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class GuardSettings:
     """What the operator asks for an account.
 
     Args:
@@ -95,7 +95,7 @@ class Wish:
 
 
 @dataclass(frozen=True, slots=True)
-class Going:
+class PendingActions:
     """What was begun and has not shown its effect yet.
 
     Args:
@@ -115,35 +115,43 @@ class StepChoice:
 
     why: str
     begin_ppm: int = 0
-    means: Means | None = None
+    means: FundingSource | None = None
     amount: int = 0
 
 
-def begins_at(pace: Pace, seconds: int) -> int:
+def begins_at(pace: Volatility, seconds: int) -> int:
     """Return the health at which something that takes so long must begin, in ppm, rounded up."""
     left = PPM - pace.fall(seconds + SECONDS)
     return ceil_div((PPM + RESERVE_PPM) * PPM, left) if left > 0 else NO_DEBT
 
 
-def begin_of(wish: Wish, position: Position, pace: Pace, means: Sequence[Means]) -> int:
+def begin_of(
+    wish: GuardSettings, position: Position, pace: Volatility, means: Sequence[FundingSource]
+) -> int:
     """Return the health at which the guard begins: the slowest needed means decides."""
     usable = [one for one in means if one.most > 0]
     quickest = min((one.seconds for one in usable), default=0)
     begin = max(wish.floor_ppm, begins_at(pace, quickest))
     left, slowest = to_repay(position.debt, begin, _target(wish, begin)), quickest
-    for one in _by_cost([each for each in usable if each.way is not Way.UNWIND], position.debt):
+    for one in _by_cost(
+        [each for each in usable if each.way is not RescueMethod.UNWIND], position.debt
+    ):
         if left > 0:
             slowest, left = max(slowest, one.seconds), left - one.most
     return max(wish.floor_ppm, begins_at(pace, slowest))
 
 
-def _target(wish: Wish, begin: int) -> int:
+def _target(wish: GuardSettings, begin: int) -> int:
     """Return the health to restore: the wish's, or enough above where it begins."""
     return max(wish.target_ppm, begin + STEP_PPM)
 
 
 def decide(
-    wish: Wish, position: Position, pace: Pace, means: Sequence[Means], going: Going
+    wish: GuardSettings,
+    position: Position,
+    pace: Volatility,
+    means: Sequence[FundingSource],
+    going: PendingActions,
 ) -> StepChoice:
     """Return what to do about a position at its present health."""
     health, debt = position.health_ppm, position.debt
@@ -158,13 +166,13 @@ def decide(
         return StepChoice("a transaction on it is under way", begin)
     whole = to_repay(debt, health, _target(wish, begin))
 
-    def need(one: Means) -> int:
+    def need(one: FundingSource) -> int:
         """Return what is lacking; at the last, funds here do not wait for those on their way."""
-        last = one.way is Way.REPAY and health < begins_at(pace, one.seconds)
+        last = one.way is RescueMethod.REPAY and health < begins_at(pace, one.seconds)
         return whole if last else whole - going.coming
 
-    whys, able = list[str](), list[Means]()
-    for one in _by_cost([each for each in means if each.way is not Way.UNWIND], whole):
+    whys, able = list[str](), list[FundingSource]()
+    for one in _by_cost([each for each in means if each.way is not RescueMethod.UNWIND], whole):
         fault = _fault(one, need(one), position, going, wish)
         whys += [fault] if fault and fault not in whys else []
         able += [] if fault else [one]
@@ -173,7 +181,7 @@ def decide(
     amount = 0
     if quickest is not None:
         amount = min(need(quickest), quickest.most, wish.most - going.spent)
-    if quickest is None or (chosen is None and quickest.way is Way.BRING):
+    if quickest is None or (chosen is None and quickest.way is RescueMethod.BRING):
         last = _unwind(position, pace, means)
         quickest, amount = last or (quickest, amount)
     if quickest is None:
@@ -182,14 +190,14 @@ def decide(
     return StepChoice(_reason(position, begin, quickest, amount), begin, quickest, amount)
 
 
-def _in_time(one: Means, health: int, pace: Pace) -> bool:
+def _in_time(one: FundingSource, health: int, pace: Volatility) -> bool:
     """Return whether the health would still be above one when a means works."""
     return health * (PPM - pace.fall(one.seconds + SECONDS)) > PPM * PPM
 
 
-def _waiting(pace: Pace, means: Sequence[Means]) -> list[str]:
+def _waiting(pace: Volatility, means: Sequence[FundingSource]) -> list[str]:
     """Return when the position's own collateral would be sold, if there is an order."""
-    orders = [one for one in means if one.way is Way.UNWIND]
+    orders = [one for one in means if one.way is RescueMethod.UNWIND]
     last = [
         min(begins_at(pace, order.seconds), order.below_ppm) for order in orders if not order.rests
     ]
@@ -199,9 +207,9 @@ def _waiting(pace: Pace, means: Sequence[Means]) -> list[str]:
     ]
 
 
-def _reason(position: Position, begin: int, one: Means, amount: int) -> str:
+def _reason(position: Position, begin: int, one: FundingSource, amount: int) -> str:
     health, debt = position.health_ppm, position.debt
-    unwinds = one.way is Way.UNWIND
+    unwinds = one.way is RescueMethod.UNWIND
     after = _unwound(debt, health, amount, one) if unwinds else after_repaying(debt, health, amount)
     return (
         f"its health is {ratio(health)}, and the guard begins at {ratio(begin)}: {one.name} repays"
@@ -210,22 +218,24 @@ def _reason(position: Position, begin: int, one: Means, amount: int) -> str:
     )
 
 
-def _by_cost(means: Sequence[Means], amount: int) -> list[Means]:
+def _by_cost(means: Sequence[FundingSource], amount: int) -> list[FundingSource]:
     """Return means by what a repaid dollar costs, the quicker first where that is equal."""
 
-    def key(one: Means) -> tuple[int, int, str]:
+    def key(one: FundingSource) -> tuple[int, int, str]:
         size = max(min(amount, one.most), 1)
         return one.cost(size) * PPM // size, one.seconds, one.name
 
     return sorted(means, key=key)
 
 
-def _fault(one: Means, need: int, position: Position, going: Going, wish: Wish) -> str:
+def _fault(
+    one: FundingSource, need: int, position: Position, going: PendingActions, wish: GuardSettings
+) -> str:
     """Return why a means is not used now, or nothing."""
     amount = max(min(need, one.most, wish.most - going.spent), 0)
     if need <= 0:
         return f"{dollars(going.coming)} are on their way to it, and are enough"
-    if one.way is Way.BRING and going.coming:
+    if one.way is RescueMethod.BRING and going.coming:
         return f"{dollars(going.coming)} are on their way to it"
     if wish.most <= going.spent:
         return f"the {dollars(wish.most)} that may be spent within a day are"
@@ -240,10 +250,12 @@ def _fault(one: Means, need: int, position: Position, going: Going, wish: Wish) 
     return ""
 
 
-def _unwind(position: Position, pace: Pace, means: Sequence[Means]) -> tuple[Means, int] | None:
+def _unwind(
+    position: Position, pace: Volatility, means: Sequence[FundingSource]
+) -> tuple[FundingSource, int] | None:
     """Return the cheapest unwinding that the owner ordered and that is due, with its amount."""
     health, debt = position.health_ppm, position.debt
-    for one in _by_cost([each for each in means if each.way is Way.UNWIND], debt):
+    for one in _by_cost([each for each in means if each.way is RescueMethod.UNWIND], debt):
         last = begins_at(pace, one.seconds)
         if health >= min(last, one.below_ppm) or one.most <= 0 or one.rests:
             continue
@@ -256,7 +268,7 @@ def _unwind(position: Position, pace: Pace, means: Sequence[Means]) -> tuple[Mea
     return None
 
 
-def _unwound(debt: int, health: int, amount: int, one: Means) -> int:
+def _unwound(debt: int, health: int, amount: int, one: FundingSource) -> int:
     """Return the health after so much of a debt was repaid with collateral."""
     if amount >= debt:
         return NO_DEBT

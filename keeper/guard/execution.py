@@ -30,10 +30,10 @@ from keeper.guard.rescue import (
     came_to_nothing,
     standing,
 )
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
-from keeper.transactions.request import Intent, Lane, Status, TaskOutcome, TaskState
+from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome, TaskState
 
 log = structlog.get_logger(__name__)
 
@@ -45,7 +45,7 @@ MOST_PROOF = 1 << 20
 PROOF_S = 5.0
 
 
-class RescueSending:
+class RescueExecutor:
     """The rescues of one keeper that are under way.
 
     Args:
@@ -61,7 +61,7 @@ class RescueSending:
 
     def __init__(
         self,
-        book: GuardBook,
+        book: GuardStore,
         bridges: tuple[Bridge, ...],
         chains: Mapping[ChainId, Chain],
         executor: Executor,
@@ -265,7 +265,7 @@ def _intent(one: Rescue, place: int) -> Intent:
     return Intent(
         key=one.key(place),
         chain=send.chain,
-        lane=Lane.SETTLEMENT,
+        lane=SenderRole.SETTLEMENT,
         to=send.to,
         data=send.data,
         deadline=one.deadline,

@@ -14,10 +14,10 @@ import structlog
 from keeper.bridges.port import (
     Bridge,
     BridgeCall,
-    Calling,
+    BridgeRead,
+    CallingBridge,
     Crossing,
     LaneTerms,
-    Read,
     brings,
     lane_of,
 )
@@ -25,10 +25,10 @@ from keeper.bridges.reader import read_all, read_heads, read_terms
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import address, answers, balance_of, calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
-from keeper.guard.adapters.aave_v3 import PriceHistory
-from keeper.guard.decision import Means, Way
-from keeper.guard.position import Part, Position
-from keeper.guard.rescue import Ward
+from keeper.guard.adapters.aave_v3 import GuardedMarket
+from keeper.guard.decision import FundingSource, RescueMethod
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import GuardedAccount
 from keeper.guard.unwind_order import SignedOrder, permit_call, unwind_call
 from keeper.route.risk import failure_ppm
 from keeper.venues.port import outputs
@@ -52,7 +52,7 @@ FEES = (100, 500, 3_000, 10_000)
 
 
 @dataclass(frozen=True, slots=True)
-class Costs:
+class GasPrices:
     """What transactions cost: gas prices in wei, and coins in 10**-8 USD.
 
     A coin without a known price, or with one of 0, counts as the dearest of the others.
@@ -78,7 +78,7 @@ class Costs:
 
 
 @dataclass(frozen=True, slots=True)
-class Ready:
+class PreparedSource:
     """A means, and what makes its transactions for an amount of debt in µUSD.
 
     Args:
@@ -88,7 +88,7 @@ class Ready:
         bridge, crossing, works: of funds that come over a lane; see `Rescue`.
     """
 
-    means: Means
+    means: FundingSource
     sends: Callable[[int], Awaitable[tuple[BridgeCall, ...]]]
     place: tuple[ChainId, bytes] | None = None
     bridge: bytes = b""
@@ -101,7 +101,7 @@ class Ready:
         return None if self.crossing is None else (self.bridge, self.crossing.origin)
 
 
-class GuardPurse:
+class GuardFunding:
     """The funds of one keeper, and how they reach a position.
 
     Args:
@@ -125,14 +125,14 @@ class GuardPurse:
 
     async def means(
         self,
-        ward: Ward,
+        ward: GuardedAccount,
         position: Position,
-        market: PriceHistory,
+        market: GuardedMarket,
         order: SignedOrder | None,
         router: bytes,
-        costs: Costs,
+        costs: GasPrices,
         promised: Mapping[tuple[ChainId, bytes], int],
-    ) -> list[Ready]:
+    ) -> list[PreparedSource]:
         """Return everything that could lower the position's debts now.
 
         Args:
@@ -160,10 +160,10 @@ class GuardPurse:
     async def _here(
         self,
         position: Position,
-        market: PriceHistory,
-        costs: Costs,
+        market: GuardedMarket,
+        costs: GasPrices,
         promised: Mapping[tuple[ChainId, bytes], int],
-    ) -> list[Ready]:
+    ) -> list[PreparedSource]:
         """Return the funds on the position's own chain."""
         chain = market.chain
         reads = [Call(debt.token, self._balance) for debt in position.debts]
@@ -173,18 +173,23 @@ class GuardPurse:
             most = min(have, debt.amount) * debt.value // debt.amount
 
             async def sends(
-                amount: int, debt: Part = debt, have: int = have
+                amount: int, debt: TokenPosition = debt, have: int = have
             ) -> tuple[BridgeCall, ...]:
                 units = min(_units(debt, amount), have)
                 send = market.repays(position.owner, debt.token, units)
                 others = debt.units(promised.get((chain.id, debt.token), 0))
                 return (*await self._allowed(chain, debt.token, send.to, units + others), send)
 
-            means = Means(
-                Way.REPAY, f"{debt.symbol} of the keeper on chain {chain.id}", debt.token, most,
-                self._soon[chain.id], costs.gas(chain.id, REPAY_GAS), rests=_rests(debt),
-            )  # fmt: skip
-            found.append(Ready(means, sends, (chain.id, debt.token)))
+            means = FundingSource(
+                RescueMethod.REPAY,
+                f"{debt.symbol} of the keeper on chain {chain.id}",
+                debt.token,
+                most,
+                self._soon[chain.id],
+                costs.gas(chain.id, REPAY_GAS),
+                rests=_rests(debt),
+            )
+            found.append(PreparedSource(means, sends, (chain.id, debt.token)))
         return found
 
     @property
@@ -216,11 +221,11 @@ class GuardPurse:
 
     async def _lanes_to(
         self,
-        ward: Ward,
+        ward: GuardedAccount,
         position: Position,
-        market: PriceHistory,
-        costs: Costs,
-    ) -> list[Ready]:
+        market: GuardedMarket,
+        costs: GasPrices,
+    ) -> list[PreparedSource]:
         """Return the funds on other chains, over every sound lane that ends in a debt's token."""
         debts = {debt.token: debt for debt in position.debts}
         lanes = [
@@ -235,8 +240,8 @@ class GuardPurse:
         joined = {chain for _, crossing in lanes for chain in (crossing.origin, market.chain.id)}
         heads = await read_heads({chain: self._chains[chain] for chain in joined})
         tokens = [(crossing.origin, bridge.tokens(crossing)[0]) for bridge, crossing in lanes]
-        reads = [Read(chain, Call(token, self._balance)) for chain, token in tokens]
-        reads += [Read(chain, Call(token, calldata("decimals()"))) for chain, token in tokens]
+        reads = [BridgeRead(chain, Call(token, self._balance)) for chain, token in tokens]
+        reads += [BridgeRead(chain, Call(token, calldata("decimals()"))) for chain, token in tokens]
         replies = await read_all(self._chains, reads, heads)
         held, units = replies[: len(lanes)], replies[len(lanes) :]
         all_terms = await read_terms(self._chains, lanes, heads)
@@ -261,12 +266,12 @@ class GuardPurse:
         crossing: Crossing,
         terms: LaneTerms,
         room: int,
-        debt: Part,
-        market: PriceHistory,
+        debt: TokenPosition,
+        market: GuardedMarket,
         position: Position,
-        costs: Costs,
-    ) -> Ready:
-        works = isinstance(bridge, Calling) and bool(bridge.handler(crossing))
+        costs: GasPrices,
+    ) -> PreparedSource:
+        works = isinstance(bridge, CallingBridge) and bool(bridge.handler(crossing))
         lane = lane_of(bridge, crossing, terms)
         most = max(brings(terms, room), 0) * debt.value // max(debt.amount, 1)
         fixed = terms.fee_fixed * debt.value // max(debt.amount, 1)
@@ -277,7 +282,7 @@ class GuardPurse:
         async def sends(amount: int) -> tuple[BridgeCall, ...]:
             wanted = debt.units(amount)
             units = min(ceil_div(wanted * PPM, PPM - terms.fee_ppm) + terms.fee_fixed + 1, room)
-            if works and isinstance(bridge, Calling):
+            if works and isinstance(bridge, CallingBridge):
                 comes = brings(terms, units)
                 repays = market.repays(position.owner, debt.token, comes)
                 allow = calldata("approve(address,uint256)", repays.to, comes)
@@ -288,12 +293,18 @@ class GuardPurse:
         after = 0 if works else self._soon[market.chain.id]
         seconds = ceil_div(bridge.timing.p95_ms, 1000) + after
         cost = terms.fee_ppm + failure_ppm(lane)
-        means = Means(
-            Way.BRING, name, debt.token, min(most, debt.value), seconds, fixed, cost,
+        means = FundingSource(
+            RescueMethod.BRING,
+            name,
+            debt.token,
+            min(most, debt.value),
+            seconds,
+            fixed,
+            cost,
             rests=_rests(debt),
-        )  # fmt: skip
+        )
         place = crossing.origin, bridge.tokens(crossing)[0]
-        return Ready(means, sends, place, bridge.address(crossing), crossing, works)
+        return PreparedSource(means, sends, place, bridge.address(crossing), crossing, works)
 
     # the position's own collateral
 
@@ -302,8 +313,8 @@ class GuardPurse:
         signed: SignedOrder,
         position: Position,
         router: bytes,
-        costs: Costs,
-    ) -> list[Ready]:
+        costs: GasPrices,
+    ) -> list[PreparedSource]:
         """Return what the owner's order allows, through the deepest pool of both tokens."""
         order, chain = signed.order, self._chains[position.at.chain]
         debt = next((debt for debt in position.debts if debt.token == order.debt), None)
@@ -336,13 +347,21 @@ class GuardPurse:
         if stuck and len(position.debts) > 1:
             refused = refused or stuck
         refused = refused or _rests(debt) or _rests(sold)
-        means = Means(
-            Way.UNWIND, f"its own {sold.symbol}, sold for {debt.symbol},", debt.token,
-            min(debt.value, sold.value * PPM // (PPM + fee + SLIP_PPM)), self._soon[chain.id],
-            costs.gas(chain.id, UNWIND_GAS), fee + SLIP_PPM, sold.threshold_ppm, order.below_ppm,
-            order.above_ppm, refused, bool(stuck),
-        )  # fmt: skip
-        return [Ready(means, sends)]
+        means = FundingSource(
+            RescueMethod.UNWIND,
+            f"its own {sold.symbol}, sold for {debt.symbol},",
+            debt.token,
+            min(debt.value, sold.value * PPM // (PPM + fee + SLIP_PPM)),
+            self._soon[chain.id],
+            costs.gas(chain.id, UNWIND_GAS),
+            fee + SLIP_PPM,
+            sold.threshold_ppm,
+            order.below_ppm,
+            order.above_ppm,
+            refused,
+            bool(stuck),
+        )
+        return [PreparedSource(means, sends)]
 
 
 async def _soon_of(chain: Chain) -> int:
@@ -354,24 +373,26 @@ async def _soon_of(chain: Chain) -> int:
     return max(LEAST_S, BLOCKS * min(block_s, MOST_BLOCK_S))
 
 
-def _rests(part: Part) -> str:
+def _rests(part: TokenPosition) -> str:
     """Return why a part of a position must be left alone, or nothing."""
     return part.shut and f"{part.symbol} {part.shut} at the venue"
 
 
-def _less(one: Ready, promised: Mapping[tuple[ChainId, bytes], int]) -> Ready:
+def _less(one: PreparedSource, promised: Mapping[tuple[ChainId, bytes], int]) -> PreparedSource:
     """Return a means without what others are about to take from the same funds."""
     gone = promised.get(one.place, 0) if one.place else 0
     return replace(one, means=replace(one.means, most=max(one.means.most - gone, 0)))
 
 
-def _units(debt: Part, amount: int) -> int:
+def _units(debt: TokenPosition, amount: int) -> int:
     """Return an amount in the debt's unit; of a whole debt a little more, as interest accrues."""
     units = debt.units(amount)
     return units if amount < debt.value else debt.amount + debt.amount // 1000 + 1
 
 
-async def _refused(chain: Chain, signed: SignedOrder, sold: Part, pool: bytes, at: BlockRef) -> str:
+async def _refused(
+    chain: Chain, signed: SignedOrder, sold: TokenPosition, pool: bytes, at: BlockRef
+) -> str:
     """Return why an owner's order is of no use any more, or nothing."""
     owner = signed.order.owner
     reads = [

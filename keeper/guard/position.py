@@ -18,7 +18,7 @@ NO_DEBT = 1 << 62
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class TokenPosition:
     """One token that a position owes, or has as collateral.
 
     Args:
@@ -67,8 +67,8 @@ class Position:
     owner: bytes
     at: BlockRef
     health_ppm: int
-    debts: tuple[Part, ...]
-    collaterals: tuple[Part, ...]
+    debts: tuple[TokenPosition, ...]
+    collaterals: tuple[TokenPosition, ...]
     penalty_ppm: int = 50_000
     first_out: tuple[str, ...] = ()
 

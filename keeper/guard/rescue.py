@@ -19,7 +19,7 @@ from keeper.bridges.port import BridgeCall, Crossing, Stage
 from keeper.chain.port import BlockRef
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.guard.decision import Going, Way, Wish
+from keeper.guard.decision import GuardSettings, PendingActions, RescueMethod
 from keeper.route.congestion import WINDOW, quantile
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import TaskState as TaskState
@@ -37,7 +37,7 @@ PATIENCE = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Ward:
+class GuardedAccount:
     """An account under guard.
 
     Args:
@@ -49,7 +49,7 @@ class Ward:
 
     owner: bytes
     venue: str
-    wish: Wish
+    wish: GuardSettings
     sources: tuple[tuple[ChainId, bytes], ...] = ()
 
     @property
@@ -93,7 +93,7 @@ class Rescue:
 
     id: bytes
     ward: bytes
-    way: Way
+    way: RescueMethod
     amount: int
     health_ppm: int
     why: str
@@ -231,7 +231,7 @@ def departing(
     )
 
 
-def resting(rescues: Iterable[Rescue], way: Way, now_s: int) -> str:
+def resting(rescues: Iterable[Rescue], way: RescueMethod, now_s: int) -> str:
     """Return why a means rests, or nothing: what failed is tried ever more seldom."""
     failed, last = 0, 0
     for rescue in rescues:
@@ -243,7 +243,7 @@ def resting(rescues: Iterable[Rescue], way: Way, now_s: int) -> str:
     return f"it failed {failed} times, and is tried again in {left} s" if left > 0 else ""
 
 
-def going(rescues: Iterable[Rescue], at: Mapping[bytes, OpenRescue], now_s: int) -> Going:
+def going(rescues: Iterable[Rescue], at: Mapping[bytes, OpenRescue], now_s: int) -> PendingActions:
     """Return what is under way for an account, and what was spent on it within a day.
 
     Funds that were brought are counted once they repay, and while they are on their way. What a
@@ -252,16 +252,19 @@ def going(rescues: Iterable[Rescue], at: Mapping[bytes, OpenRescue], now_s: int)
     acting, coming, spent = False, 0, 0
     for rescue in rescues:
         where = at.get(rescue.id)
-        travels = rescue.way is Way.BRING and where in (OpenRescue.SENDING, OpenRescue.COMING)
-        if rescue.state is RescueState.OPEN and rescue.way is not Way.BRING:
+        travels = rescue.way is RescueMethod.BRING and where in (
+            OpenRescue.SENDING,
+            OpenRescue.COMING,
+        )
+        if rescue.state is RescueState.OPEN and rescue.way is not RescueMethod.BRING:
             acting |= where is OpenRescue.SENDING
         if travels:
             coming += 0 if is_late(rescue, now_s) else rescue.amount
-        counts = rescue.way is Way.REPAY or travels or rescue.works
+        counts = rescue.way is RescueMethod.REPAY or travels or rescue.works
         if (
             counts
             and rescue.state in (RescueState.OPEN, RescueState.DONE)
             and now_s - rescue.began_s < DAY_S
         ):
             spent += rescue.amount if where not in (OpenRescue.FAILED, OpenRescue.BACK) else 0
-    return Going(acting, coming, spent)
+    return PendingActions(acting, coming, spent)

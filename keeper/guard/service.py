@@ -25,16 +25,24 @@ from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
-from keeper.guard.adapters.aave_v3 import PriceHistory
-from keeper.guard.decision import USD, Going, Means, StepChoice, Way, decide, ratio
-from keeper.guard.execution import RescueSending
-from keeper.guard.funding import Costs, GuardPurse, Ready
+from keeper.guard.adapters.aave_v3 import GuardedMarket
+from keeper.guard.decision import (
+    USD,
+    FundingSource,
+    PendingActions,
+    RescueMethod,
+    StepChoice,
+    decide,
+    ratio,
+)
+from keeper.guard.execution import RescueExecutor
+from keeper.guard.funding import GasPrices, GuardFunding, PreparedSource
 from keeper.guard.position import Position, after_fall
 from keeper.guard.rescue import (
     LIFE_S,
+    GuardedAccount,
     Rescue,
     RescueState,
-    Ward,
     departing,
     going,
     promised,
@@ -42,8 +50,8 @@ from keeper.guard.rescue import (
     stuck,
     took_s,
 )
-from keeper.guard.store import GuardBook
-from keeper.guard.volatility import Pace, position_pace
+from keeper.guard.store import GuardStore
+from keeper.guard.volatility import Volatility, position_pace
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode
 
@@ -69,13 +77,13 @@ FALLS_PPM = (100_000, 200_000, 300_000)
 class KnownAccount:
     """What is known of one account since this keeper's start."""
 
-    pace: Pace = field(default_factory=Pace)
+    pace: Volatility = field(default_factory=Volatility)
     past_s: int = -PAST_S
     looked: float = -CALM_S
     position: Position | None = None
     choice: StepChoice = StepChoice("it was not looked at yet")  # noqa: RUF009 frozen
-    going: Going = Going()  # noqa: RUF009 frozen
-    told: Way | None = None
+    going: PendingActions = PendingActions()  # noqa: RUF009 frozen
+    told: RescueMethod | None = None
     trouble: str = ""
 
 
@@ -83,7 +91,7 @@ class KnownAccount:
 class GuardedVenue:
     """A venue under guard, and the Uniswap v3 router through whose pools collateral is sold."""
 
-    market: PriceHistory
+    market: GuardedMarket
     router: bytes = b""
 
 
@@ -99,8 +107,8 @@ class Explained:
     """
 
     position: Position
-    pace: Pace
-    means: tuple[Means, ...]
+    pace: Volatility
+    means: tuple[FundingSource, ...]
     now: StepChoice
     falls: tuple[tuple[int, int, StepChoice], ...]
     account: bytes
@@ -122,9 +130,9 @@ class Guard:
 
     def __init__(
         self,
-        book: GuardBook,
+        book: GuardStore,
         places: Mapping[str, GuardedVenue],
-        purse: GuardPurse,
+        purse: GuardFunding,
         bridges: tuple[Bridge, ...],
         chains: Mapping[ChainId, Chain],
         executor: Executor,
@@ -134,16 +142,16 @@ class Guard:
     ) -> None:
         self._book, self._places, self._purse = book, places, purse
         self._chains, self._mode, self._clock = chains, executor.mode, clock
-        self._under_way = RescueSending(
+        self._under_way = RescueExecutor(
             book, bridges, chains, executor, self._fee_cap, metrics, clock=clock
         )
         self._seen: dict[bytes, KnownAccount] = {}
         self._heads: dict[str, BlockRef] = {}
         self._read: tuple[int, int] | None = None
         """The version of the book that these are of."""
-        self._wards: list[Ward] = []
+        self._wards: list[GuardedAccount] = []
         self._left: list[Rescue] = []
-        self._costs = Costs({}, {})
+        self._costs = GasPrices({}, {})
         self._costs_at = -COSTS_S
         self._health = metrics.gauge(
             "keeper_guard_health", "Health of an account under guard.", ("account", "venue")
@@ -212,7 +220,7 @@ class Guard:
                     head = (await self._chains[there].head()).ref
                     await self._under_way.follow(rescue, head, nursery)
 
-    async def _venue(self, name: str, wards: list[Ward], nursery: trio.Nursery) -> None:
+    async def _venue(self, name: str, wards: list[GuardedAccount], nursery: trio.Nursery) -> None:
         place = self.place(name)
         head = (await place.market.chain.head()).ref
         if head == self._heads.get(name):
@@ -236,10 +244,10 @@ class Guard:
         if not missed:  # else it is looked at again, and not only in the next block
             self._heads[name] = head
 
-    def _open(self, ward: Ward) -> list[Rescue]:
+    def _open(self, ward: GuardedAccount) -> list[Rescue]:
         return [rescue for rescue in self._book.rescues(ward) if rescue.state is RescueState.OPEN]
 
-    def _trouble(self, ward: Ward, text: str) -> None:
+    def _trouble(self, ward: GuardedAccount, text: str) -> None:
         seen = self._seen.setdefault(ward.key, KnownAccount())
         if seen.trouble != text:
             log.warning("guard_waits", account="0x" + ward.owner.hex(), error=text)
@@ -248,7 +256,7 @@ class Guard:
     # one account
 
     async def _look(
-        self, ward: Ward, place: GuardedVenue, head: BlockRef, nursery: trio.Nursery
+        self, ward: GuardedAccount, place: GuardedVenue, head: BlockRef, nursery: trio.Nursery
     ) -> None:
         seen = self._seen[ward.key]
         for rescue in self._open(ward):
@@ -265,8 +273,8 @@ class Guard:
         await self._begin(ward, position, seen, chosen, nursery)
 
     async def _study(
-        self, ward: Ward, place: GuardedVenue, head: BlockRef
-    ) -> tuple[Position, list[Ready]]:
+        self, ward: GuardedAccount, place: GuardedVenue, head: BlockRef
+    ) -> tuple[Position, list[PreparedSource]]:
         """Return a position as it is at a block, and what could lower its debts."""
         seen, now_s = self._seen[ward.key], int(self._clock())
         seen.position = position = await place.market.position(ward.owner, head, now_s)
@@ -280,7 +288,7 @@ class Guard:
             promised(everybody, self._under_way.where, now_s),
         )  # fmt: skip
         mine = [rescue for rescue in everybody if rescue.ward == ward.key]
-        rests = {way: resting(mine, way, now_s) for way in Way}
+        rests = {way: resting(mine, way, now_s) for way in RescueMethod}
         late = dict.fromkeys(stuck(everybody, self._under_way.where, now_s), LATE)
         leaving = departing(everybody, self._under_way.where, now_s)
         return position, [
@@ -297,7 +305,7 @@ class Guard:
             for one in ready
         ]
 
-    async def explain(self, ward: Ward) -> Explained:
+    async def explain(self, ward: GuardedAccount) -> Explained:
         """Return what is known of an account, and what would be done at lower prices.
 
         Raises:
@@ -312,18 +320,18 @@ class Guard:
         means, falls = [one.means for one in ready], []
         for fall in FALLS_PPM:
             lower = replace(position, health_ppm=after_fall(position.health_ppm, fall))
-            choice = decide(ward.wish, lower, seen.pace, means, Going())
+            choice = decide(ward.wish, lower, seen.pace, means, PendingActions())
             falls.append((fall, lower.health_ppm, choice))
-        now = decide(ward.wish, position, seen.pace, means, Going())
+        now = decide(ward.wish, position, seen.pace, means, PendingActions())
         account = self._purse.account
         return Explained(position, seen.pace, tuple(means), now, tuple(falls), account)
 
     async def _begin(
         self,
-        ward: Ward,
+        ward: GuardedAccount,
         position: Position,
         seen: KnownAccount,
-        ready: Ready,
+        ready: PreparedSource,
         nursery: trio.Nursery,
     ) -> None:
         """Write a rescue down, then send it; outside live mode, tell it once."""
@@ -369,7 +377,7 @@ class Guard:
                 prices[chain] = market.base + market.tip
                 if chain != head.chain and chain in others:
                     coins[chain] = await others[chain].coin_price((await port.head()).ref)
-        self._costs = Costs(prices, coins)
+        self._costs = GasPrices(prices, coins)
 
     # telling
 
@@ -378,7 +386,7 @@ class Guard:
         """Where the funds for rescues are, on every chain."""
         return self._purse.account
 
-    def watched(self) -> list[tuple[Ward, KnownAccount]]:
+    def watched(self) -> list[tuple[GuardedAccount, KnownAccount]]:
         """Return every account under guard, with what is known of it."""
         return [(ward, self._seen.get(ward.key, KnownAccount())) for ward in self._wards]
 
@@ -390,7 +398,7 @@ class Guard:
         """Return what /status shows of every account."""
         return [self._row(ward) for ward in self._wards]
 
-    def _row(self, ward: Ward) -> dict[str, Any]:
+    def _row(self, ward: GuardedAccount) -> dict[str, Any]:
         seen = self._seen.get(ward.key, KnownAccount())
         health = seen.position.health_ppm if seen.position else None
         return {
@@ -406,6 +414,6 @@ class Guard:
         }
 
 
-def _labels(ward: Ward) -> tuple[str, str]:
+def _labels(ward: GuardedAccount) -> tuple[str, str]:
     """Return how Prometheus tells an account from others."""
     return "0x" + ward.owner.hex(), ward.venue

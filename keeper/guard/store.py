@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from keeper.common.store import Store
-from keeper.guard.rescue import Rescue, RescueState, Ward
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.unwind_order import SignedOrder
 
 KEPT = 1_000
@@ -26,7 +26,7 @@ MOST = 1 << 63
 """Numbers from here on are kept as text: twenty coins are more wei than MessagePack can say."""
 
 
-class GuardBook:
+class GuardStore:
     """The tables of the guard."""
 
     def __init__(self, store: Store) -> None:
@@ -41,29 +41,29 @@ class GuardBook:
         """Return what is another once anything here has changed."""
         return self._store.version()
 
-    def wards(self) -> list[Ward]:
+    def wards(self) -> list[GuardedAccount]:
         """Return every account under guard."""
-        return self._read(Ward, "SELECT body FROM guard_ward ORDER BY key")
+        return self._read(GuardedAccount, "SELECT body FROM guard_ward ORDER BY key")
 
-    def guard(self, ward: Ward) -> None:
+    def guard(self, ward: GuardedAccount) -> None:
         """Put an account under guard, or change what is asked for it."""
         with self._store.durable() as rows:
             rows.execute(
                 "INSERT OR REPLACE INTO guard_ward VALUES (?, ?)", (ward.key, _encode(ward))
             )
 
-    def leave(self, ward: Ward) -> None:
+    def leave(self, ward: GuardedAccount) -> None:
         """Guard an account no longer; its history stays."""
         with self._store.durable() as rows:
             for table, column in (("guard_ward", "key"), ("guard_order", "ward")):
                 rows.execute(f"DELETE FROM {table} WHERE {column} = ?", (ward.key,))  # noqa: S608 our own names
 
-    def order(self, ward: Ward) -> SignedOrder | None:
+    def order(self, ward: GuardedAccount) -> SignedOrder | None:
         """Return the owner's order to unwind, if there is one."""
         found = self._read(SignedOrder, "SELECT body FROM guard_order WHERE ward = ?", ward.key)
         return found[0] if found else None
 
-    def take_order(self, ward: Ward, signed: SignedOrder) -> None:
+    def take_order(self, ward: GuardedAccount, signed: SignedOrder) -> None:
         """Keep an order to unwind in place of the one before."""
         row = ward.key, _encode(signed)
         with self._store.durable() as rows:
@@ -83,7 +83,7 @@ class GuardBook:
                 (KEPT,),
             )
 
-    def rescues(self, ward: Ward | None = None) -> list[Rescue]:
+    def rescues(self, ward: GuardedAccount | None = None) -> list[Rescue]:
         """Return what is kept, of one account or of all, oldest first."""
         if ward is None:
             return self._read(Rescue, "SELECT body FROM guard_rescue ORDER BY number")

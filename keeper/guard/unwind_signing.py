@@ -9,7 +9,7 @@ from eth_account.messages import encode_typed_data
 from keeper.chain.port import Call, Chain
 from keeper.common.abi import answers, calldata
 from keeper.common.units import ChainId
-from keeper.guard.position import Part
+from keeper.guard.position import TokenPosition
 from keeper.guard.service import Explained
 from keeper.guard.unwind_order import SignedOrder, helper_of
 from keeper.venues.aave_v3 import calls as aave_v3
@@ -68,7 +68,7 @@ async def signing_of(
     helper, at = helper_of(pool), (await chain.head()).ref
     reads = [
         Call(helper, calldata("pool()")),
-        aave_v3.stored_read(aave_v3.Market(chain.id, pool, b"", b""), sold.token),
+        aave_v3.stored_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
     ]
     stands, listed = await outputs(chain, reads, at)
     if stands[12:32] != pool:
@@ -90,7 +90,7 @@ async def signing_of(
     )  # fmt: skip
 
 
-def _named(parts: tuple[Part, ...], symbol: str, what: str) -> Part:
+def _named(parts: tuple[TokenPosition, ...], symbol: str, what: str) -> TokenPosition:
     for part in parts:
         if part.symbol.lower() == symbol.strip().lower():
             return part

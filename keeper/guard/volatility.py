@@ -16,7 +16,7 @@ from functools import lru_cache
 from itertools import pairwise
 
 from keeper.common.units import PPM
-from keeper.guard.position import Part, Position
+from keeper.guard.position import Position, TokenPosition
 from keeper.margin.latency import SECONDS_PER_MINUTE, latency_haircut, root_up
 from keeper.settings.parameters import LatencyParameters, UnderlyingParameters
 
@@ -39,7 +39,7 @@ RECENT = 60
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class Volatility:
     """How a position's health moved.
 
     Args:
@@ -64,7 +64,7 @@ class Pace:
 
 
 @lru_cache(1024)
-def _fall(pace: Pace, seconds: int) -> int:
+def _fall(pace: Volatility, seconds: int) -> int:
     known = pace.known_s >= ENOUGH_S
     usual = pace.long_ppm if known else max(pace.long_ppm, LIVELY_PPM)
     part = max(PPM // LEAST_PART, min(PPM, usual * PPM // LIVELY_PPM))
@@ -76,10 +76,10 @@ def _fall(pace: Pace, seconds: int) -> int:
     return latency_haircut(TIMES, moved, seconds)
 
 
-def pace_of(path: Series) -> Pace:
+def pace_of(path: Series) -> Volatility:
     """Return how a value moved, by its past."""
     if len(path) < 2 or path[-1][0] <= path[0][0]:
-        return Pace()
+        return Volatility()
     squares = [
         (end - begin, (move := abs(after - before) * PPM // before) * move * SECONDS_PER_MINUTE)
         for (begin, before), (end, after) in pairwise(_minutely(path))
@@ -90,7 +90,7 @@ def pace_of(path: Series) -> Pace:
     ewma = long
     for time, square in squares:
         ewma += (square // max(time, SECONDS_PER_MINUTE) - ewma) // RECENT
-    return Pace(root_up(ewma), root_up(long), _worst(path), known)
+    return Volatility(root_up(ewma), root_up(long), _worst(path), known)
 
 
 def _minutely(path: Series) -> Series:
@@ -119,7 +119,7 @@ def _worst(path: Series) -> tuple[int, ...]:
     return tuple(found)
 
 
-def position_pace(position: Position, past: Mapping[bytes, Series]) -> Pace:
+def position_pace(position: Position, past: Mapping[bytes, Series]) -> Volatility:
     """Return how a position's health moved.
 
     A part whose past nobody tells may be as lively as any, however calm the others were.
@@ -156,7 +156,7 @@ def health_path(position: Position, past: Mapping[bytes, Series]) -> Series:
     return tuple(found)
 
 
-def _worth(part: Part, past: Mapping[bytes, Series], at: int) -> int:
+def _worth(part: TokenPosition, past: Mapping[bytes, Series], at: int) -> int:
     series = past.get(part.token)
     price = part.price
     if series and series[-1][1] > 0:

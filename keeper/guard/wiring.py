@@ -15,12 +15,12 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.funding import GuardPurse
+from keeper.guard.funding import GuardFunding
 from keeper.guard.service import Guard, GuardedVenue
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import VenueSpec, venues_of
@@ -51,21 +51,21 @@ class Places(dict[str, GuardedVenue]):
         return self[name]
 
 
-def book_of(config: Config, *, read_only: bool = False) -> GuardBook:
+def book_of(config: Config, *, read_only: bool = False) -> GuardStore:
     """Open what the guard of a home keeps; whoever opens it closes it.
 
     Raises:
         StoreError: the database cannot be used.
     """
-    return GuardBook(Store(config.home / "guard.db", read_only=read_only))
+    return GuardStore(Store(config.home / "guard.db", read_only=read_only))
 
 
-def lanes_of(config: Config) -> tuple[Lane, ...]:
+def lanes_of(config: Config) -> tuple[SenderRole, ...]:
     """Return whose accounts a keeper that works alone needs: the guard's if it guards anybody."""
     if not (config.home / "guard.db").exists():
-        return (Lane.URGENT,)
+        return (SenderRole.URGENT,)
     with closing(book_of(config, read_only=True)) as book:
-        return (Lane.URGENT, Lane.SETTLEMENT) if book.wards() else (Lane.URGENT,)
+        return (SenderRole.URGENT, SenderRole.SETTLEMENT) if book.wards() else (SenderRole.URGENT,)
 
 
 def guard_of(
@@ -90,5 +90,5 @@ def guard_of(
     where = str(config.home / "keeper.toml")
     bridges = bridges_of(config.bridges, bytes(32), where)
     places = Places(chains, venues_of(config.venues, where))
-    purse = GuardPurse(chains, bridges, account)
+    purse = GuardFunding(chains, bridges, account)
     return Guard(book_of(config), places, purse, bridges, chains, executor, metrics)

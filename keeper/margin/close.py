@@ -18,7 +18,7 @@ from keeper.settings.parameters import LiquidationParameters
 
 
 @dataclass(frozen=True, slots=True)
-class Close:
+class PerpClose:
     """What to close of one perp.
 
     Args:
@@ -52,7 +52,7 @@ def size_close(
     at: int,
     parameters: LiquidationParameters,
     window_left: int | None = None,
-) -> Close | None:
+) -> PerpClose | None:
     """Return how much of the perp `rows[at]` to close, or None when the account is healthy.
 
     Args:
@@ -99,7 +99,7 @@ def size_close(
     if window_left is not None and ceil_div(size * rate.price, rate.divisor) > window_left:
         size, bound = max(0, window_left) * rate.divisor // rate.price, Bound.WINDOW
     _, notional = closed_row(rows[at], size, bonus)
-    return Close(size, Size(notional, bonus, bound), after(size))
+    return PerpClose(size, Size(notional, bonus, bound), after(size))
 
 
 def _limited(

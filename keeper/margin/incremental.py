@@ -23,7 +23,7 @@ T = TypeVar("T")
 Legs = Mapping[bytes, tuple[Leg, ...]]
 
 
-class Live:
+class IncrementalMargins:
     """The margins of every account that can be marked, by id.
 
     Args:
@@ -32,7 +32,9 @@ class Live:
         before: of the parent, or None.
     """
 
-    def __init__(self, engine: Engine, legs: Legs, before: "Live | None" = None) -> None:
+    def __init__(
+        self, engine: Engine, legs: Legs, before: "IncrementalMargins | None" = None
+    ) -> None:
         self.legs, self._marks = legs, engine.marks
         self._made: dict[str, tuple[tuple[object, ...], Any]] = {}
         self._known = {} if before is None else before._made

@@ -6,10 +6,10 @@ from keeper.chain.bitcoin.client import CoinChain
 from keeper.chain.port import Chain
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.components import Parts
+from keeper.node.components import NodeComponents
 from keeper.node.duties.bitcoin_payments import Payer, Seat
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.bitcoin_lock import CoinLock
+from keeper.transactions.bitcoin_lock import BitcoinLock
 from keeper.transactions.request import Mode
 
 
@@ -29,13 +29,13 @@ def coin_chains(
     }
 
 
-def payer_of(parts: Parts, seats: Sequence[Seat]) -> Payer:
+def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> Payer:
     """Return what pays out of the vaults of coins, for committees that this keeper sat in."""
     chains = {
         chain: watcher.chain
         for chain, watcher in parts.watchers.items()
         if isinstance(watcher.chain, CoinChain)
     }
-    lock = CoinLock(parts.store, parts.home / "keys")
+    lock = BitcoinLock(parts.store, parts.home / "keys")
     sends = parts.executor.mode is Mode.LIVE
     return Payer(parts.network, chains, lock, parts.p2p, seats, parts.random_bytes, sends=sends)

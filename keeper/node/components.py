@@ -22,7 +22,7 @@ from p2p.port import Network
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class NodeComponents:
     """The long-lived parts of one node.
 
     Args:

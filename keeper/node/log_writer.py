@@ -18,7 +18,7 @@ END_S = 1.0
 """How long the last lines may take."""
 
 
-class LogLines:
+class LogWriter:
     """A file to write lines to that never blocks and never fails; use it in a `with` block."""
 
     def __init__(self, descriptor: int) -> None:
@@ -27,7 +27,7 @@ class LogLines:
         self._thread = threading.Thread(target=self._write_all, name="log", daemon=True)
         self.lost = 0
 
-    def __enter__(self) -> "LogLines":
+    def __enter__(self) -> "LogWriter":
         self._thread.start()
         return self
 

@@ -14,7 +14,7 @@ import trio
 from keeper.chain.batching import count_calls
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.observation import SeenHead
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.light_client.service import configured
 from keeper.chain.port import Chain
@@ -24,22 +24,22 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.wiring import guard_of
-from keeper.node.api.margins import Margins
+from keeper.node.api.margins import MarginsRoute
 from keeper.node.api.network_status import NetworkStatus
-from keeper.node.api.owner_keys import OwnerBook
+from keeper.node.api.owner_keys import OwnerKeyStore
 from keeper.node.api.status import StatusRoutes
-from keeper.node.components import Parts
-from keeper.node.dashboard.event_log import Diary
-from keeper.node.dashboard.guard import GuardOwner
-from keeper.node.dashboard.network import NetworkOwner
+from keeper.node.components import NodeComponents
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.guard import GuardDashboard
+from keeper.node.dashboard.network import NetworkDashboard
 from keeper.node.dashboard.overview import Overview
 from keeper.node.duties.slashing import Slasher
-from keeper.node.epoch.manager import Epochs
-from keeper.node.monitoring.loop_lag import HeldLoop
-from keeper.node.monitoring.notifier import Messenger
+from keeper.node.epoch.manager import EpochManager
+from keeper.node.monitoring.loop_lag import LoopLagMonitor
+from keeper.node.monitoring.notifier import Notifier
 from keeper.node.startup import reach
 from keeper.policy_runtime.recorder import CompetitionRecorder
-from keeper.policy_runtime.venue.manager import Floor
+from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -48,7 +48,7 @@ from keeper.snapshot.archive import Archive
 from keeper.transactions.accounts import account_of, senders
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.web.server import Route, Server
 from p2p.consensus.voting import Evidence
 from p2p.frost.keyfile import SAFE, Work
@@ -95,7 +95,7 @@ class Node:
                 remedy=f'add [chains.{missing[0]}] with rpc = ["http://…"]',
             )
         self.metrics = Metrics()
-        self.held = HeldLoop(self.metrics)
+        self.held = LoopLagMonitor(self.metrics)
         self.store = Store(config.store_file)
         try:
             self._compose(work, record)
@@ -137,7 +137,7 @@ class Node:
                 chain,
                 self.chains[chain.id],
                 self._newest_cut(chain.id),
-                KeptIndex(self.store, chain),
+                IndexStore(self.store, chain),
             )
             for chain in network.chains
         }
@@ -164,7 +164,7 @@ class Node:
             self.chains,
             self.metrics,
         )
-        self.parts = Parts(
+        self.parts = NodeComponents(
             config.home,
             network,
             self.parameters,
@@ -179,7 +179,7 @@ class Node:
             self.recorder,
             record,
         )
-        self.floor = Floor(
+        self.floor = VenueManager(
             config,
             contracts,
             self.store,
@@ -189,7 +189,7 @@ class Node:
             self.metrics,
         )
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
-        self.epochs = Epochs(self.parts, config, work)
+        self.epochs = EpochManager(self.parts, config, work)
         self.equivocations = 0
         seen = NetworkStatus(
             self.parts,
@@ -199,17 +199,17 @@ class Node:
             self.floor.status,
             lambda: self.equivocations,
         )
-        funds = account_of(keys, Lane.SETTLEMENT)
+        funds = account_of(keys, SenderRole.SETTLEMENT)
         self.guard = guard_of(config, contracts, self.executor, funds, self.metrics)
         parts = seen.status, lambda: {"guards": self.guard.status(), "policies": config.rungs}
         self.status = StatusRoutes(
             config.node.mode, self.metrics, seen.health, parts, lambda: self.epochs.shown
         )
-        self.owners = OwnerBook(network, self.store, self.chains, self.watchers)
-        self.margins = Margins(self.owners, lambda: self.epochs.shown)
-        diary = Diary(self.store)
-        guarded = GuardOwner(self.guard, diary)
-        self.owner = NetworkOwner(self.parts, self.epochs, seen, config, diary)
+        self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
+        self.margins = MarginsRoute(self.owners, lambda: self.epochs.shown)
+        diary = EventLog(self.store)
+        guarded = GuardDashboard(self.guard, diary)
+        self.owner = NetworkDashboard(self.parts, self.epochs, seen, config, diary)
         self.overview = Overview(
             self.owner.name,
             keys.address,
@@ -217,7 +217,7 @@ class Node:
             (self.owner, guarded, self.held),
             (guarded, self.owner.accounts),
             lambda: guarded.stands() + self.owner.say(),
-            Messenger(config.notify, self.metrics),
+            Notifier(config.notify, self.metrics),
             self.metrics,
         )
 

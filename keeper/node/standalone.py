@@ -16,7 +16,7 @@ import trio
 
 from keeper.chain.batching import count_calls
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.health import Pulse
+from keeper.chain.health import ChainHealth
 from keeper.chain.light_client.service import configured
 from keeper.chain.port import (
     Advance,
@@ -29,31 +29,31 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.wiring import guard_of
 from keeper.node.api.status import Health, StatusRoutes
-from keeper.node.dashboard.event_log import Diary
-from keeper.node.dashboard.guard import GuardOwner
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.overview import Overview
-from keeper.node.dashboard.standalone import AloneOwner
-from keeper.node.monitoring.loop_lag import HeldLoop
-from keeper.node.monitoring.notifier import Messenger
+from keeper.node.dashboard.standalone import StandaloneDashboard
+from keeper.node.monitoring.loop_lag import LoopLagMonitor
+from keeper.node.monitoring.notifier import Notifier
 from keeper.node.startup import reach
 from keeper.policy_runtime.recorder import CompetitionRecorder
-from keeper.policy_runtime.venue.manager import Floor
+from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.snapshot.archive import Archive
 from keeper.transactions.accounts import account_of, senders
 from keeper.transactions.executor import SCHEDULES, Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.web.server import Server
 
 log = structlog.get_logger(__name__)
 
-LANES = (Lane.URGENT, Lane.SETTLEMENT)
+LANES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 """Accounts of a keeper that works alone: for its desks, and for the guard."""
 
 
-class Alone:
+class StandaloneNode:
     """One keeper without a network."""
 
     def __init__(self, config: Config, keys: Keys) -> None:
@@ -64,7 +64,7 @@ class Alone:
         """
         self.config, self.keys = config, keys
         self.metrics = Metrics()
-        self.held = HeldLoop(self.metrics)
+        self.held = LoopLagMonitor(self.metrics)
         self.store = Store(config.store_file)
         try:
             self._compose(config, keys)
@@ -94,10 +94,12 @@ class Alone:
             self.chains,
             Mode(config.node.mode),
             senders(keys, self.chains, LANES),
-            schedules=dict.fromkeys(Lane, SCHEDULES[Lane.URGENT]),
+            schedules=dict.fromkeys(SenderRole, SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )
-        self.followed = {chain: Pulse(port, self._heard) for chain, port in self.chains.items()}
+        self.followed = {
+            chain: ChainHealth(port, self._heard) for chain, port in self.chains.items()
+        }
         self.recorder = CompetitionRecorder(
             config.home / "records",
             {"network": "", "keeper": keys.address.hex()},
@@ -105,21 +107,21 @@ class Alone:
             self.chains,
             self.metrics,
         )
-        self.floor = Floor(
+        self.floor = VenueManager(
             config,
             self.chains,
             self.store,
             self.executor,
-            account_of(keys, Lane.URGENT),
+            account_of(keys, SenderRole.URGENT),
             self.recorder.put,
             self.metrics,
         )
-        funds = account_of(keys, Lane.SETTLEMENT)
+        funds = account_of(keys, SenderRole.SETTLEMENT)
         self.guard = guard_of(config, self.chains, self.executor, funds, self.metrics)
         self.status = StatusRoutes(config.node.mode, self.metrics, self.health, (self._status,))
-        diary = Diary(self.store)
-        guarded = GuardOwner(self.guard, diary)
-        self.owner = AloneOwner(
+        diary = EventLog(self.store)
+        guarded = GuardDashboard(self.guard, diary)
+        self.owner = StandaloneDashboard(
             config,
             keys.address,
             self.chains,
@@ -138,7 +140,7 @@ class Alone:
             (self.owner, guarded, self.held),
             (guarded,),
             lambda: guarded.stands() + self.owner.say(),
-            Messenger(config.notify, self.metrics),
+            Notifier(config.notify, self.metrics),
             self.metrics,
         )
 

@@ -22,14 +22,14 @@ import trio
 from keeper.common.errors import ConfigError, StoreBlockedError
 from keeper.common.store import Store
 from keeper.node.api.status import Health
-from keeper.node.monitoring.storage_outage import Blocked
+from keeper.node.monitoring.storage_outage import StorageOutage
 from keeper.settings.config import Config
 from keeper.web.server import Response, Server
 
 log = structlog.get_logger(__name__)
 
 
-class Node(Protocol):
+class SupervisedNode(Protocol):
     """A keeper of a network, or one alone."""
 
     async def run(self) -> None:
@@ -70,7 +70,7 @@ def locked(home: Path) -> Iterator[None]:
         os.close(file)
 
 
-async def live(config: Config, make: Callable[[], Node], name: str) -> None:
+async def live(config: Config, make: Callable[[], SupervisedNode], name: str) -> None:
     """Run a node until cancelled; where its database cannot be written, wait and begin anew.
 
     Args:
@@ -90,7 +90,7 @@ async def live(config: Config, make: Callable[[], Node], name: str) -> None:
         if found is None:
             return
         log.warning("node_waits", error=str(found))
-        await _until_writable(config, found, Blocked(config, name, found))
+        await _until_writable(config, found, StorageOutage(config, name, found))
         log.info("node_goes_on")
 
 
@@ -99,7 +99,7 @@ def _first(group: BaseExceptionGroup[StoreBlockedError]) -> StoreBlockedError:
     return _first(one) if isinstance(one, BaseExceptionGroup) else one
 
 
-async def _until_writable(config: Config, why: StoreBlockedError, owner: Blocked) -> None:
+async def _until_writable(config: Config, why: StoreBlockedError, owner: StorageOutage) -> None:
     health = Health((("database", str(why)),))
     routes = {
         "/livez": lambda _: Response(b'{"live": true}'),
@@ -116,7 +116,7 @@ async def _until_writable(config: Config, why: StoreBlockedError, owner: Blocked
         nursery.cancel_scope.cancel()
 
 
-def _writable(file: Path, owner: Blocked) -> bool:
+def _writable(file: Path, owner: StorageOutage) -> bool:
     """Return whether there is room beside the database, and nobody else writes to it."""
     try:
         with tempfile.TemporaryFile(dir=file.parent) as trial:

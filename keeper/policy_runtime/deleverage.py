@@ -22,16 +22,16 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.calls import step_call
 from keeper.flows.fill_fee import fill_fee
-from keeper.policy_runtime.auction.market_view import Costs, market_view
+from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.profiles import REDUCE
-from keeper.transactions.request import Lane, Mode, TaskOutcome
+from keeper.transactions.request import Mode, SenderRole, TaskOutcome
 from policies import api
 from policies.api import Act
 from policies.sandbox.discovery import spec_of
@@ -54,7 +54,7 @@ Show = Callable[[Snapshot], api.MarketView]
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class DeleverageStep:
     """One checked step: what to reduce, from which size."""
 
     index: int
@@ -67,7 +67,7 @@ class Wanted:
         return Step("reduce", self.leg.chain, StepKind.REDUCE, self.leg.venue, names)
 
 
-class OwnWork:
+class DeleverageRunner:
     """Reduces this keeper's own positions as its policy says.
 
     Args:
@@ -83,7 +83,7 @@ class OwnWork:
         self,
         network: NetworkSpec,
         owner: bytes,
-        seat: Seat,
+        seat: PolicyInstance,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
         show: Show,
@@ -148,7 +148,7 @@ class OwnWork:
         for task in list(self._tries)[:-TASKS]:
             del self._tries[task]
 
-    def _checked(self, step: api.PlanStep, snapshot: Snapshot) -> Wanted | str:
+    def _checked(self, step: api.PlanStep, snapshot: Snapshot) -> DeleverageStep | str:
         """Return what a step reduces, or what is wrong with it."""
         blobs, numbers = dict(step.blobs), dict(step.numbers)
         account, market = blobs.get("account", b""), blobs.get("market", b"")
@@ -163,10 +163,10 @@ class OwnWork:
                 size = int(numbers.get("size", 0))
                 if not 0 < size <= abs(leg.size):
                     return f"a size of {size} of {leg.size}"
-                return Wanted(index, leg, size)
+                return DeleverageStep(index, leg, size)
         return "there is no such position"
 
-    async def _reduce(self, act: Act, wanted: Wanted) -> TaskOutcome | None:
+    async def _reduce(self, act: Act, wanted: DeleverageStep) -> TaskOutcome | None:
         """Send one reduction, at most once of one position, also over a restart.
 
         What was paid in names it beside its size: one that grows back to a size is another.
@@ -205,7 +205,9 @@ class OwnWork:
             await trio.sleep(POLL_S)
 
 
-def own_work(parts: NodeContext, config: Config, setting: Setting, costs: Costs) -> OwnWork | None:
+def own_work(
+    parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
+) -> DeleverageRunner | None:
     """Return the work on own positions, or None where the operator named no policy for it.
 
     Raises:
@@ -214,14 +216,16 @@ def own_work(parts: NodeContext, config: Config, setting: Setting, costs: Costs)
     name = config.policies.get(KIND)
     if name is None:
         return None
-    owner = lane_address(parts.keys.operator, Lane.URGENT)
+    owner = lane_address(parts.keys.operator, SenderRole.URGENT)
     purse = parts.network.account(owner)
 
     def show(snapshot: Snapshot) -> api.MarketView:
         return market_view(setting, snapshot, (), costs.gas(snapshot), costs.bonuses, 0, purse)
 
     policy = spec_of(name, config.settings_of(KIND))
-    seat = Seat(KIND, "own", policy, parts.home, parts.store, parts.recorder.put, parts.metrics)
+    seat = PolicyInstance(
+        KIND, "own", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
+    )
     chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
     executor = parts.executor.up_to(Mode(config.mode_of(KIND)))
-    return OwnWork(parts.network, owner, seat, executor, chains, show)
+    return DeleverageRunner(parts.network, owner, seat, executor, chains, show)

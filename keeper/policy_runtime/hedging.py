@@ -27,10 +27,10 @@ from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.calls import step_call
 from keeper.contracts.port import Call as ContractCall
-from keeper.policy_runtime.auction.market_view import Costs, market_view
+from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.deleverage import OWN_ACCOUNTS
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.config import Config
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.snapshot.derive import Setting, Snapshot
@@ -38,7 +38,7 @@ from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.profiles import HEDGE
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep, Venue, Wide
 from policies.hedging import coin_of
@@ -65,7 +65,7 @@ Place = tuple[bytes, ChainId, bytes]
 
 
 @dataclass(slots=True)
-class Sent:
+class PendingOrder:
     """An order under way: what it adds to a position, and since when."""
 
     size: int
@@ -75,7 +75,7 @@ class Sent:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class HedgeStep:
     """A checked step of an act."""
 
     place: Place
@@ -104,7 +104,7 @@ class Hedger:
         network: NetworkSpec,
         owner: bytes,
         purse: bytes,
-        seat: Seat,
+        seat: PolicyInstance,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
         show: Callable[[Snapshot], api.MarketView],
@@ -116,7 +116,7 @@ class Hedger:
         self._credit = credit
         self._newest: Snapshot | None = None
         self._fresh = trio.Event()
-        self._sent: dict[Place, list[Sent]] = {}
+        self._sent: dict[Place, list[PendingOrder]] = {}
         self._usual = dict.fromkeys(chains, USUAL_MS)
         self._shut: dict[Place, float] = {}
         self._credits: dict[tuple[bytes, ChainId], tuple[int, int]] = {}
@@ -190,7 +190,7 @@ class Hedger:
                 if isinstance(wanted, str):
                     log.warning("hedge_refused", task=act.task.hex(), error=wanted)
                     continue
-                order = Sent(wanted.size, trio.current_time())
+                order = PendingOrder(wanted.size, trio.current_time())
                 self._sent.setdefault(wanted.place, []).append(order)
                 nursery.start_soon(self._trade, view, act, wanted, order)
 
@@ -316,7 +316,7 @@ class Hedger:
 
     # what it asks for
 
-    def _checked(self, view: api.MarketView, step: PlanStep) -> Wanted | str:
+    def _checked(self, view: api.MarketView, step: PlanStep) -> HedgeStep | str:
         """Return the order that a step means, or what is wrong with it."""
         names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
         account, market = names.get("account", b""), names.get("market", b"")
@@ -355,9 +355,11 @@ class Hedger:
         kind = StepKind.REDUCE if closes else StepKind.OPEN
         change = (-size if held > 0 else size) if closes else size
         order = Step(step.id, chain, kind, step.venue, names_)
-        return Wanted((account, chain, market), index, change, order)
+        return HedgeStep((account, chain, market), index, change, order)
 
-    async def _trade(self, view: api.MarketView, act: Act, wanted: Wanted, order: Sent) -> None:
+    async def _trade(
+        self, view: api.MarketView, act: Act, wanted: HedgeStep, order: PendingOrder
+    ) -> None:
         """Send an order, and wait until it is filled: anybody fills it."""
         place, chain = wanted.place, self._chains[wanted.place[1]]
         said = {"at_ms": view.now_ms, "why": act.why, "chain": place[1], "state": "sent"}
@@ -384,7 +386,7 @@ class Hedger:
         self._usual[place[1]] = (self._usual[place[1]] + took_ms) // 2
         said["state"] = "filled"
 
-    def _drop(self, place: Place, order: Sent) -> None:
+    def _drop(self, place: Place, order: PendingOrder) -> None:
         self._sent[place] = [sending for sending in self._sent[place] if sending is not order]
 
     async def _filled(self, place: Place, venue: bytes) -> int:
@@ -437,7 +439,9 @@ def _answer(name: str, found: Simulation) -> Any:
     return decode_result("Perps", name, found.output)[0]
 
 
-def hedger_of(parts: NodeContext, config: Config, setting: Setting, costs: Costs) -> Hedger | None:
+def hedger_of(
+    parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
+) -> Hedger | None:
     """Return what keeps own accounts neutral, or None where the operator named no policy for it.
 
     Venues of the first generation take no orders, and nothing is traded there.
@@ -452,7 +456,7 @@ def hedger_of(parts: NodeContext, config: Config, setting: Setting, costs: Costs
         log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
         return None
     settings = config.settings_of(KIND)
-    owner = lane_address(parts.keys.operator, Lane.URGENT)
+    owner = lane_address(parts.keys.operator, SenderRole.URGENT)
     watched = {parts.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
     watched |= {
         bytes.fromhex(str(setting).removeprefix("0x")) for setting in settings.get("accounts", ())
@@ -462,14 +466,14 @@ def hedger_of(parts: NodeContext, config: Config, setting: Setting, costs: Costs
         gas = costs.gas(snapshot)
         return market_view(setting, snapshot, (), gas, {}, 0, bytes(32), watched)
 
-    seat = Seat(
+    seat = PolicyInstance(
         KIND, KIND, spec_of(name, settings), parts.home, parts.store, parts.recorder.put,
         parts.metrics,
     )  # fmt: skip
     return Hedger(
         parts.network,
         owner,
-        account_of(parts.keys, Lane.SETTLEMENT),
+        account_of(parts.keys, SenderRole.SETTLEMENT),
         seat,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in parts.watchers.items()},

@@ -22,7 +22,7 @@ from policies.sandbox.host import Outcome, PolicyHost, PolicySpec
 log = structlog.get_logger(__name__)
 
 
-class Seat:
+class PolicyInstance:
     """One policy at work.
 
     Args:

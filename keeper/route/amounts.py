@@ -30,7 +30,7 @@ class Hop:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class SizedRoute:
     """Hops in an order in which funds are there when they are needed, and their two ends."""
 
     delivered: int = 0
@@ -43,7 +43,7 @@ def amounts(
     ends: tuple[Place, Place],
     amount: int,
     exposure: Sequence[tuple[bytes, int]],
-) -> Found:
+) -> SizedRoute:
     """Return whole amounts along flows without cycles; nothing where too much would strand.
 
     Args:
@@ -59,7 +59,7 @@ def amounts(
         if not less:
             return found
         most |= less
-    return Found()
+    return SizedRoute()
 
 
 def stranded(hops: Sequence[Hop], destination: Place) -> dict[Place, int]:
@@ -126,7 +126,7 @@ def _filled(
     amount: int,
     groups: dict[bytes, int],
     most: Mapping[Edge, int],
-) -> Found:
+) -> SizedRoute:
     """Return amounts place by place in the order of the flow."""
     origin, destination = ends
     have: dict[Place, int] = {origin: amount}
@@ -154,7 +154,7 @@ def _filled(
             hops.append(Hop(edge, part, least, done))
             have[edge.destination] = have.get(edge.destination, 0) + least
             ready[edge.destination] = max(ready.get(edge.destination, 0), done)
-    return Found(have.get(destination, 0), sent, tuple(hops))
+    return SizedRoute(have.get(destination, 0), sent, tuple(hops))
 
 
 def _order(flows: Mapping[Edge, float], origin: Place) -> list[Place]:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from keeper.route.pools import Bridge, Concentrated, Pool, Product, Total, Weighted
+from keeper.route.pools import BridgePool, Concentrated, Pool, Product, Total, Weighted
 
 Floats = NDArray[np.float64]
 Places = NDArray[np.int64]
@@ -96,7 +96,7 @@ class Pairs:
 
 
 @dataclass(frozen=True, slots=True)
-class Means:
+class WeightedPools:
     """Weighted pools of one number of tokens above two.
 
     The reserves after are clip(R, κγw/ν, κw/ν). In s = ln κ the invariant is piecewise linear and
@@ -136,7 +136,7 @@ class Means:
 
 
 @dataclass(frozen=True, slots=True)
-class Totals:
+class ConstantSumPools:
     """Constant sums: all of the dearer token, or nothing."""
 
     tokens: Places
@@ -191,7 +191,7 @@ class Lanes:
         return out
 
 
-Bank = Curves | Pairs | Means | Totals | Lanes
+Bank = Curves | Pairs | WeightedPools | ConstantSumPools | Lanes
 """Pools of one kind, as columns: `tokens` of (slot, pool), `pools` their place in the problem."""
 
 
@@ -211,7 +211,7 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
     pairs: list[tuple[int, Weighted]] = []
     means: dict[int, list[tuple[int, Weighted]]] = {}
     totals: list[tuple[int, Total]] = []
-    lanes: list[tuple[int, Bridge]] = []
+    lanes: list[tuple[int, BridgePool]] = []
     for place, pool in enumerate(pools):
         _check(place, pool)
         match pool:
@@ -224,7 +224,7 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
                 (pairs if many == 2 else means.setdefault(many, [])).append((place, pool))
             case Total():
                 totals.append((place, pool))
-            case Bridge():
+            case BridgePool():
                 lanes.append((place, pool))
     made: list[Bank] = [_curves(curves)] if curves else []
     if pairs:
@@ -232,7 +232,7 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
     made += [_means(rows) for _, rows in sorted(means.items())]
     if totals:
         made.append(
-            Totals(
+            ConstantSumPools(
                 _tokens(totals),
                 _places(totals),
                 np.array([pool.reserves for _, pool in totals]).T.copy(),
@@ -255,7 +255,7 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
 
 
 def _check(place: int, pool: Pool) -> None:
-    if isinstance(pool, Bridge):
+    if isinstance(pool, BridgePool):
         fine = pool.gain > 0 and pool.capacity >= 0 and pool.curvature > 0 and pool.load >= 0
     else:
         fine = 0 < pool.gamma <= 1
@@ -321,10 +321,10 @@ def _pairs(rows: list[tuple[int, Weighted]]) -> Pairs:
     return Pairs(_tokens(rows), _places(rows), reserves, shares, powers, spot, gamma, still, fee)
 
 
-def _means(rows: list[tuple[int, Weighted]]) -> Means:
+def _means(rows: list[tuple[int, Weighted]]) -> WeightedPools:
     weights = np.array([pool.weights for _, pool in rows]).T
     gamma = np.array([pool.gamma for _, pool in rows])
-    return Means(
+    return WeightedPools(
         _tokens(rows),
         _places(rows),
         np.array([pool.reserves for _, pool in rows]).T.copy(),

@@ -13,7 +13,15 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from keeper.route.best_response import Bank, Curves, Floats, Lanes, Places, Totals, banks_of
+from keeper.route.best_response import (
+    Bank,
+    ConstantSumPools,
+    Curves,
+    Floats,
+    Lanes,
+    Places,
+    banks_of,
+)
 from keeper.route.pools import Problem
 
 GAP = 1e-7
@@ -160,7 +168,7 @@ def _rates(bank: Bank) -> list[tuple[Places, Places, Floats]]:
         return [(bank.tokens[1], bank.tokens[0], bank.gain)]
     if isinstance(bank, Curves):
         weighed = np.stack((bank.first, bank.second))
-    elif isinstance(bank, Totals):
+    elif isinstance(bank, ConstantSumPools):
         weighed = np.ones(bank.reserves.shape)
     else:
         weighed = bank.reserves / bank.shares

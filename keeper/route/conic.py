@@ -19,7 +19,16 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import sparse
 
-from keeper.route.best_response import Bank, Curves, Floats, Lanes, Means, Pairs, Places, Totals
+from keeper.route.best_response import (
+    Bank,
+    ConstantSumPools,
+    Curves,
+    Floats,
+    Lanes,
+    Pairs,
+    Places,
+    WeightedPools,
+)
 from keeper.route.cfmm import PoolMarket, Solution, judge
 
 REGULARISATIONS = (1e-10, 1e-12, 1e-8)
@@ -141,7 +150,7 @@ def _units(market: PoolMarket) -> Floats:
     return np.where(unit > 0, unit, 1.0)
 
 
-def _kept(bank: Curves | Pairs | Means | Totals) -> Floats:
+def _kept(bank: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats:
     if isinstance(bank, Curves):
         return np.stack((bank.first, bank.second))
     return bank.reserves
@@ -183,9 +192,9 @@ def _block(model: _Model, bank: Bank) -> _Block:
     kept = _kept(bank)
     if isinstance(bank, Curves):
         _products(model, bank, tendered, received)
-    elif isinstance(bank, Totals):
+    elif isinstance(bank, ConstantSumPools):
         _totals(model, bank, tendered, received)
-    elif isinstance(bank, Pairs | Means):
+    elif isinstance(bank, Pairs | WeightedPools):
         _means(model, bank, tendered, received)
     return _Block(bank, tendered, received, kept / bank.gamma, kept)
 
@@ -213,7 +222,7 @@ def _products(model: _Model, bank: Curves, a: Places, b: Places) -> None:
         model.add(cone, 1.0 - least, *_after(place, a[slot], b[slot], 1.0))
 
 
-def _totals(model: _Model, bank: Totals, a: Places, b: Places) -> None:
+def _totals(model: _Model, bank: ConstantSumPools, a: Places, b: Places) -> None:
     many = a.shape[1]
     place = np.arange(many)
     share = bank.reserves / bank.reserves.sum(axis=0)
@@ -225,7 +234,7 @@ def _totals(model: _Model, bank: Totals, a: Places, b: Places) -> None:
     model.add([clarabel.NonnegativeConeT(many)], np.zeros(many), *terms)
 
 
-def _means(model: _Model, bank: Pairs | Means, a: Places, b: Places) -> None:
+def _means(model: _Model, bank: Pairs | WeightedPools, a: Places, b: Places) -> None:
     """Π xᵢ^wᵢ ≥ 1 as a generalised power cone over (x, 1)."""
     slots, many = a.shape
     row = (slots + 1) * np.arange(many)

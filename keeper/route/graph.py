@@ -201,7 +201,7 @@ def shape_of(way: Way, index: dict[Place, int], group: int, room: int) -> shapes
     """
     if isinstance(way, Lane):
         edge = edges_of(way)[0]
-        return shapes.Bridge(
+        return shapes.BridgePool(
             (index[edge.origin], index[edge.destination]),
             (PPM - way.fee_ppm) / PPM,
             float(room),

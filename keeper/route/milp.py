@@ -31,7 +31,7 @@ _SCALE = 1e6
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class MilpSolution:
     """What the search found.
 
     Args:
@@ -70,7 +70,7 @@ class _Rows:
         return sparse.csr_matrix((self.entries, (self.rows, self.places)), shape=shape)
 
 
-def search(paths: Sequence[Path], task: Rebalancing, nodes: int) -> Answer:
+def search(paths: Sequence[Path], task: Rebalancing, nodes: int) -> MilpSolution:
     """Return the cheapest amounts on some paths; the search ends after a number of nodes."""
     used = sorted({lane for path in paths for lane in path}, key=lambda one: edges_of(one)[0].key())
     unit = float(max(amount for _, amount in task.need))
@@ -80,14 +80,14 @@ def search(paths: Sequence[Path], task: Rebalancing, nodes: int) -> Answer:
     shape = (len(paths), len(used))
     status, point, bound = _solve(cost * _SCALE, rows, ceiling, shape, nodes)
     if point is None:
-        return Answer(status)
+        return MilpSolution(status)
     paid = zip(used, point[len(paths) :].tolist(), strict=False)
     taken = {lane for lane, share in paid if share > 0.5}
     amounts = tuple(
         max(share, 0.0) * unit if taken.issuperset(path) else 0.0
         for path, share in zip(paths, point.tolist(), strict=False)
     )
-    return Answer(status, amounts, int(bound / _SCALE * unit))
+    return MilpSolution(status, amounts, int(bound / _SCALE * unit))
 
 
 def gain_of(path: Path) -> float:

@@ -56,7 +56,7 @@ def fee_ppm(lane: Lane) -> int:
 
 
 @dataclass(slots=True)
-class MoveBook:
+class MoveStore:
     """Whole amounts on paths, always within rooms, surpluses and limits.
 
     A lane's fixed fee is paid once, by the first path that takes it.
@@ -111,7 +111,7 @@ class MoveBook:
         )
 
 
-def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) -> MoveBook:
+def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) -> MoveStore:
     """Return whole amounts within every limit, as near to a task's needs as these paths can come.
 
     Args:
@@ -119,7 +119,7 @@ def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) ->
         amounts: of each, after fixed fees; paths without any stay empty.
         task: what is wanted.
     """
-    book = MoveBook(dict(task.surplus), dict(task.exposure))
+    book = MoveStore(dict(task.surplus), dict(task.exposure))
     taken = [
         (path, int(amount)) for path, amount in zip(paths, amounts, strict=True) if amount >= 1
     ]
@@ -133,7 +133,7 @@ def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) ->
     return book
 
 
-def tighter(asked: Rebalancing, book: MoveBook, task: Rebalancing) -> Rebalancing | None:
+def tighter(asked: Rebalancing, book: MoveStore, task: Rebalancing) -> Rebalancing | None:
     """Return a task that asks for more than was asked where whole amounts missed one, or None."""
     lacking = [max(book.short(chain, amount), 0) for chain, amount in task.need]
     over = 0

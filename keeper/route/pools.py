@@ -66,7 +66,7 @@ class Total:
 
 
 @dataclass(frozen=True, slots=True)
-class Bridge:
+class BridgePool:
     """One direction of a bridge lane.
 
     Args:
@@ -91,7 +91,7 @@ class Bridge:
         return not math.isfinite(self.curvature)
 
 
-Pool = Product | Weighted | Concentrated | Total | Bridge
+Pool = Product | Weighted | Concentrated | Total | BridgePool
 
 
 @dataclass(frozen=True, slots=True)

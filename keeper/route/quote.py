@@ -11,7 +11,7 @@ promise that cannot be kept. A verifier's limit counts over all its lanes, not p
 
 from dataclasses import dataclass
 
-from keeper.route.amounts import Found, Hop, amounts, stranded
+from keeper.route.amounts import Hop, SizedRoute, amounts, stranded
 from keeper.route.bound import ONE, BoundProof, certify, check_bound
 from keeper.route.cfmm import Solution
 from keeper.route.graph import (
@@ -178,7 +178,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
     return Quote(request, best.hops, best.sent, best.delivered, sealed, solution.solver, why)
 
 
-def _timely(graph: Graph, request: RouteRequest, solution: Solution) -> Found:
+def _timely(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
     """Return the amounts of a solution, solving again without what makes a path late."""
     for _ in range(_TRIES):
         found = _whole(_acyclic(_shares(graph, request, solution), request), request)
@@ -189,17 +189,17 @@ def _timely(graph: Graph, request: RouteRequest, solution: Solution) -> Found:
         if not (graph.swaps or graph.lanes):
             break
         solution = solve(problem_of(graph, request))
-    return Found()
+    return SizedRoute()
 
 
-def _alone(graph: Graph, request: RouteRequest) -> Found:
+def _alone(graph: Graph, request: RouteRequest) -> SizedRoute:
     """Return the amounts of the best single path."""
     ends = request.origin, request.destination
     path = best_path(graph, ends, request.amount, request.deadline_ms, request.exposure)
     return _whole(dict.fromkeys(path, 1.0), request)
 
 
-def _whole(flows: dict[Edge, float], request: RouteRequest) -> Found:
+def _whole(flows: dict[Edge, float], request: RouteRequest) -> SizedRoute:
     return amounts(flows, (request.origin, request.destination), request.amount, request.exposure)
 
 
@@ -210,7 +210,7 @@ def _without(graph: Graph, way: Way) -> Graph:
     )
 
 
-def _smallest(found: Found) -> Lane | None:
+def _smallest(found: SizedRoute) -> Lane | None:
     """Return the lane that carries least of those with a fixed fee, if there are two or more."""
     lanes = [(hop.amount, hop.edge.way) for hop in found.hops if isinstance(hop.edge.way, Lane)]
     paying = [(amount, lane) for amount, lane in lanes if lane.fee_fixed]
@@ -323,7 +323,7 @@ def _cycle(flows: dict[Edge, float]) -> list[Edge]:
     return []
 
 
-def _slowest(found: Found, request: RouteRequest) -> Way | None:
+def _slowest(found: SizedRoute, request: RouteRequest) -> Way | None:
     """Return the slowest way of a path that is past the deadline, or None."""
     if not request.deadline_ms:
         return None

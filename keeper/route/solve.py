@@ -9,7 +9,7 @@ Every answer carries prices whose dual value bounds every other answer (`keeper.
 
 from keeper.route.best_response import Floats
 from keeper.route.cfmm import GAP, PoolMarket, Solution, judge, market_of, solve_dual
-from keeper.route.pools import Bridge, Problem, Total
+from keeper.route.pools import BridgePool, Problem, Total
 
 _BRIDGE_SHARE = 4
 """From one lane in this many pools on, near-linear lanes slow the dual more than pools help it."""
@@ -20,7 +20,7 @@ _SMALL = 500
 def is_kinked(problem: Problem) -> bool:
     """Return whether some best response jumps, so that the dual has no gradient there."""
     return any(
-        isinstance(pool, Total) or (isinstance(pool, Bridge) and pool.linear)
+        isinstance(pool, Total) or (isinstance(pool, BridgePool) and pool.linear)
         for pool in problem.pools
     )
 
@@ -33,7 +33,7 @@ def solve(problem: Problem) -> Solution:
         ArithmeticError: no router found an answer.
     """
     market = market_of(problem)
-    lanes = sum(isinstance(pool, Bridge) for pool in problem.pools)
+    lanes = sum(isinstance(pool, BridgePool) for pool in problem.pools)
     heavy = lanes * _BRIDGE_SHARE > len(problem.pools) and len(problem.pools) > _SMALL
     answers: list[Solution] = []
     if not (heavy or is_kinked(problem)):

@@ -49,7 +49,7 @@ def rungs_text(rungs: Mapping[str, Mapping[str, str]]) -> str:
     return ", ".join(f"{rung['policy']} in {rung['mode']} mode" for rung in rungs.values())
 
 
-class Endpoints(dict[ChainId, tuple[str, ...]]):
+class EndpointSettings(dict[ChainId, tuple[str, ...]]):
     """RPC endpoints per chain; asked for a chain that the file lacks, it says what to add there."""
 
     def __init__(self, rows: Mapping[ChainId, tuple[str, ...]], file: Path) -> None:
@@ -133,10 +133,10 @@ class Config(Section, frozen=True, kw_only=True):
             )
 
     @property
-    def endpoints(self) -> Endpoints:
+    def endpoints(self) -> EndpointSettings:
         """RPC endpoints per chain, at least one each."""
         rows = {chain: row.rpc for chain, row in sorted(self.chains.items())}
-        return Endpoints(rows, self.home / "keeper.toml")
+        return EndpointSettings(rows, self.home / "keeper.toml")
 
     @property
     def relays(self) -> dict[ChainId, tuple[str, ...]]:

@@ -4,7 +4,8 @@
                                               ▲
                  the node's own tables ───────┘   a validator recomputes and compares bytes
 
-Knows nothing of votes, peers or clocks. Derived states are handed to a `Shelf`, which outlives the
+Knows nothing of votes, peers or clocks. Derived states are handed to a `StateStorage`, which
+outlives the
 process: chains go on meanwhile, and the inputs of an old block may be gone. A state that could not
 be derived is named in `missing`, for somebody to fetch.
 
@@ -22,7 +23,7 @@ from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
-from keeper.snapshot.decisions import Decision, Observed
+from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
     Lacking,
     Setting,
@@ -45,7 +46,7 @@ BODIES_KEPT = 1024
 """Bid reveals kept for attachment: 31 bidders over the rounds of half a minute."""
 
 
-class Shelf(Protocol):
+class StateStorage(Protocol):
     """Keeps states over restarts; `keeper.snapshot.archive.Archive` is one."""
 
     def keep(self, digest: bytes, snapshot: Snapshot) -> None:
@@ -83,7 +84,7 @@ class SnapshotApplication:
         self,
         setting: Setting,
         tables: Tables,
-        shelf: Shelf | None = None,
+        shelf: StateStorage | None = None,
         beside: Beside | None = None,
     ) -> None:
         """Begin an epoch: the first one at genesis, a later one where `restore` says."""
@@ -166,7 +167,7 @@ class SnapshotApplication:
         key: bytes,
         before: Snapshot,
         block: Candidate,
-        observed: Sequence[Observed],
+        observed: Sequence[AttachedObservation],
         bodies: Mapping[bytes, bytes],
     ) -> Derived | None:
         """Return what follows from a parent, or None while that is worked out beside us."""
@@ -249,14 +250,16 @@ class SnapshotApplication:
         while len(self._derived) > STATES_KEPT:
             self._derived.pop(next(iter(self._derived)))
 
-    def _observed(self, observations: Sequence[SignedObservation]) -> list[Observed] | None:
+    def _observed(
+        self, observations: Sequence[SignedObservation]
+    ) -> list[AttachedObservation] | None:
         observed = []
         for signed in observations:
             opened = _open(signed.body)
             if opened is None or self.check_observation(signed) is not None:
                 return None
             member = self.setting.members[signed.signer]
-            observed.append(Observed(signed.signer, member, opened[0]))
+            observed.append(AttachedObservation(signed.signer, member, opened[0]))
         return sorted(observed, key=lambda one: one.member)
 
 

@@ -19,7 +19,7 @@ from keeper.common.store import Store
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.header import DECISIONS, HEADER, SnapshotHeader
-from keeper.snapshot.state import Book, book_from_bytes
+from keeper.snapshot.state import SnapshotState, book_from_bytes
 
 _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FROM snapshots"
 
@@ -240,7 +240,7 @@ class Archive:
             self._counts = finals, seals
         return self._counts
 
-    def newest_book(self) -> tuple[int, Book] | None:
+    def newest_book(self) -> tuple[int, SnapshotState] | None:
         """Return (view, book) of the newest final snapshot."""
         rows = self._store.read("SELECT view, book FROM newest_book")
         if not rows:

@@ -16,13 +16,13 @@ from collections.abc import Mapping, Sequence
 
 from keeper.chain.index.observation import SeenHead
 from keeper.common.units import ChainId
-from keeper.snapshot.decisions import CutBlock, Observed
+from keeper.snapshot.decisions import AttachedObservation, CutBlock
 
 
 def choose_cut(
     chains: Sequence[ChainId],
     parent: Mapping[ChainId, CutBlock],
-    observed: Sequence[Observed],
+    observed: Sequence[AttachedObservation],
     *,
     faults: int,
     quorum: int,
@@ -39,7 +39,7 @@ def choose_cut(
 def _choose(
     chain: ChainId,
     parent: CutBlock | None,
-    observed: Sequence[Observed],
+    observed: Sequence[AttachedObservation],
     faults: int,
     quorum: int,
 ) -> CutBlock | None:

@@ -19,7 +19,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import LeafKind
 from keeper.contracts.records.vault import vaults
 from keeper.margin.engine import AccountMargin, Engine
-from keeper.margin.incremental import Live
+from keeper.margin.incremental import IncrementalMargins
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.forgery import Forgery
@@ -77,7 +77,7 @@ class AgreedPrice:
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class AttachedObservation:
     """One member's observation as attached to the proposal."""
 
     member: int
@@ -129,8 +129,8 @@ class Context:
     prices: Mapping[bytes, AgreedPrice]
     legs: Mapping[bytes, tuple[Leg, ...]]
     engine: Engine
-    live: Live
-    observed: tuple[Observed, ...]
+    live: IncrementalMargins
+    observed: tuple[AttachedObservation, ...]
     attachments: Mapping[bytes, bytes]
     outstanding: tuple[Decision, ...]
     forgery: Forgery = field(default_factory=Forgery)

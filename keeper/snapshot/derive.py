@@ -21,7 +21,7 @@ from keeper.contracts.leaves import header_leaf
 from keeper.contracts.records.committee import last_moment
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.engine import AccountMargin
-from keeper.margin.incremental import Live
+from keeper.margin.incremental import IncrementalMargins
 from keeper.margin.tree import Tree, price_leaf, watch_leaf
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -30,19 +30,19 @@ from keeper.snapshot import block_rate, forgery, governance
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import (
     AgreedPrice,
+    AttachedObservation,
     Context,
     CutBlock,
     Decision,
     DecisionRule,
-    Observed,
 )
 from keeper.snapshot.header import PAYLOAD, VERSION, SnapshotHeader, Totals
-from keeper.snapshot.holdings import Read, legs_at
+from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
 from keeper.snapshot.outstanding import still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 from keeper.snapshot.registry import register, state_tree
-from keeper.snapshot.state import EMPTY_BOOK, MAX_OUTSTANDING, Book
+from keeper.snapshot.state import EMPTY_BOOK, MAX_OUTSTANDING, SnapshotState
 
 MAX_DECISIONS = 512
 """Decisions of one view: a proposal with them stays far below the largest frame."""
@@ -81,7 +81,7 @@ class Setting:
     faults: int
     quorum: int
     rules: tuple[DecisionRule, ...]
-    is_last: Callable[[Book], bool] = lambda book: False
+    is_last: Callable[[SnapshotState], bool] = lambda book: False
     rule_set: int = 1
 
 
@@ -89,8 +89,8 @@ class Setting:
 class Known:
     """What legs and margins were made of, so that the next view makes only what is new."""
 
-    live: Live
-    read: Read
+    live: IncrementalMargins
+    read: LegSources
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,7 @@ class Snapshot:
     """
 
     header: SnapshotHeader
-    book: Book
+    book: SnapshotState
     decisions: tuple[Decision, ...]
     legs: Mapping[bytes, tuple[Leg, ...]]
     margins: Mapping[bytes, AccountMargin]
@@ -174,7 +174,7 @@ def derive(
     parent: Snapshot,
     view: int,
     tick: int,
-    observed: Sequence[Observed],
+    observed: Sequence[AttachedObservation],
     bodies: Mapping[bytes, bytes],
 ) -> tuple[Snapshot, dict[bytes, bytes]] | Lacking:
     """Return the next snapshot and the bodies it needs attached, or what is missing for it.
@@ -252,7 +252,7 @@ def _context(
     parent: Snapshot,
     view: int,
     tick: int,
-    observed: Sequence[Observed],
+    observed: Sequence[AttachedObservation],
 ) -> Context | Lacking:
     network = setting.network
     cut = choose_cut(
@@ -308,7 +308,7 @@ def _context(
         prices=prices,
         legs=legs,
         engine=engine,
-        live=Live(engine, legs, live),
+        live=IncrementalMargins(engine, legs, live),
         observed=tuple(observed),
         attachments={},
         outstanding=(),
@@ -340,7 +340,7 @@ def _assemble(
     before = parent.book.registry
     registry = register(before, parent.legs, context.legs)
     tree = state_tree(parent.tree, before, registry)
-    book = Book(context.prices, registry, dict(states), outstanding)
+    book = SnapshotState(context.prices, registry, dict(states), outstanding)
     live = context.live
     equity, imr, mmr = live.total("totals", (), 3, partial(_sums, context.margins))
     header = SnapshotHeader(
@@ -359,7 +359,7 @@ def _assemble(
     )
     root = merkle_root(decision_leaves(setting, header, decisions))
     ledger = parent.book.rules.get(LEDGER_STATE, b"")
-    known = Known(live, Read(context.legs, context.tables, ledger))
+    known = Known(live, LegSources(context.legs, context.tables, ledger))
     return Snapshot(header, book, decisions, live.legs, live.margins, root, tree, known)
 
 

@@ -32,7 +32,7 @@ _ADDRESS = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class SealEffect:
     """What a decision gave.
 
     Args:
@@ -62,7 +62,7 @@ class Forgery:
         touched: account → unix second until which nothing is released to it.
     """
 
-    found: tuple[Given, ...] = ()
+    found: tuple[SealEffect, ...] = ()
     touched: Mapping[bytes, int] = field(default_factory=dict)
 
     def is_fresh(self, account: bytes, now_s: int) -> bool:
@@ -97,10 +97,10 @@ def advance(
     return Forgery(found, dict(sorted(latest)))
 
 
-def _given(chain: ChainId, table: Table) -> Iterator[Given]:
+def _given(chain: ChainId, table: Table) -> Iterator[SealEffect]:
     for event, rows in sorted(table.over.items()):
         if event[_ADDRESS:] != GIVEN:
             continue
         for (leaf, account), (_, data) in sorted(rows.items()):
             place = (chain, event[:_ADDRESS], leaf, account, unsigned(data, 0))
-            yield Given(*place, data[WORD : 2 * WORD], address_at(data, 2), unsigned(data, 3))
+            yield SealEffect(*place, data[WORD : 2 * WORD], address_at(data, 2), unsigned(data, 3))

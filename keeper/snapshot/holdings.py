@@ -60,7 +60,7 @@ class Among:
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class LegSources:
     """What legs were read from, so that the next view reads only what is new."""
 
     legs: Legs
@@ -69,7 +69,7 @@ class Read:
 
 
 def legs_at(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], ledger: bytes, before: Read | None
+    network: NetworkSpec, tables: Mapping[ChainId, Table], ledger: bytes, before: LegSources | None
 ) -> Legs:
     """Return account → legs sorted by key, sorted by account.
 
@@ -96,7 +96,7 @@ def legs_at(
 
 
 def _touched(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], ledger: bytes, before: Read
+    network: NetworkSpec, tables: Mapping[ChainId, Table], ledger: bytes, before: LegSources
 ) -> set[bytes] | None:
     """Return the accounts whose legs may differ from before, or None where anybody's may."""
     if tables.keys() != before.tables.keys():

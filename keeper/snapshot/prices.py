@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.decisions import AgreedPrice, Observed
+from keeper.snapshot.decisions import AgreedPrice, AttachedObservation
 
 CLOCK_SLACK_MS = 15_000
 """A chain may stamp a block ahead of our clock: Ethereum lets it by 15 s."""
@@ -32,7 +32,7 @@ def longest_ages_ms(network: NetworkSpec, oracle_age_s: int) -> dict[bytes, int]
 def agree_prices(
     ages_ms: Mapping[bytes, int],
     parent: Mapping[bytes, AgreedPrice],
-    observed: Sequence[Observed],
+    observed: Sequence[AttachedObservation],
     *,
     quorum: int,
     now_ms: int,
@@ -50,7 +50,7 @@ def agree_prices(
 
 
 def fresh_answers(
-    ages_ms: Mapping[bytes, int], observed: Sequence[Observed], *, now_ms: int
+    ages_ms: Mapping[bytes, int], observed: Sequence[AttachedObservation], *, now_ms: int
 ) -> dict[bytes, list[int]]:
     """Return market → fresh answers, one a member, ascending."""
     answers: dict[bytes, list[int]] = defaultdict(list)

@@ -33,7 +33,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot import clock, governance
 from keeper.snapshot.bounds import room
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.state import Book
+from keeper.snapshot.state import SnapshotState
 from p2p.consensus.quorum import faults, quorum
 from p2p.types import Committee, Member
 
@@ -98,12 +98,12 @@ def decode(state: bytes) -> Rotation | None:
     return _CODEC.decode(state) if state else None
 
 
-def of_book(book: Book) -> Rotation | None:
+def of_book(book: SnapshotState) -> Rotation | None:
     """Return the rotation that a book holds."""
     return decode(book.rules.get(NAME, b""))
 
 
-def is_closed(epoch: int, book: Book) -> bool:
+def is_closed(epoch: int, book: SnapshotState) -> bool:
     """Return whether a snapshot of an epoch with this book is its last."""
     state = of_book(book)
     return state is not None and state.closed and state.epoch == epoch

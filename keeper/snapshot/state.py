@@ -31,7 +31,7 @@ class Registered:
 
 
 @dataclass(frozen=True, slots=True)
-class Book:
+class SnapshotState:
     """See the drawing; all mappings are iterated in sorted order wherever order matters."""
 
     prices: Mapping[bytes, Named[AgreedPrice]]
@@ -48,10 +48,10 @@ class Book:
         return keccak(self.encode())
 
 
-EMPTY_BOOK = Book({}, {}, {}, ())
+EMPTY_BOOK = SnapshotState({}, {}, {}, ())
 
 
-_CODEC = Codec[Book](Book)
+_CODEC = Codec[SnapshotState](SnapshotState)
 _encoded = once(_CODEC.encode, 4)  # a view hashes a book, then stores it
 book_from_bytes = _CODEC.decode
 """Return the book that `encode` wrote; the caller compares `hash()` with a sealed header."""

@@ -36,7 +36,7 @@ _ERROR = keccak(b"Error(string)")[:4]
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class MinedCall:
     """One mined transaction."""
 
     transaction: str
@@ -47,7 +47,7 @@ class Sent:
 
 
 @dataclass(frozen=True, slots=True)
-class Send:
+class BatchCall:
     """One transaction wanted: recipient (None deploys), data, value, gas limit.
 
     `least` is gas that it may need although an estimate says less: what others do may come first.
@@ -65,7 +65,7 @@ def created(deployer: bytes, nonce: int) -> bytes:
     return keccak(rlp.encode([deployer, nonce]))[12:]
 
 
-class Wallet:
+class BatchSender:
     """One key on one chain; tasks that share it send one after the other.
 
     It waits `wait_s` for its transactions.
@@ -88,7 +88,7 @@ class Wallet:
         )
         return int(answer, 16)
 
-    async def sign(self, sends: Sequence[Send]) -> list[str]:
+    async def sign(self, sends: Sequence[BatchCall]) -> list[str]:
         """Return raw transactions in nonce order."""
         first = await self.nonce()
         asked = [("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())]
@@ -99,7 +99,7 @@ class Wallet:
         fees = 2 * int(price, 16) + tip, tip
         return [self._sign(first + at, send, fees) for at, send in enumerate(sends)]
 
-    def _sign(self, nonce: int, send: Send, fees: tuple[int, int]) -> str:
+    def _sign(self, nonce: int, send: BatchCall, fees: tuple[int, int]) -> str:
         fields: dict[str, Any] = {
             "chainId": self.chain,
             "nonce": nonce,
@@ -114,7 +114,7 @@ class Wallet:
             fields["to"] = to_checksum_address(send.to)
         return "0x" + bytes(Account.sign_transaction(fields, self._secret).raw_transaction).hex()
 
-    async def send(self, *sends: Send) -> list[Sent]:
+    async def send(self, *sends: BatchCall) -> list[MinedCall]:
         """Send and wait until all are mined.
 
         Raises:
@@ -126,7 +126,7 @@ class Wallet:
 
 async def broadcast(
     rpc: Rpc, raws: Sequence[str], *, must_succeed: bool = True, wait_s: float = RECEIPT_S
-) -> list[Sent]:
+) -> list[MinedCall]:
     """Send raw transactions in one batch and wait for every receipt.
 
     Raises:
@@ -136,7 +136,7 @@ async def broadcast(
     for answer in hashes:
         if isinstance(answer, RpcError):
             raise LocalError(f"a transaction was refused: {answer}", where=rpc.name)
-    mined: dict[str, Sent] = {}
+    mined: dict[str, MinedCall] = {}
     wait_s += len(raws) / A_SECOND
     began = trio.current_time()
     with trio.move_on_after(wait_s):
@@ -175,9 +175,9 @@ async def revert_reason(rpc: Rpc, transaction: str) -> str:
     return str(trace.get("error") or f"0x{output.hex()}")
 
 
-def _sent(transaction: str, receipt: dict[str, Any]) -> Sent:
+def _sent(transaction: str, receipt: dict[str, Any]) -> MinedCall:
     contract = receipt.get("contractAddress")
-    return Sent(
+    return MinedCall(
         transaction,
         int(receipt["status"], 16) == 1,
         int(receipt["gasUsed"], 16),

@@ -36,7 +36,7 @@ class Claim:
     payout: bytes
 
 
-class CoinLock:
+class BitcoinLock:
     """The lock in the node's database."""
 
     def __init__(self, store: Store, keys: Path) -> None:

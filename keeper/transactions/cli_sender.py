@@ -26,7 +26,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
 from keeper.transactions import fees
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.fees import Schedule
 from keeper.transactions.signer import Envelope, Sender, call_of, nonce_of
 
@@ -77,7 +77,7 @@ class Notes:
 
 
 @dataclass(slots=True)
-class Owner:
+class CliSender:
     """One key on one chain.
 
     Args:
@@ -92,7 +92,7 @@ class Owner:
     notes: Notes
     say: Callable[[str], None]
 
-    async def resumes(self, sends: Sequence[Send]) -> bool:
+    async def resumes(self, sends: Sequence[BatchCall]) -> bool:
         """Return whether these calls are those of an earlier try; forget what counts no more.
 
         Raises:
@@ -117,7 +117,7 @@ class Owner:
                 self.notes.drop(name)
         return counts
 
-    async def send(self, sends: Sequence[Send]) -> list[str]:
+    async def send(self, sends: Sequence[BatchCall]) -> list[str]:
         """Send calls in order, wait until they are mined, and return their hashes.
 
         Raises:
@@ -154,12 +154,12 @@ class Owner:
                 raise LocalError(f"transaction 0x{receipt.transaction.hex()} reverted")
         return ["0x" + hash_.hex() for hash_ in hashes]
 
-    def _name(self, send: Send) -> str:
+    def _name(self, send: BatchCall) -> str:
         """Return what a call does, as the notes know it."""
         what = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
         return keccak(what + (send.to or b"") + send.data).hex()
 
-    async def _signed(self, sends: Sequence[Send], names: Sequence[str]) -> list[bytes]:
+    async def _signed(self, sends: Sequence[BatchCall], names: Sequence[str]) -> list[bytes]:
         """Return each call signed: as it was noted, or with the next nonce after those."""
         under_way = {name: raw for name in names if (raw := self.notes.find(name)) is not None}
         if all(name in under_way for name in names):
@@ -185,7 +185,7 @@ class Owner:
             nonce += 1
         return raws
 
-    async def _try(self, one: Send, head: Header) -> Simulation:
+    async def _try(self, one: BatchCall, head: Header) -> Simulation:
         """Return what a call would do on top of the head."""
         assert one.to is not None, "an owner deploys nothing"
         call = Call(one.to, one.data, self.signer.address, one.value)

@@ -21,19 +21,19 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
 from keeper.transactions.fees import Schedule
-from keeper.transactions.group_commit import Journal
+from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, Planned, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, equip
-from keeper.transactions.request import Intent, Lane, Mode, Status, TaskOutcome, TaskState
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome, TaskState
 from keeper.transactions.signer import Sender
-from keeper.transactions.worker import LaneTally, LaneWorker
+from keeper.transactions.worker import SenderTally, SenderWorker
 
 log = structlog.get_logger(__name__)
 
-SCHEDULES: Mapping[Lane, Schedule] = {
-    Lane.URGENT: Schedule(tip_ppm=2 * PPM, patience=1),
-    Lane.SETTLEMENT: Schedule(patience=3),
-    Lane.HOUSEKEEPING: Schedule(patience=10),
+SCHEDULES: Mapping[SenderRole, Schedule] = {
+    SenderRole.URGENT: Schedule(tip_ppm=2 * PPM, patience=1),
+    SenderRole.SETTLEMENT: Schedule(patience=3),
+    SenderRole.HOUSEKEEPING: Schedule(patience=10),
 }
 
 
@@ -58,7 +58,7 @@ class Executor:
         mode: Mode,
         keys: Mapping[Account, KeySource],
         *,
-        schedules: Mapping[Lane, Schedule] = SCHEDULES,
+        schedules: Mapping[SenderRole, Schedule] = SCHEDULES,
         metrics: Metrics | None = None,
         poll_s: float = 0.5,
         clock: Callable[[], float] = time.time,
@@ -66,10 +66,10 @@ class Executor:
     ) -> None:
         self.mode, self._chains, self._coin_price = mode, chains, coin_price
         self._equipment = equip(mode, keys)
-        self._journal = Journal(ledger, clock)
-        tally = LaneTally(metrics or Metrics())
+        self._journal = GroupCommit(ledger, clock)
+        tally = SenderTally(metrics or Metrics())
         self._lanes = {
-            (chain, lane): LaneWorker(
+            (chain, lane): SenderWorker(
                 chains[chain], lane, signer, schedules[lane], ledger, self._journal, tally, poll_s
             )
             for (chain, lane), signer in self._equipment.signers.items()
@@ -84,7 +84,7 @@ class Executor:
         lower.mode, lower._equipment, lower._lanes = mode, equip(mode, {}), {}
         return lower
 
-    def address(self, chain: ChainId, lane: Lane) -> bytes | None:
+    def address(self, chain: ChainId, lane: SenderRole) -> bytes | None:
         """Return the account of a lane, in live mode."""
         found = self._lanes.get((chain, lane))
         return None if found is None else found.signer.address

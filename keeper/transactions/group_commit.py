@@ -17,15 +17,15 @@ from keeper.transactions.ledger import (
     ASKED_S,
     Change,
     LedgerTask,
-    Moved,
     Planned,
+    StateChange,
     TransactionLedger,
 )
 
 _Write = tuple[Sequence[Change], trio.Event, list[LocalError]]
 
 
-class Journal:
+class GroupCommit:
     """Group commit, and the news of what was committed.
 
     Args:
@@ -50,7 +50,7 @@ class Journal:
             for changes, done, _ in batch:
                 done.set()
                 for change in changes:
-                    if isinstance(change, Moved):
+                    if isinstance(change, StateChange):
                         self._tell(change.key)
 
     def _commit(self, batch: Sequence[_Write]) -> None:

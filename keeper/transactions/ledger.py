@@ -31,7 +31,7 @@ from keeper.transactions.request import (
     FIRST_TIME,
     Effect,
     Intent,
-    Lane,
+    SenderRole,
     Status,
     TaskOutcome,
     TaskState,
@@ -134,7 +134,7 @@ class SignedTransaction:
 
 
 @dataclass(frozen=True, slots=True)
-class Moved:
+class StateChange:
     """A task goes to another state."""
 
     key: bytes
@@ -144,7 +144,7 @@ class Moved:
     receipt: Receipt | None = None
 
 
-Change = Planned | SignedTransaction | Moved
+Change = Planned | SignedTransaction | StateChange
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +213,7 @@ class TransactionLedger:
                         self._plan(rows, intent, at)
                     case SignedTransaction():
                         self._sign(rows, change, at)
-                    case Moved():
+                    case StateChange():
                         self._move(rows, change, at)
 
     def _plan(self, rows: sqlite3.Connection, intent: Intent, at: int) -> None:
@@ -286,7 +286,7 @@ class TransactionLedger:
         )
         self._tell(rows, change.key, at, TaskState.SIGNED, text)
 
-    def _move(self, rows: sqlite3.Connection, change: Moved, at: int) -> None:
+    def _move(self, rows: sqlite3.Connection, change: StateChange, at: int) -> None:
         self._check(rows, change.key, change.state)
         seen = change.receipt
         if change.state in (TaskState.MINED, TaskState.FINAL) or seen is not None:
@@ -333,7 +333,7 @@ class TransactionLedger:
         rows = self._store.read(f"SELECT {_COLUMNS} FROM tx_task WHERE key = ?", (key,))  # noqa: S608 constant columns
         return self._task(rows[0]) if rows else None
 
-    def open_tasks(self, chain: ChainId, lane: Lane) -> list[LedgerTask]:
+    def open_tasks(self, chain: ChainId, lane: SenderRole) -> list[LedgerTask]:
         """Return what is not closed, by nonce, unsigned last in the order of arrival."""
         rows = self._store.read(
             f"SELECT {_COLUMNS} FROM tx_task WHERE chain = ? AND lane = ?"  # noqa: S608 constant columns
@@ -408,7 +408,7 @@ class TransactionLedger:
         intent = Intent(
             key,  # type: ignore[arg-type]  # columns have these types, here and below
             ChainId(chain),  # type: ignore[arg-type]
-            Lane(str(lane)),
+            SenderRole(str(lane)),
             to,  # type: ignore[arg-type]
             data,  # type: ignore[arg-type]
             deadline,  # type: ignore[arg-type]

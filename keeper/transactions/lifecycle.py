@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from keeper.chain.port import Fees, Receipt
 from keeper.common.reasons import Reason
 from keeper.transactions.fees import FeeOffer, Schedule, bump, first, least_bump, within
-from keeper.transactions.ledger import Attempt, LedgerTask, Moved
+from keeper.transactions.ledger import Attempt, LedgerTask, StateChange
 from keeper.transactions.request import TaskState, passed
 
 MAX_IN_FLIGHT = 16
@@ -63,7 +63,7 @@ class Wait:
 class WriteDown:
     """Write this into the ledger."""
 
-    change: Moved
+    change: StateChange
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,10 +96,12 @@ def decide(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
     if facts.receipt is not None:
         return _mined(task, facts.receipt, facts)
     if task.state is TaskState.MINED:
-        return WriteDown(Moved(task.intent.key, TaskState.SENT, detail="its block was retracted"))
+        return WriteDown(
+            StateChange(task.intent.key, TaskState.SENT, detail="its block was retracted")
+        )
     assert task.nonce is not None, "a signed task has a nonce"
     if facts.nonce_final > task.nonce:
-        return WriteDown(Moved(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
+        return WriteDown(StateChange(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
     if facts.nonce > task.nonce:
         return Wait()
     return _pending(task, facts, schedule)
@@ -116,8 +118,8 @@ def _mined(task: LedgerTask, receipt: Receipt, facts: Facts) -> Action:
     if cancels:
         reason, end, said = Reason.PAST_DEADLINE, TaskState.SUPERSEDED, "cancelled"
     if task.state is not TaskState.MINED or task.outcome.block_hash != receipt.block.hash:
-        return WriteDown(Moved(key, TaskState.MINED, reason, said, receipt))
-    return WriteDown(Moved(key, end, reason, said, receipt)) if final else Wait()
+        return WriteDown(StateChange(key, TaskState.MINED, reason, said, receipt))
+    return WriteDown(StateChange(key, end, reason, said, receipt)) if final else Wait()
 
 
 def _pending(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signer import Sender, sender_of
 
-Account = tuple[ChainId, Lane]
+Account = tuple[ChainId, SenderRole]
 KeySource = Callable[[], bytes | Sender]
 """Returns a private key, or an account whose key is elsewhere; called in live mode only."""
 
@@ -56,7 +56,7 @@ def equip(mode: Mode, keys: Mapping[Account, KeySource]) -> Equipment:
 
 
 def _check_owners(signers: Mapping[Account, Sender]) -> None:
-    owners: dict[tuple[ChainId, bytes], Lane] = {}
+    owners: dict[tuple[ChainId, bytes], SenderRole] = {}
     for (chain, lane), signer in signers.items():
         other = owners.setdefault((chain, signer.address), lane)
         if other is not lane:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keeper.common.units import ChainId, Wei
-from keeper.transactions.request import Intent, Lane
+from keeper.transactions.request import Intent, SenderRole
 
 UNPRICED_WEI = 10**18 // 3_000
 """What a dollar is where no feed tells the coin's price."""
@@ -35,7 +35,7 @@ class Sending(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Errand:
+class TransactionProfile:
     """One kind of transaction.
 
     Args:
@@ -44,7 +44,7 @@ class Errand:
         cap_usd: most that it may cost in gas, in dollars.
     """
 
-    lane: Lane
+    lane: SenderRole
     life_s: int
     cap_usd: int
 
@@ -74,25 +74,25 @@ class Errand:
         )
 
 
-SETTLE = Errand(Lane.SETTLEMENT, 600, 150)
+SETTLE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
 """Brings a sealed decision; its own expiry ends it, this life a decision that has none."""
-EXECUTE = Errand(Lane.URGENT, 60, 150)
+EXECUTE = TransactionProfile(SenderRole.URGENT, 60, 150)
 """Liquidates; an award ends with its window instead. Later it is another keeper's."""
-ACTIVATE = Errand(Lane.SETTLEMENT, 600, 300)
+ACTIVATE = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
 """Ends the timelock of a new committee: it writes every member's seat."""
-REPORT = Errand(Lane.URGENT, 3_600, 150)
+REPORT = TransactionProfile(SenderRole.URGENT, 3_600, 150)
 """Proves a lie: a tenth of the bond is the reward, and it stays true."""
-DELIVER = Errand(Lane.SETTLEMENT, 600, 300)
+DELIVER = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
 """Brings a bridge's message: 140,000 gas, of CCIP's tokens 250,000; this is dear at 400 gwei."""
-FILL = Errand(Lane.SETTLEMENT, 600, 150)
+FILL = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
 """Delivers an order."""
-TRADE = Errand(Lane.SETTLEMENT, 120, 20)
+TRADE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
 """Fills a trader's order at a venue, for its fee."""
-TEND = Errand(Lane.SETTLEMENT, 600, 50)
+TEND = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
 """Ends a big decision that has waited, or moves a balance to the next vault: 110,000 gas."""
-SHIP = Errand(Lane.SETTLEMENT, 1_200, 150)
+SHIP = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150)
 """Sends own funds over a bridge: a hundred blocks of the slowest chain."""
-REDUCE = Errand(Lane.URGENT, 300, 150)
+REDUCE = TransactionProfile(SenderRole.URGENT, 300, 150)
 """Reduces an own position; the next view asks again."""
-HEDGE = Errand(Lane.URGENT, 120, 20)
+HEDGE = TransactionProfile(SenderRole.URGENT, 120, 20)
 """Opens or closes an own position to stay neutral; later another trade is right."""

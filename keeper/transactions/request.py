@@ -23,7 +23,7 @@ def passed(deadline: int, number: int, timestamp: int) -> bool:
     return (timestamp if deadline >= FIRST_TIME else number) >= deadline
 
 
-class Lane(StrEnum):
+class SenderRole(StrEnum):
     """Each lane has its own account, so a stuck one delays only itself."""
 
     URGENT = "urgent"
@@ -78,7 +78,7 @@ class Intent:
 
     key: bytes
     chain: ChainId
-    lane: Lane
+    lane: SenderRole
     to: bytes
     data: bytes
     deadline: int

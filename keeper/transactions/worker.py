@@ -20,15 +20,15 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
 from keeper.transactions import fees, lifecycle
 from keeper.transactions.fees import FeeOffer, Schedule
-from keeper.transactions.group_commit import Journal
+from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import (
     Attempt,
     LedgerTask,
-    Moved,
     SignedTransaction,
+    StateChange,
     TransactionLedger,
 )
-from keeper.transactions.request import Intent, Lane, TaskState, passed
+from keeper.transactions.request import Intent, SenderRole, TaskState, passed
 from keeper.transactions.signer import Envelope, Sender
 
 log = structlog.get_logger(__name__)
@@ -42,7 +42,7 @@ _MOST_GAS = 1 << 24
 """Of one transaction, wherever EIP-7825 is in force; none of ours comes near."""
 
 
-class LaneTally:
+class SenderTally:
     """What all lanes count."""
 
     def __init__(self, metrics: Metrics) -> None:
@@ -55,7 +55,7 @@ class LaneTally:
 
 
 @dataclass(slots=True)
-class LaneWorker:
+class SenderWorker:
     """One account on one chain.
 
     Args:
@@ -70,12 +70,12 @@ class LaneWorker:
     """
 
     chain: Chain
-    lane: Lane
+    lane: SenderRole
     signer: Sender
     schedule: Schedule
     ledger: TransactionLedger
-    journal: Journal
-    tally: LaneTally
+    journal: GroupCommit
+    tally: SenderTally
     poll_s: float
     wake: trio.Event = field(default_factory=trio.Event)
     rounds: int = 0
@@ -216,7 +216,7 @@ class LaneWorker:
             return _PLAIN_GAS
         return ppm_ceil(ran.gas, self.schedule.gas_ppm)
 
-    async def _move(self, change: Moved) -> None:
+    async def _move(self, change: StateChange) -> None:
         await self.journal.write(change)
         task = await self.journal.task(change.key)
         if task is not None and not task.open:
@@ -263,7 +263,7 @@ class LaneWorker:
             return
         self.accepted.add(attempt.hash)
         if fresh:
-            await self._move(Moved(key, TaskState.SENT))
+            await self._move(StateChange(key, TaskState.SENT))
 
     # starting planned tasks ------------------------------------------------------------------
 
@@ -306,11 +306,11 @@ class LaneWorker:
         simulation: Simulation | None,
         offer: FeeOffer | None,
         head: Header,
-    ) -> Moved | None:
+    ) -> StateChange | None:
         """Return why a task will never be signed, or None; a high fee may still fall."""
         if passed(intent.deadline, head.ref.number, head.timestamp):
             dear = simulation is not None and simulation.ok and offer is None
-            return Moved(
+            return StateChange(
                 intent.key, TaskState.DROPPED, Reason.OVER_CAP if dear else Reason.PAST_DEADLINE
             )
         if simulation is None:
@@ -319,14 +319,14 @@ class LaneWorker:
         if effect is not None:
             (shown,) = await self.chain.calls([Call(effect.to, effect.data)], head.ref)
             if shown.ok and shown.output == effect.expect:
-                return Moved(
+                return StateChange(
                     intent.key,
                     TaskState.SUPERSEDED,
                     Reason.DUPLICATE,
                     "the effect is there already",
                 )
         if not simulation.ok:
-            return Moved(intent.key, TaskState.DROPPED, Reason.REVERTED, simulation.reason)
+            return StateChange(intent.key, TaskState.DROPPED, Reason.REVERTED, simulation.reason)
         return None
 
     async def _simulations(self, intents: Sequence[Intent]) -> dict[bytes, Simulation]:

@@ -29,7 +29,7 @@ MISSING = (
 )
 
 
-class Lender(IntEnum):
+class FlashLoanSource(IntEnum):
     """Who pays until the collateral is sold; the numbers of `Close`."""
 
     OWN = 0
@@ -76,7 +76,12 @@ def _exit(dex: Dex, path: bytes) -> tuple[bytes, bool, bytes]:
 
 
 def close(
-    job: ClosingJob, dex: Dex, path: bytes, lender: tuple[Lender, bytes], least: int, chain: ChainId
+    job: ClosingJob,
+    dex: Dex,
+    path: bytes,
+    lender: tuple[FlashLoanSource, bytes],
+    least: int,
+    chain: ChainId,
 ) -> Call:
     """Return the call that closes at Aave and keeps at least `least` of the debt's token."""
     kind, where = lender

@@ -23,7 +23,7 @@ from keeper.contracts.port import Call
 from keeper.transactions import fees
 from keeper.transactions.executor import SCHEDULES
 from keeper.transactions.profit import Coin, Price
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from policies import api
 from policies.api import MarketView
 
@@ -262,7 +262,7 @@ async def together(jobs: Sequence[Callable[[], Awaitable[None]]]) -> None:
 async def gas_of(chain: Chain, coin_price: int) -> api.Gas:
     """Return what an urgent transaction's gas costs now, at a price of the chain's coin."""
     market = await chain.fees()
-    offer = fees.first(SCHEDULES[Lane.URGENT], market)
+    offer = fees.first(SCHEDULES[SenderRole.URGENT], market)
     return api.Gas(chain.id, market.base + offer.tip, coin_price)
 
 

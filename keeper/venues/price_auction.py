@@ -55,7 +55,7 @@ class Auction:
 
 
 @dataclass(frozen=True, slots=True)
-class Update:
+class PriceUpdate:
     """What one event tells: the transaction's hash as the stream has it, and feed → new answer."""
 
     behind: bytes
@@ -93,7 +93,7 @@ class _Event(msgspec.Struct):
     txs: list[_Sent] | None = None
 
 
-def update_of(event: bytes, feeds: Container[bytes]) -> Update | None:
+def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
     """Return the new answers of these feeds that an event tells, or None if it tells none."""
     try:
         told = msgspec.json.decode(event, type=_Event)
@@ -106,7 +106,7 @@ def update_of(event: bytes, feeds: Container[bytes]) -> Update | None:
             found.update(_answer(sent.data or "", feeds))
         except ValueError:
             continue  # others forward calls, too
-    return Update(behind, found) if found and len(behind) == 32 else None
+    return PriceUpdate(behind, found) if found and len(behind) == 32 else None
 
 
 def _answer(text: str, feeds: Container[bytes]) -> dict[bytes, int]:

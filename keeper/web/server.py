@@ -53,14 +53,14 @@ Send = Callable[[bytes], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Stream:
+class StreamingResponse:
     """An answer that goes on: `feed` sends until it is cancelled, when the reader has gone."""
 
     feed: Callable[[Send], Awaitable[None]]
     content_type: str = "text/event-stream"
 
 
-Route = Callable[[str], Response | Stream]
+Route = Callable[[str], Response | StreamingResponse]
 """route(query) -> answer; must not block."""
 
 
@@ -112,7 +112,9 @@ class Server:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _exchange(self, stream: trio.SocketStream) -> tuple[h11.Connection, Stream] | None:
+    async def _exchange(
+        self, stream: trio.SocketStream
+    ) -> tuple[h11.Connection, StreamingResponse] | None:
         """Answer one request; return what goes on after it."""
         connection = h11.Connection(h11.SERVER, max_incomplete_event_size=16 * 1024)
         event: Any = None
@@ -124,7 +126,7 @@ class Server:
                 return None
         answer = self._answer(event)
         send = partial(_send, stream, connection)
-        if isinstance(answer, Stream):
+        if isinstance(answer, StreamingResponse):
             headers = [("content-type", answer.content_type), *HEADERS]
             await send(h11.Response(status_code=200, headers=headers))
             if event.method != b"HEAD":
@@ -144,7 +146,7 @@ class Server:
         return None
 
     async def _go_on(
-        self, stream: trio.SocketStream, connection: h11.Connection, answer: Stream
+        self, stream: trio.SocketStream, connection: h11.Connection, answer: StreamingResponse
     ) -> None:
         """Feed a stream until its reader has gone or stalls."""
 
@@ -170,7 +172,7 @@ class Server:
         finally:
             self._streams.release_on_behalf_of(stream)
 
-    def _answer(self, request: h11.Request) -> Response | Stream:
+    def _answer(self, request: h11.Request) -> Response | StreamingResponse:
         if request.method not in {b"GET", b"HEAD"}:
             return Response(b'{"error":"only GET"}', 405)
         host = next((value for name, value in request.headers if name == b"host"), b"")

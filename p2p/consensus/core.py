@@ -68,12 +68,12 @@ from p2p.consensus.inputs import (
 )
 from p2p.consensus.liveness import (
     HISTORY_COST,
-    Courtesy,
     Doppelganger,
     HistoryTurns,
-    Patience,
     Presence,
     Recollection,
+    ReplyRateLimit,
+    ViewTimeout,
 )
 from p2p.consensus.observations import Observations
 from p2p.consensus.signing import VoteSigner, verify_observation, vote_hash
@@ -130,7 +130,7 @@ _DONE = {
 }
 
 
-class Agreement:
+class Consensus:
     """One keeper's part in one epoch.
 
     Invariants: per view this keeper signs at most one digest over {N, F} and never Z with F; what
@@ -170,7 +170,7 @@ class Agreement:
         self._proposals: dict[int, Proposal] = {}
         """Blocks of this view and later ones that wait for judgement."""
         self._presence = Presence(committee, me, timing.skip_s)
-        self._courtesy = Courtesy(RESEND_BOUNDS * timing.bound_s)
+        self._courtesy = ReplyRateLimit(RESEND_BOUNDS * timing.bound_s)
         self._turns = HistoryTurns(committee.faults + 2)
         self._needs_sent = 0
         # what this keeper said
@@ -185,7 +185,7 @@ class Agreement:
         self._first_view = 1
         self._gave_up = False
         """Its deadline passed, its block is wrong, or its leader is silent."""
-        self._patience = Patience(timing.bound_s)
+        self._patience = ViewTimeout(timing.bound_s)
         self._failures = 0
         """Deadlines missed since the last finality."""
         self._drafted: Candidate | None = None
@@ -930,7 +930,7 @@ class Rule:
     name: str
     when: str
     then: str
-    act: Callable[[Agreement, float], None]
+    act: Callable[[Consensus, float], None]
 
 
 RULES = (
@@ -938,49 +938,49 @@ RULES = (
         "R3",
         "a quorum voted N for a block",
         "vote F for it, unless Z or another block was voted for",
-        Agreement._vote_to_finalize,
+        Consensus._vote_to_finalize,
     ),
     Rule(
         "R6",
         "a quorum voted F for a block, and every block below it is here",
         "it is final, with its ancestors",
-        Agreement._finalize,
+        Consensus._finalize,
     ),
     Rule(
         "R6",
         "a certified block's parent is known to the application",
         "the application learns the block too: others may follow it",
-        Agreement._adopt_certified,
+        Consensus._adopt_certified,
     ),
     Rule(
         "R8",
         "a view is final beyond everything this keeper may have signed and forgotten",
         "sign again",
-        Agreement._sign_again,
+        Consensus._sign_again,
     ),
     Rule(
         "R7",
         "this view or a later one has a certificate",
         "enter the view after it",
-        Agreement._advance,
+        Consensus._advance,
     ),
     Rule(
         "R4, R5",
         "the deadline passed, the block is wrong, the leader is silent, or f + 1 members voted Z",
         "vote Z, unless F was voted; from now on say everything again every 2D",
-        Agreement._vote_to_nullify,
+        Consensus._vote_to_nullify,
     ),
     Rule(
         "R2",
         "the leader's block may follow its parent, and is valid for the application",
         "write the block down, then vote N for it",
-        Agreement._vote_to_notarize,
+        Consensus._vote_to_notarize,
     ),
     Rule(
         "R1",
         "this keeper leads, and a tick after the parent's has a quorum of observations",
         "propose a block, which is a vote N",
-        Agreement._propose,
+        Consensus._propose,
     ),
 )
 """In this order, after every input: the first that has something to do acts, then again."""

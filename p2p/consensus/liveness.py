@@ -43,7 +43,7 @@ class Presence:
         return speaking + 1 >= self._committee.quorum
 
 
-class Courtesy:
+class ReplyRateLimit:
     """A bucket of questions per member: full at first, full again after `window_s`."""
 
     def __init__(self, window_s: float) -> None:
@@ -61,7 +61,7 @@ class Courtesy:
         return True
 
 
-class Patience:
+class ViewTimeout:
     """How long a message takes here and now: D, learned from how long views take.
 
     A view that fails makes D half as long again, up to `STEPS` times (25 ×). It stays so until a

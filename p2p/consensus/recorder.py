@@ -19,7 +19,7 @@ from p2p.consensus.application import (
     judge,
 )
 from p2p.consensus.chain import Start
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Timing
 from p2p.consensus.inputs import Input
 from p2p.consensus.record_format import (
@@ -130,7 +130,7 @@ class RecordingLog(LogAnswers):
         return value
 
 
-class RecordedAgreement(Agreement):
+class RecordedConsensus(Consensus):
     """The core with a recorder around it; any driver of the core drives it."""
 
     def __init__(

@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 from keeper.common.errors import StoreError
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect
 from p2p.consensus.inputs import Input
 from p2p.consensus.record_format import (
@@ -85,7 +85,7 @@ def replay(
     read = entries(file, where)
     committee, me, timing, begins = read_header(next(read, []))
     play = _Playback(committee.members[me].address, scheme or Ecdsa())
-    core = Agreement(committee, me, play, play, play, timing, begins)
+    core = Consensus(committee, me, play, play, play, timing, begins)
     pending: tuple[float, Input] | None = None
     for entry in read:
         match entry:

@@ -28,7 +28,7 @@ from p2p.frost.round1 import SigningCommitments, SigningNonces, generate_nonces
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.suite import Identifier
 from p2p.frost.tweak import tweaked_group, tweaked_share
-from p2p.scoring import TokenBucket
+from p2p.scoring import RateLimiter
 
 MAX_DIGESTS: Final = 32
 """Digests of one job: the coins that one payment spends."""
@@ -118,7 +118,7 @@ class BatchSigner:
         self._early: dict[bytes, dict[Identifier, Points]] = {}
         self._offered: dict[tuple[int, bytes], tuple[int, list[SigningNonces]]] = {}
         self._asked = {
-            member: TokenBucket(ASKED_PER_S, ASKED_BURST)
+            member: RateLimiter(ASKED_PER_S, ASKED_BURST)
             for member in range(self._group.max_signers)
         }
 

@@ -15,7 +15,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import Instant
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
 from p2p.frost.transcript import SignedWord
-from p2p.port import Network, Road
+from p2p.port import Network, StreamProtocol
 from p2p.scoring import ACCEPT, Reject
 
 CHANNEL = 3
@@ -41,7 +41,7 @@ async def run_ceremony(
             on_wait([hosts[i] for i in waited])
         with trio.move_on_at(ceremony.deadline or math.inf) as scope:
             item = await network.inbox.receive()
-            if item.road != Road.CONSENSUS or item.frame[:1] != bytes((CHANNEL,)):
+            if item.road != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((CHANNEL,)):
                 continue
             if item.peer not in hosts:
                 continue

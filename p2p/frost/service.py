@@ -3,7 +3,7 @@
     inbox ─ frames from members, views that became final ─▶ Signer ─▶ effects in order
     PersistLock   the database, before anything later        Sealed ─▶ on_seal
 
-Knows frames and members, no peers: who carries the frames is a `Road`.
+Knows frames and members, no peers: who carries the frames is a `FrameTransport`.
 """
 
 import math
@@ -36,7 +36,7 @@ INBOX = 512
 """Frames and views waiting: a few views' worth at 31 members; above it the oldest work is late."""
 
 
-class Road(Protocol):
+class FrameTransport(Protocol):
     """Carries frames to members of the committee; never blocks."""
 
     def send(self, member: int, frame: bytes) -> None:
@@ -49,7 +49,7 @@ class Road(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class MemberFrame:
     """A frame from a member, authenticated by its link."""
 
     member: int
@@ -57,7 +57,7 @@ class Frame:
 
 
 @dataclass(frozen=True, slots=True)
-class Final:
+class FinalView:
     """A view became final here with this decision root."""
 
     view: int
@@ -72,15 +72,15 @@ class SealService:
         signer: SealSigner,
         suite: Suite,
         lock: SignLock,
-        road: Road,
+        road: FrameTransport,
         on_seal: Callable[[Sealed], None],
         on_fault: Callable[[int, Reason], None],
     ) -> None:
         self._signer, self._suite, self._lock, self._road = signer, suite, lock, road
         self._on_seal, self._on_fault = on_seal, on_fault
-        self._put, self._take = trio.open_memory_channel[Frame | Final](INBOX)
+        self._put, self._take = trio.open_memory_channel[MemberFrame | FinalView](INBOX)
 
-    def offer(self, item: Frame | Final) -> bool:
+    def offer(self, item: MemberFrame | FinalView) -> bool:
         """Hand over a frame or a final view; False when the inbox is full and it was dropped."""
         try:
             self._put.send_nowait(item)
@@ -98,11 +98,11 @@ class SealService:
             late = scope.cancelled_caught
             await self._perform(self._signer.tick(_now()) if late else self._handle(item))
 
-    def _handle(self, item: Frame | Final) -> tuple[Effect, ...]:
+    def _handle(self, item: MemberFrame | FinalView) -> tuple[Effect, ...]:
         match item:
-            case Final(view, root):
+            case FinalView(view, root):
                 return self._signer.sign_request(_now(), view, root)
-            case Frame(member, raw):
+            case MemberFrame(member, raw):
                 try:
                     message = messages.decode(self._suite, raw, f"member {member}")
                 except RemoteFault as fault:

@@ -49,7 +49,7 @@ from p2p.frost.roast import Coordinator, SigningAttempt
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
-from p2p.scoring import TokenBucket
+from p2p.scoring import RateLimiter
 
 WINDOW = 64
 """Views remembered below the newest: more than a chain of seals that wait for a repair."""
@@ -174,7 +174,7 @@ class SealSigner:
         self._views: dict[int, _View] = {}
         self._seals: dict[int, Seal] = {}
         self._held: dict[int, list[SignRequest]] = {}
-        self._asked = {member: TokenBucket(ASKED_PER_S, ASKED_BURST) for member in self.members}
+        self._asked = {member: RateLimiter(ASKED_PER_S, ASKED_BURST) for member in self.members}
         self._now = Instant(0.0)
         self.deadline: Instant | None = None
 

@@ -37,9 +37,9 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
 from p2p.addresses import AddressBook, make_record, pack_records, unpack_records
-from p2p.gater import Gate, ScoreBook
+from p2p.gater import Gate, ScoreStore
 from p2p.identity import peer_id_of, peer_id_text
-from p2p.port import Handler, Limits, PeerView, Road, Role, Topic, check_size
+from p2p.port import Handler, Limits, PeerView, Role, StreamProtocol, Topic, check_size
 from p2p.scoring import Reject, Verdict
 from p2p.transport.gossip import PROTOCOLS, GuardedPubsub, LeanGossipSub
 from p2p.transport.hardening import (
@@ -87,7 +87,7 @@ class Libp2pNetwork:
         known: tuple[str, ...] = (),
         limits: Limits | None = None,
         metrics: Metrics | None = None,
-        book: ScoreBook | None = None,
+        book: ScoreStore | None = None,
         announce: tuple[str, ...] = (),
     ) -> None:
         """Create a host; nothing starts before `run`.
@@ -122,7 +122,7 @@ class Libp2pNetwork:
         self.inbox = self.gate.inbox
         self.book = AddressBook(read_address(text) for text in known)
         self._answerer = Answerer(self.gate)
-        self._answerer.serve(Road.PEERS, self._exchanged)
+        self._answerer.serve(StreamProtocol.PEERS, self._exchanged)
         self._links: dict[bytes, tuple[Link, trio.CancelScope]] = {}
         self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
         self._published = trio.Event()
@@ -209,8 +209,10 @@ class Libp2pNetwork:
         pubsub = GuardedPubsub(host, router, self.gate)
         for protocol in PROTOCOLS:
             host.set_stream_handler(protocol, guarded(pubsub.stream_handler, self._fault))
-        host.set_stream_handler(TProtocol(Road.CONSENSUS), guarded(self._serve_link, self._fault))
-        for road in set(Road) - {Road.CONSENSUS}:
+        host.set_stream_handler(
+            TProtocol(StreamProtocol.CONSENSUS), guarded(self._serve_link, self._fault)
+        )
+        for road in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
             answer = partial(self._answerer.handle, road)
             host.set_stream_handler(TProtocol(road), guarded(answer, self._fault))
         swarm.set_stream_handler(guarded(swarm.common_stream_handler, self._fault))
@@ -340,7 +342,7 @@ class Libp2pNetwork:
             self.gate.report(peer, self.gate.not_a_member(peer))
             return self.gate.may_speak(peer, len(body), self.limits.frame_bytes)
         now = Instant(trio.current_time())
-        return self.gate.take(peer, Road.CONSENSUS, body, now, self.limits.frame_bytes)
+        return self.gate.take(peer, StreamProtocol.CONSENSUS, body, now, self.limits.frame_bytes)
 
     def _wanted(self) -> frozenset[bytes]:
         return (self.gate.committee | frozenset(self.book.bootstrap())) - {self.me}
@@ -422,9 +424,9 @@ class Libp2pNetwork:
 
     async def open_link(self, peer: bytes) -> INetStream:
         """Open a stream of the consensus road."""
-        return await self._open(peer, Road.CONSENSUS)
+        return await self._open(peer, StreamProtocol.CONSENSUS)
 
-    async def _open(self, peer: bytes, road: Road) -> INetStream:
+    async def _open(self, peer: bytes, road: StreamProtocol) -> INetStream:
         if self._host is None or not self.is_connected(peer):
             raise LinkDown("not connected")
         return await self._host.new_stream(ID(peer), [TProtocol(road)])
@@ -456,7 +458,7 @@ class Libp2pNetwork:
 
     # the request road
 
-    async def request(self, peer: bytes, road: Road, frame: bytes) -> bytes:
+    async def request(self, peer: bytes, road: StreamProtocol, frame: bytes) -> bytes:
         """Return a peer's answer; the deadline is the caller's cancel scope.
 
         Raises:
@@ -473,7 +475,7 @@ class Libp2pNetwork:
                 self.gate.report(peer, Reject(fault.reason))
             raise
 
-    def serve(self, road: Road, handler: Handler) -> None:
+    def serve(self, road: StreamProtocol, handler: Handler) -> None:
         """Answer requests of a road."""
         self._answerer.serve(road, handler)
 
@@ -506,7 +508,9 @@ class Libp2pNetwork:
             mine = pack_records(record for record in self.book.records() if record.peer == self.me)
             try:
                 with trio.move_on_after(self.limits.request_read_s):
-                    self._learn(link.peer, await self.request(link.peer, Road.PEERS, mine))
+                    self._learn(
+                        link.peer, await self.request(link.peer, StreamProtocol.PEERS, mine)
+                    )
             except RemoteFault as fault:
                 if fault.reason is Reason.MALFORMED:
                     self.gate.report(link.peer, Reject(fault.reason))

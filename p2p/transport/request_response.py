@@ -17,7 +17,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from p2p.gater import Gate
 from p2p.identity import peer_id_text
-from p2p.port import Handler, Road, Role
+from p2p.port import Handler, Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS, reset
 
 ANSWER, REFUSAL = b"\x00", b"\x01"
@@ -81,14 +81,14 @@ class Answerer:
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
-        self._handlers: dict[Road, Handler] = {}
+        self._handlers: dict[StreamProtocol, Handler] = {}
         self._running: Counter[bytes] = Counter()
 
-    def serve(self, road: Road, handler: Handler) -> None:
+    def serve(self, road: StreamProtocol, handler: Handler) -> None:
         """Set the handler of a road."""
         self._handlers[road] = handler
 
-    async def handle(self, road: Road, stream: INetStream) -> None:
+    async def handle(self, road: StreamProtocol, stream: INetStream) -> None:
         """Answer one question.
 
         Raises:

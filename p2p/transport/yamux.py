@@ -32,7 +32,7 @@ from libp2p.stream_muxer.exceptions import (
 )
 
 from keeper.common.reasons import Reason
-from p2p.scoring import TokenBucket
+from p2p.scoring import RateLimiter
 
 DATA, WINDOW, PING, GO_AWAY = 0, 1, 2, 3
 SYN, ACK, FIN, RST = 1, 2, 4, 8
@@ -78,7 +78,7 @@ class Misbehaviour(Exception):
         self.reason = reason
 
 
-class Turns:
+class FastLock:
     """A lock. One that is free is taken at once: trio's lets every other task run first."""
 
     def __init__(self) -> None:
@@ -136,7 +136,7 @@ class Stream(IMuxedStream):
         self._unacknowledged = 0
         self.sent_fin = self.got_fin = self.was_reset = False
         self.changed = trio.Event()
-        self._writing = Turns()
+        self._writing = FastLock()
 
     @property
     def is_closed(self) -> bool:
@@ -273,13 +273,13 @@ class Muxer(IMuxedConn):
         self._streams: dict[int, Stream] = {}
         self._inbound = 0
         self._accepted, self._accepting = trio.open_memory_channel[Stream](STREAMS_INBOUND)
-        self._writing = Turns()
+        self._writing = FastLock()
         self._buffer = bytearray()
         self._scope = trio.CancelScope()
         self._heard = trio.current_time()
-        self._opens = TokenBucket(STREAMS_PER_S, STREAMS_BURST)
-        self._frames = TokenBucket(FRAMES_PER_S, FRAMES_BURST)
-        self._pings = TokenBucket(PINGS_PER_S, PINGS_BURST)
+        self._opens = RateLimiter(STREAMS_PER_S, STREAMS_BURST)
+        self._frames = RateLimiter(FRAMES_PER_S, FRAMES_BURST)
+        self._pings = RateLimiter(PINGS_PER_S, PINGS_BURST)
         self.event_started, self.event_closed = trio.Event(), trio.Event()
 
     # life

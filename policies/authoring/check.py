@@ -47,7 +47,7 @@ Progress = Callable[[str, int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class CheckResult:
     """One question and its answer; `ok` is None where an earlier failure leaves it open."""
 
     name: str
@@ -56,12 +56,12 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class CheckReport:
     """All findings on one policy."""
 
     policy: str
     views: int
-    findings: tuple[Finding, ...]
+    findings: tuple[CheckResult, ...]
     p50_us: int
     p99_us: int
     boot_ms: float
@@ -287,7 +287,7 @@ class _Checker:
         self, spec: PolicySpec, views: Sequence[api.MarketView], progress: Progress
     ) -> None:
         self.spec, self.views, self.progress = spec, views, progress
-        self.findings: list[Finding] = []
+        self.findings: list[CheckResult] = []
         self.open = True
 
     async def run(self, label: str, views: Sequence[api.MarketView], seed: int = 1) -> _Run:
@@ -303,13 +303,13 @@ class _Checker:
     async def judge(self, name: str, question: Callable[[], Any], good: str) -> None:
         """Add a finding: `question` returns what is wrong, or an empty text."""
         if not self.open:
-            self.findings.append(Finding(name, None, "not judged: an earlier check failed"))
+            self.findings.append(CheckResult(name, None, "not judged: an earlier check failed"))
             return
         try:
             wrong: str = await question()
         except PolicyFault as fault:
             wrong = str(fault)
-        self.findings.append(Finding(name, not wrong, wrong or good))
+        self.findings.append(CheckResult(name, not wrong, wrong or good))
         self.open = not wrong
 
 
@@ -318,7 +318,7 @@ async def check_policy(
     views: Sequence[api.MarketView],
     schema: dict[str, Any] | None = None,
     progress: Progress = lambda _label, _done, _total: None,
-) -> Report:
+) -> CheckReport:
     """Return the report on a policy over a list of views.
 
     Args:
@@ -398,7 +398,7 @@ async def check_policy(
     await checker.judge("budget", quick, "p99 is within the budget")
     await checker.judge("acts", possible, "every act could be carried out")
     boot_ms = reference[0].boot_ms if reference else 0.0
-    return Report(
+    return CheckReport(
         spec.name,
         len(views),
         tuple(checker.findings),

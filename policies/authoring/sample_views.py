@@ -10,7 +10,7 @@ import hashlib
 import msgspec
 
 from policies.api import BridgeQuote, Gas, Holding, MarketView, Order, Venue, Wide
-from policies.backtest.simulators.market import World
+from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, book_of
 
 OTHER = 10
@@ -22,7 +22,7 @@ USD = 10**6
 
 def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
     """Return the views of a fall by a quarter, one a second."""
-    world = World(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
     views = []
     for step in range(count):
         prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))

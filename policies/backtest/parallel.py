@@ -22,7 +22,7 @@ from policies import api
 from policies.backtest.runner import job_of, run_policy, run_row
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
-from policies.backtest.worker import Done
+from policies.backtest.worker import TrialFinished
 from policies.sandbox.process import PolicyFault, PolicySpec
 
 Progress = Callable[[int, int], None]
@@ -145,7 +145,7 @@ def play_on(
                 handle = task.remote(raw, files[run.policy.target], _plain(run), ticks)
                 under_way[handle] = at
             for done in ray.wait(list(under_way))[0]:
-                reply = msgspec.msgpack.decode(ray.get(done), type=Done | api.Fault)
+                reply = msgspec.msgpack.decode(ray.get(done), type=TrialFinished | api.Fault)
                 if isinstance(reply, api.Fault):
                     raise PolicyFault(reply.cause, reply.detail)
                 found(under_way.pop(done), reply.score)
@@ -185,4 +185,4 @@ def _play_there(raw: bytes, files: Mapping[str, bytes], plain: bytes, ticks: int
             score = trio.run(partial(run_policy, policy, record, run.settings, ticks, closes=False))
         except PolicyFault as fault:
             return msgspec.msgpack.encode(api.Fault(fault.cause, fault.detail))
-    return msgspec.msgpack.encode(Done(score))
+    return msgspec.msgpack.encode(TrialFinished(score))

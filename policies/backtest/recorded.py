@@ -21,10 +21,10 @@ from keeper.common.units import PPM, symbol_text
 from policies import api
 from policies.api import DEBT, Account, Act, MarketView, Price, Task
 from policies.backtest.runner import PATIENCE_S, quantile
-from policies.backtest.score import MAX_POINTS, Close, Score
+from policies.backtest.score import MAX_POINTS, AwardResult, Score
 from policies.backtest.trial import kind_of, possible
 from policies.lib import sizing
-from policies.lib.view_index import Books
+from policies.lib.view_index import ViewIndex
 from policies.records.format import (
     Awarded,
     Decided,
@@ -98,7 +98,7 @@ def length_of(path: Path | str, desk: str) -> tuple[int, int]:
 
 def best_of(view: MarketView, account: Account | None, task: Task) -> int:
     """Return the most one execution of a task could bring, before any price, µUSD."""
-    books = Books(view)
+    books = ViewIndex(view)
     price, gas = books.prices.get(task.market), books.gas_cost(task.chain, task.gas_units)
     if price is None or gas is None or not task.terms:
         return 0
@@ -191,7 +191,7 @@ class Ledger:
         score.earn(kept)
         self.earned[act.task] = self.earned.get(act.task, 0) + kept
         score.closes.append(
-            Close(
+            AwardResult(
                 self.now[0], "executed", kind_of(task), symbol_text(task.market),
                 task.account.hex(), act.task.hex(), score.policy, volume, act.price, price,
                 profit=kept, predicted=kept, why=act.why,

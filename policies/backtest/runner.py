@@ -15,7 +15,7 @@ import trio
 from policies import api
 from policies.backtest.score import MAX_POINTS, Score
 from policies.backtest.trial import Settings, load
-from policies.backtest.worker import Done, Job, Rows
+from policies.backtest.worker import TrialFinished, TrialJob, TrialProgress
 from policies.records.format import RecordError
 from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec, search_path
 
@@ -25,7 +25,7 @@ TRIAL_BOOT_S = 600.0
 Progress = Callable[[str, int], None]
 __all__ = ["MAX_POINTS", "PATIENCE_S", "Score", "Settings", "count_ticks", "load", "run_policy"]
 
-_decode = msgspec.msgpack.Decoder(Rows | Done | api.Fault).decode
+_decode = msgspec.msgpack.Decoder(TrialProgress | TrialFinished | api.Fault).decode
 
 
 async def run_policy(
@@ -70,7 +70,7 @@ async def run_policy(
 
 
 async def run_row(
-    jobs: Iterator[tuple[int, PolicySpec, Job]], found: Callable[[int, Score], None]
+    jobs: Iterator[tuple[int, PolicySpec, TrialJob]], found: Callable[[int, Score], None]
 ) -> None:
     """Run trials one after another in one process, and hand over each score with its place.
 
@@ -99,9 +99,9 @@ def job_of(
     *,
     closes: bool = False,
     decisions: bool = False,
-) -> Job:
+) -> TrialJob:
     """Return what a trial's process is asked; see `run_policy`."""
-    return Job(
+    return TrialJob(
         spec.name,
         spec.target,
         search_path(spec.target),
@@ -117,7 +117,7 @@ def job_of(
 
 
 async def _played(
-    child: Child, job: Job, progress: Callable[[int], None] = lambda _done: None
+    child: Child, job: TrialJob, progress: Callable[[int], None] = lambda _done: None
 ) -> Score | PolicyFault | RecordError:
     try:
         await child.send(msgspec.json.encode(job))
@@ -131,20 +131,20 @@ async def _followed(
     child: Child, progress: Callable[[int], None]
 ) -> Score | PolicyFault | RecordError:
     """Return what a trial came to, with all rows that it sent on the way, or why it ended."""
-    rows = Rows(0, [], [])
+    rows = TrialProgress(0, [], [])
     while True:
         try:
-            frame: Rows | Done | api.Fault = _decode(await child.frame())
+            frame: TrialProgress | TrialFinished | api.Fault = _decode(await child.frame())
         except PolicyFault as fault:
             if "SIGALRM" in fault.detail:
                 return PolicyFault("slow", f"no answer within {PATIENCE_S:g} s")
             return fault
         match frame:
-            case Rows():
+            case TrialProgress():
                 rows.closes.extend(frame.closes)
                 rows.said.extend(frame.said)
                 progress(frame.ticks)
-            case Done():
+            case TrialFinished():
                 frame.score.closes, frame.score.said = rows.closes, rows.said
                 return frame.score
             case api.Fault(cause="record"):

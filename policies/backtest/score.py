@@ -12,7 +12,7 @@ MAX_POINTS = 600
 CURVES = ("at_ms", "price", "profit", "bad_debt", "regret", "equity")
 
 
-class Close(msgspec.Struct, frozen=True, array_like=True):
+class AwardResult(msgspec.Struct, frozen=True, array_like=True):
     """How one award ended."""
 
     at_ms: int
@@ -38,7 +38,7 @@ class Close(msgspec.Struct, frozen=True, array_like=True):
     why: str = ""
 
 
-class Said(msgspec.Struct, frozen=True, array_like=True):
+class ReportedDecision(msgspec.Struct, frozen=True, array_like=True):
     """One decision on one view."""
 
     at_ms: int
@@ -111,8 +111,8 @@ class Score:
     decide_p99_us: int = 0
     decisions_hash: str = ""
     curves: dict[str, list[int]] = field(default_factory=lambda: {name: [] for name in CURVES})
-    closes: list[Close] = field(default_factory=list)
-    said: list[Said] = field(default_factory=list)
+    closes: list[AwardResult] = field(default_factory=list)
+    said: list[ReportedDecision] = field(default_factory=list)
     prints: str = ""
     _peak: int = 0
 

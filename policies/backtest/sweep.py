@@ -42,7 +42,7 @@ Row = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
+class SettingRange:
     """The values that one setting may take: listed, or from one number to another."""
 
     name: str
@@ -55,7 +55,7 @@ class Choice:
         return chance.choice(self.values) if self.values else chance.randint(self.low, self.high)
 
 
-def choice_of(text: str) -> Choice:
+def choice_of(text: str) -> SettingRange:
     """Return the values of `name=1,2,3`, `name=10..50` or `name=10..50..10`.
 
     Raises:
@@ -66,7 +66,7 @@ def choice_of(text: str) -> Choice:
         raise ValueError(f"{text!r} sets nothing; write name=1,2,3 or name=10..50..10")
     ends = values.split("..")
     if len(ends) == 1:
-        return Choice(name.strip(), tuple(value_of(part) for part in values.split(",")))
+        return SettingRange(name.strip(), tuple(value_of(part) for part in values.split(",")))
     try:
         low, high, *steps = (int(end) for end in ends)
         step = steps[0] if steps else 0
@@ -75,10 +75,10 @@ def choice_of(text: str) -> Choice:
     except ValueError:
         raise ValueError(f"{text!r}: a range is FROM..TO or FROM..TO..STEP, in order") from None
     listed = tuple(itertools.islice(range(low, high + 1, step), MAX_RUNS)) if step else ()
-    return Choice(name.strip(), listed, low, high)
+    return SettingRange(name.strip(), listed, low, high)
 
 
-def combinations(choices: Sequence[Choice], count: int, seed: int) -> list[dict[str, Any]]:
+def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list[dict[str, Any]]:
     """Return every combination of settings, or so many drawn from a seed.
 
     Raises:
@@ -148,7 +148,7 @@ class Sweep:
 def sweep(
     source: Path | str,
     policy: str,
-    choices: Mapping[str, Sequence[Any]] | Sequence[Choice],
+    choices: Mapping[str, Sequence[Any]] | Sequence[SettingRange],
     *,
     draw: int = 0,
     seeds: int = 1,
@@ -192,7 +192,7 @@ def sweep(
         ValueError: the choices are none, or too many.
     """
     found = (
-        [Choice(name, tuple(values)) for name, values in choices.items()]
+        [SettingRange(name, tuple(values)) for name, values in choices.items()]
         if isinstance(choices, Mapping)
         else list(choices)
     )

@@ -19,8 +19,8 @@ from keeper.common.units import PPM, symbol_text
 from policies import api
 from policies.api import Act, MarketView, Price, Task, Wide
 from policies.backtest.rivals import Field, Rival
-from policies.backtest.score import Close, MarketScore, Score
-from policies.backtest.simulators.market import World
+from policies.backtest.score import AwardResult, MarketScore, Score
+from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import USDC, name_of, open_book, reopened
 from policies.lib import sizing
 from policies.lib.view_index import is_lending
@@ -125,7 +125,7 @@ class Trial:
     """
 
     def __init__(self, name: str, start: MarketView, settings: Settings) -> None:
-        self.world = World(start)
+        self.world = MarketSimulator(start)
         self.score = Score(name, capital=_worth_of(start))
         self.settings = settings
         usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
@@ -227,7 +227,7 @@ class Trial:
     ) -> None:
         task, act = pending.task, pending.act
         self.score.closes.append(
-            Close(
+            AwardResult(
                 self.world.now_ms,
                 result,
                 kind_of(task),

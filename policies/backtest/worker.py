@@ -23,10 +23,10 @@ import msgspec
 
 from policies import api
 from policies.api import Act, Defer, MarketView
-from policies.backtest.score import MAX_POINTS, Close, Said, Score
-from policies.backtest.simulators.deleverage import Care
-from policies.backtest.simulators.hedging import Scales
-from policies.backtest.simulators.inventory import Errands
+from policies.backtest.score import MAX_POINTS, AwardResult, ReportedDecision, Score
+from policies.backtest.simulators.deleverage import DeleverageSimulator
+from policies.backtest.simulators.hedging import HedgingSimulator
+from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.trial import Settings, Trial, opened
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker
@@ -35,7 +35,7 @@ BATCH = 2_000
 """Rows sent to the host at once: far below the longest frame."""
 
 
-class Job(msgspec.Struct, frozen=True):
+class TrialJob(msgspec.Struct, frozen=True):
     """What the host asks of a trial's process."""
 
     name: str
@@ -58,21 +58,21 @@ class Job(msgspec.Struct, frozen=True):
     """Whether every decision is sent back too."""
 
 
-class Rows(msgspec.Struct, frozen=True, tag="rows"):
+class TrialProgress(msgspec.Struct, frozen=True, tag="rows"):
     """Trial to host: closes and decisions since the last ones, and how far it is."""
 
     ticks: int
-    closes: list[Close]
-    said: list[Said]
+    closes: list[AwardResult]
+    said: list[ReportedDecision]
 
 
-class Done(msgspec.Struct, frozen=True, tag="done"):
+class TrialFinished(msgspec.Struct, frozen=True, tag="done"):
     """Trial to host, at the end."""
 
     score: Score
 
 
-class Arena(Protocol):
+class Simulator(Protocol):
     """A world that a policy of some kind plays in."""
 
     score: Score
@@ -94,15 +94,15 @@ class Arena(Protocol):
         ...
 
 
-def arena_of(name: str, start: MarketView, settings: Settings) -> Arena:
+def arena_of(name: str, start: MarketView, settings: Settings) -> Simulator:
     """Return the world that policies of a kind need."""
     match settings.kind:
         case api.Kind.ROUTING | api.Kind.FILLING:
-            return Errands(name, start, settings.kind, settings.seed)
+            return InventorySimulator(name, start, settings.kind, settings.seed)
         case api.Kind.DELEVERAGE:
-            return Care(name, start, settings.delay)
+            return DeleverageSimulator(name, start, settings.delay)
         case api.Kind.HEDGING:
-            return Scales(name, start, settings.seed)
+            return HedgingSimulator(name, start, settings.seed)
         case _:
             return Trial(name, start, settings)
 
@@ -117,16 +117,18 @@ def _quantile(times: Counter[int], percent: int) -> int:
     return max(times, default=0)
 
 
-def _said(view: MarketView, decision: api.Decision) -> Said:
+def _said(view: MarketView, decision: api.Decision) -> ReportedDecision:
     row = (view.now_ms, view.view, decision.task.hex())
     match decision:
         case Act():
             size = min(int(decision.size), (1 << 63) - 1)
-            return Said(*row, "act", decision.price, size, decision.profit, decision.why)
+            return ReportedDecision(
+                *row, "act", decision.price, size, decision.profit, decision.why
+            )
         case Defer():
-            return Said(*row, "defer", 0, 0, 0, decision.why)
+            return ReportedDecision(*row, "defer", 0, 0, 0, decision.why)
         case _:
-            return Said(*row, "skip", 0, 0, 0, decision.why)
+            return ReportedDecision(*row, "skip", 0, 0, 0, decision.why)
 
 
 class _Sized(msgspec.Struct, frozen=True, tag="answer"):
@@ -178,7 +180,7 @@ def main() -> None:
     gc.freeze()
     jobs = sys.stdin.buffer
     while head := jobs.read(4):
-        job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=Job)
+        job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=TrialJob)
         trial = os.fork()
         if not trial:
             _run(job)
@@ -189,7 +191,7 @@ def main() -> None:
             sys.exit(code)
 
 
-def _run(job: Job) -> None:
+def _run(job: TrialJob) -> None:
     """Run one trial and report to the host."""
     pipe = worker.Pipe()
     sys.path[:] = job.path.split(os.pathsep)
@@ -214,11 +216,11 @@ def _run(job: Job) -> None:
 
 def _play(
     pipe: worker.Pipe,
-    arena: Arena,
+    arena: Simulator,
     market: Iterator[RecordedMarket],
     player: _Player,
-    job: Job,
-) -> Done | api.Fault:
+    job: TrialJob,
+) -> TrialFinished | api.Fault:
     """Go through the ticks, sending rows on the way; return how it ended."""
     every = max(1, job.ticks // MAX_POINTS)
     closes, said = arena.score.closes, arena.score.said
@@ -244,18 +246,18 @@ def _play(
         if not job.closes:
             closes.clear()
         elif sampled or len(closes) + len(said) > BATCH:
-            pipe.send(Rows(count, closes, said))
+            pipe.send(TrialProgress(count, closes, said))
             closes.clear()
             said.clear()
     signal.setitimer(signal.ITIMER_REAL, 0)
     arena.sample()
     score = arena.finish()
     if job.closes:
-        pipe.send(Rows(count, closes, said))
+        pipe.send(TrialProgress(count, closes, said))
     closes.clear()
     said.clear()
     score.decisions_hash = digest.hexdigest()
     score.decide_p50_us, score.decide_p99_us = (
         _quantile(times_us, percent) for percent in (50, 99)
     )
-    return Done(score)
+    return TrialFinished(score)

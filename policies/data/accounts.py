@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from keeper.common.units import symbol_text
 from policies.api import DEBT, PERP, Account, Leg, MarketView, legs_of, pack_legs
 from policies.backtest.columns import MOST_WORTH
-from policies.backtest.simulators.market import World
-from policies.data.holdings import COIN_DECIMALS, Held, decimals_of, market_of, written
+from policies.backtest.simulators.market import MarketSimulator
+from policies.data.holdings import COIN_DECIMALS, AccountHolding, decimals_of, market_of, written
 from policies.data.initial_state import (
     CHAIN,
     PERPS,
@@ -40,7 +40,7 @@ class Own:
     """The accounts of a file, by its name."""
 
     name: str
-    held: Sequence[Held]
+    held: Sequence[AccountHolding]
 
     def __len__(self) -> int:
         return len({holding.account for holding in self.held})
@@ -124,7 +124,7 @@ def book_with(
     owed = {key[1] for legs in accounts.values() for key in legs if key[2] == DEBT} - {USDC}
     start = replace(open_book(prices, at_ms, 0, seed), accounts=rows)
     start = with_coin_loans(start, sorted(owed))
-    short = {task.account for task in World(start).tick(at_ms, ()).tasks}
+    short = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
     notes = [f"{own.name}: left out, as there are no prices of {names}: {_some(missing)}"]
     more = [f"{own.name}: short from the first price on: {_some(short)}"]
     return start, notes * bool(missing) + more * bool(short)
@@ -137,7 +137,7 @@ def _some(accounts: Collection[bytes]) -> str:
     return ", ".join(names[:5]) + more
 
 
-def _recorded(path: Path) -> Iterator[Held]:
+def _recorded(path: Path) -> Iterator[AccountHolding]:
     """Yield the holdings of every account of a record, as they were when first seen with prices."""
     seen: set[bytes] = set()
     for entry in entries_in(path):
@@ -153,7 +153,9 @@ def _recorded(path: Path) -> Iterator[Held]:
                 price = prices[leg.market]
                 size = leg.size * 10 ** decimals_of(_coin(leg.market)) // 10**price.decimals
                 quote = leg.quote if leg.kind == PERP else None
-                yield Held(account.account, _coin(leg.market), leg.kind, size, quote, price.price)
+                yield AccountHolding(
+                    account.account, _coin(leg.market), leg.kind, size, quote, price.price
+                )
 
 
 def _coin(market: bytes) -> bytes:

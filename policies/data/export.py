@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from policies.backtest.score import Close, Said, Score
+from policies.backtest.score import AwardResult, ReportedDecision, Score
 
 Columns = dict[str, list[Any]]
 
@@ -22,12 +22,12 @@ def columns_of(rows: Iterable[Mapping[str, Any]]) -> Columns:
 
 def closes_of(scores: Sequence[Score]) -> Columns:
     """Return every award of the runs, and how it ended; money in µUSD."""
-    return _table(scores, Close, "closes")
+    return _table(scores, AwardResult, "closes")
 
 
 def decisions_of(scores: Sequence[Score]) -> Columns:
     """Return every decision of the runs, with its reason."""
-    return _table(scores, Said, "said")
+    return _table(scores, ReportedDecision, "said")
 
 
 def _table(scores: Sequence[Score], kind: type[msgspec.Struct], name: str) -> Columns:

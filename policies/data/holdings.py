@@ -68,7 +68,7 @@ _WRAPPED = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class AccountHolding:
     """One holding of an account.
 
     Args:
@@ -150,7 +150,7 @@ def decimals_of(market: bytes) -> int:
     return DOLLAR_DECIMALS if market == USDC else COIN_DECIMALS
 
 
-def written(path: Path, decimal: str = "") -> Iterator[Held]:
+def written(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
     """Yield the holdings that the rows of a table or a JSON file name.
 
     Raises:
@@ -180,7 +180,7 @@ def written(path: Path, decimal: str = "") -> Iterator[Held]:
                 raise ValueError(f"row {line}: {error}") from None
 
 
-def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[Held]:
+def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[AccountHolding]:
     """Yield what one row says: a holding, a loan with its collateral, or a perp with its margin."""
 
     def text(names: Sequence[str]) -> str:
@@ -245,7 +245,7 @@ def _held(
     size: Decimal,
     entry: Decimal = Decimal(),
     price: Decimal = Decimal(),
-) -> Held:
+) -> AccountHolding:
     if kind != PERP and size < 0:
         size = -size if kind == DEBT else size
         if size < 0:
@@ -254,10 +254,10 @@ def _held(
         raise ValueError("a price is above zero")
     whole = int(size * 10 ** decimals_of(market))
     quote = -int(size * entry * 10**DOLLAR_DECIMALS) if entry else None
-    return Held(account, market, kind, whole, quote, int(price * PRICE_UNIT))
+    return AccountHolding(account, market, kind, whole, quote, int(price * PRICE_UNIT))
 
 
-def _json(path: Path) -> table_reader.Table | None:
+def _json(path: Path) -> table_reader.TextTable | None:
     """Return the rows of a JSON file, however deep they stand; None where it is something else."""
     with path.open("rb") as file:
         head = file.read(64).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
@@ -274,7 +274,7 @@ def _json(path: Path) -> table_reader.Table | None:
     rows = list(_flat(value, {}))
     header = tuple(dict.fromkeys(name for row in rows for name in row))
     cells = [[row.get(name, "") for name in header] for row in rows]
-    return table_reader.Table(header or ("nothing",), lambda: enumerate(cells, 1))
+    return table_reader.TextTable(header or ("nothing",), lambda: enumerate(cells, 1))
 
 
 def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:

@@ -50,7 +50,7 @@ def is_sum(cells: Sequence[str]) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class TextTable:
     """A header, how to go through the rows below it, each with its line, and what is above it."""
 
     header: tuple[str, ...]
@@ -62,7 +62,7 @@ class Table:
 
 def read(
     path: Path, is_header: Callable[[Sequence[str], int], bool], what: str = "prices"
-) -> Table:
+) -> TextTable:
     """Return the table of a file.
 
     Args:
@@ -125,7 +125,7 @@ def _member(path: Path) -> bytes:
             return file.read(MAX_BYTES + 1)
 
 
-def _table(text: str, is_header: Callable[[Sequence[str], int], bool], what: str) -> Table:
+def _table(text: str, is_header: Callable[[Sequence[str], int], bool], what: str) -> TextTable:
     if "\n" not in text:
         text = text.replace("\r", "\n")
     head = [line for line, _ in zip(_lines(text), range(MAX_TITLES), strict=False)]
@@ -137,14 +137,14 @@ def _table(text: str, is_header: Callable[[Sequence[str], int], bool], what: str
                 continue
             if is_header(cells, number):
                 rows, titles = partial(_rows, text, separator, number), tuple(head[: number - 1])
-                return _on_one_line(Table(tuple(cells), rows, separator, number, titles))
+                return _on_one_line(TextTable(tuple(cells), rows, separator, number, titles))
     shown = next(((at, line) for at, line in enumerate(head, 1) if line.strip()), None)
     if shown is None:
         raise ValueError("the file is empty")
     raise ValueError(f"row {shown[0]} names no columns of {what}: {shown[1].strip()[:120]!r}")
 
 
-def _on_one_line(table: Table) -> Table:
+def _on_one_line(table: TextTable) -> TextTable:
     """Return the table with one line of names: Price, Ticker and Date begin one each in yfinance's.
 
     Of several tickers the closes are named after them.
@@ -166,7 +166,7 @@ def _on_one_line(table: Table) -> Table:
     )
 
 
-def _json(text: str, is_header: Callable[[Sequence[str], int], bool], what: str) -> Table:
+def _json(text: str, is_header: Callable[[Sequence[str], int], bool], what: str) -> TextTable:
     """Return what an exchange's API answers: lists without names, or objects with the same ones."""
     if len(text) > MAX_JSON:
         raise ValueError(f"more than {MAX_JSON >> 20} MiB of JSON; save it as CSV, or split it")
@@ -179,7 +179,7 @@ def _json(text: str, is_header: Callable[[Sequence[str], int], bool], what: str)
     header, *rows = (_cells([_plain(cell) for cell in row]) for row in found)
     if not is_header(header, 1):
         raise ValueError(f"its rows name no columns of {what}: {', '.join(header)[:120]!r}")
-    return Table(tuple(header), lambda: enumerate(rows, 2), line=1)
+    return TextTable(tuple(header), lambda: enumerate(rows, 2), line=1)
 
 
 def _lines(text: str) -> Iterator[str]:
@@ -206,7 +206,7 @@ def _cells(cells: Sequence[str]) -> Sequence[str]:
     return [cell.strip() for cell in cells]
 
 
-def _parquet(path: Path) -> Table:
+def _parquet(path: Path) -> TextTable:
     try:
         import pyarrow.parquet
     except ImportError:
@@ -223,7 +223,7 @@ def _parquet(path: Path) -> Table:
                 number += 1
                 yield number, [_plain(cell) for cell in cells]
 
-    return Table(names, rows)
+    return TextTable(names, rows)
 
 
 def _plain(cell: object) -> str:

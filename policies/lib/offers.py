@@ -28,13 +28,13 @@ from policies.api import (
     Wide,
 )
 from policies.lib import sizing
-from policies.lib.view_index import Books, is_lending
+from policies.lib.view_index import ViewIndex, is_lending
 
 SLIPPAGE_PPM = 995_000
 """A sale asks for at least this share of what the depth curve promises."""
 
 
-class Limits(msgspec.Struct, frozen=True):
+class OfferLimits(msgspec.Struct, frozen=True):
     """What the operator allows.
 
     Args:
@@ -52,7 +52,7 @@ class Limits(msgspec.Struct, frozen=True):
     most: bool = False
 
 
-class Offer(msgspec.Struct, frozen=True):
+class CloseOffer(msgspec.Struct, frozen=True):
     """One way to close: its µUSD value, its size in the market's unit, what it brings in µUSD."""
 
     value: int
@@ -63,8 +63,8 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 def best_offer(
-    books: Books, task: Task, account: Account, legs: list[Leg], limits: Limits
-) -> Offer | str:
+    books: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
+) -> CloseOffer | str:
     """Return the offer that brings most, or why there is none; prices are known to be there."""
     if not task.terms:
         return "the task names no terms"
@@ -87,7 +87,7 @@ def _liquidate(task: Task, size: int, collateral: bytes | None = None) -> PlanSt
     )
 
 
-def _allowed(task: Task, held: int, price: Price, limits: Limits) -> int:
+def _allowed(task: Task, held: int, price: Price, limits: OfferLimits) -> int:
     allowed = min(int(task.max_size), ceil_div(held * task.close_ppm, PPM))
     if limits.value is not None:
         within = sizing.size_within(max(0, limits.value), price.price, price.decimals)
@@ -96,8 +96,8 @@ def _allowed(task: Task, held: int, price: Price, limits: Limits) -> int:
 
 
 def _perp(
-    books: Books, task: Task, account: Account, legs: list[Leg], limits: Limits
-) -> Offer | str:
+    books: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
+) -> CloseOffer | str:
     leg = next((leg for leg in legs if leg.kind == PERP and leg.market == task.market), None)
     if leg is None or leg.size == 0:
         return "the account holds nothing in this market"
@@ -124,7 +124,7 @@ def _perp(
     if size <= 0:
         return "the caps leave nothing to close"
     value = sizing.value_floor(size, price.price, price.decimals)
-    return Offer(
+    return CloseOffer(
         value,
         size,
         value * term.bonus_ppm // PPM,
@@ -133,7 +133,9 @@ def _perp(
     )
 
 
-def _lending(books: Books, task: Task, legs: list[Leg], limits: Limits) -> Offer | str:
+def _lending(
+    books: ViewIndex, task: Task, legs: list[Leg], limits: OfferLimits
+) -> CloseOffer | str:
     terms = {term.asset: term for term in task.terms}
     debt, weighted, owed = 0, 0, 0
     for leg in legs:
@@ -176,13 +178,13 @@ def _why_none(task: Task, held: Sequence[tuple[Leg, Term]]) -> str:
 
 
 def _seizures(
-    books: Books,
+    books: ViewIndex,
     task: Task,
     leg: Leg,
     term: Term,
-    limits: Limits,
+    limits: OfferLimits,
     sums: tuple[int, int, int, int],
-) -> list[Offer]:
+) -> list[CloseOffer]:
     """Return offers against one collateral: at the target size, and at each depth point."""
     debt, weighted, owed, allowed = sums
     paid, sold = books.prices[task.market], books.prices[leg.market]
@@ -217,7 +219,7 @@ def _seizures(
 
 
 def _repays(
-    curve: Depth | None, size: int, paid: Price, sold: Price, term: Term, limits: Limits
+    curve: Depth | None, size: int, paid: Price, sold: Price, term: Term, limits: OfferLimits
 ) -> list[int]:
     if curve is None:
         return [size]
@@ -237,8 +239,8 @@ def _sale(
     pair: tuple[Price, Price],
     curve: Depth | None,
     repay: int,
-    limits: Limits,
-) -> Offer | None:
+    limits: OfferLimits,
+) -> CloseOffer | None:
     """Return the offer of one repayment, or None where the sale would move the price too far."""
     paid, sold = pair
     if repay <= 0:
@@ -269,7 +271,7 @@ def _sale(
             )
         )
     lent = ceil_div(cost * task.loan_ppm, PPM) if task.loan else 0
-    return Offer(
+    return CloseOffer(
         cost,
         repay,
         worth - loss - cost - lent,

@@ -28,7 +28,7 @@ WEI_PRICE = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
 
 
-class Books:
+class ViewIndex:
     """One view by key; built once per decision."""
 
     def __init__(self, view: MarketView) -> None:

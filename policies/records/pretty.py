@@ -9,7 +9,7 @@ import msgspec
 from keeper.common.units import symbol_text
 from policies.api import Account, MarketView, legs_of
 from policies.backtest.recorded import is_recorded
-from policies.backtest.simulators.market import World
+from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.trial import load
 from policies.records.format import views_of
 
@@ -24,7 +24,7 @@ def views_in(path: Path) -> Iterator[MarketView]:
         yield from views_of(path)
         return
     start, market = load(path)
-    world = World(start)
+    world = MarketSimulator(start)
     for tick in market:
         yield world.tick(tick.at_ms, tick.prices)
 

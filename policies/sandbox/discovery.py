@@ -28,7 +28,7 @@ DESCRIBE_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class InstalledPolicy:
     """One installed policy."""
 
     name: str
@@ -37,13 +37,13 @@ class Found:
     version: str
 
 
-def installed() -> tuple[Found, ...]:
+def installed() -> tuple[InstalledPolicy, ...]:
     """Return the installed policies by name, without importing any."""
     found = []
     for point in entry_points(group=GROUP):
         dist = point.dist
         found.append(
-            Found(
+            InstalledPolicy(
                 point.name,
                 point.value,
                 dist.name if dist is not None else "",

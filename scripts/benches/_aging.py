@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from keeper.chain.index.accounts import AccountIndex
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import IndexedLog
 from keeper.chain.port import BlockRef, Receipt
 from keeper.chain.port import Log as ChainLog
@@ -26,12 +26,12 @@ from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import (
     Attempt,
     Change,
-    Moved,
     Planned,
     SignedTransaction,
+    StateChange,
     TransactionLedger,
 )
-from keeper.transactions.request import Intent, Lane, TaskState
+from keeper.transactions.request import Intent, SenderRole, TaskState
 from scripts.benches._figure import at_least, at_most
 from scripts.benches._measures import FLAT, RECOVERY_S, recovery_s, resident_mb, say
 
@@ -50,7 +50,7 @@ class Aging:
         self.file, self.spec = file, replace(SPEC, folds=folds)
         self.store = Store(file)
         self.index, self.ledger = AccountIndex(CHAIN, folds=folds), TransactionLedger(self.store)
-        self.kept = KeptIndex(self.store, self.spec)
+        self.kept = IndexStore(self.store, self.spec)
         self.block = self.task = 0
 
     def live(self, days: int) -> None:
@@ -95,8 +95,10 @@ class Aging:
         attempt = Attempt(key, bytes(400), FeeOffer(Wei(1), Wei(2)), 21_000, hour)
         seen = Receipt(key, BlockRef(CHAIN, at, key), True, 21_000, Wei(1), ())
         until = BEGAN + hour * 3600 + 600
-        intent = Intent(key, CHAIN, Lane.SETTLEMENT, CONTRACT, bytes(600), until, Wei(10**16))
-        moves = [Moved(key, state, receipt=seen) for state in (TaskState.MINED, TaskState.FINAL)]
+        intent = Intent(key, CHAIN, SenderRole.SETTLEMENT, CONTRACT, bytes(600), until, Wei(10**16))
+        moves = [
+            StateChange(key, state, receipt=seen) for state in (TaskState.MINED, TaskState.FINAL)
+        ]
         return [Planned(intent), SignedTransaction(key, CONTRACT, hour, attempt), *moves]
 
     def start_s(self) -> float:
@@ -105,8 +107,8 @@ class Aging:
         for _ in range(25):
             start = time.process_time()
             store = Store(self.file)
-            KeptIndex(store, self.spec).table(self.block)
-            TransactionLedger(store).open_tasks(CHAIN, Lane.SETTLEMENT)
+            IndexStore(store, self.spec).table(self.block)
+            TransactionLedger(store).open_tasks(CHAIN, SenderRole.SETTLEMENT)
             store.close()
             best = min(best, time.process_time() - start)
         return best * RECOVERY_S / recovery_s()

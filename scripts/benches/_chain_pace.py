@@ -17,7 +17,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.settings.network import ChainSpec
 from keeper.transactions import fees
 from keeper.transactions.executor import SCHEDULES
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from scripts.benches._figure import at_most, figure
 from tests.support.light_client import execution_block
 
@@ -121,7 +121,7 @@ def pace(ok: list[bool]) -> None:
             at_most(f"{name}: final → indexed, longest / finality", longest / final_s, "", 0.1)
         )
     market = Fees(Wei(5_000_000), Wei(1_000_000))  # Base in August 2026
-    for lane in Lane:
+    for lane in SenderRole:
         offer = fees.first(SCHEDULES[lane], market)
         ratio = (market.base + offer.tip) / (market.base + market.tip)
         ok.append(at_most(f"{lane.value}: paid / least that was mined", ratio, "×", 1.25))

@@ -15,7 +15,7 @@ import trio
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from p2p.consensus.application import Candidate, Proposed
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
     Broadcast,
     Effect,
@@ -27,7 +27,7 @@ from p2p.consensus.effects import (
 )
 from p2p.consensus.signing import EcdsaSigner, VoteSigner, recover, sign_observation
 from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
-from p2p.service import AgreementService
+from p2p.service import ConsensusService
 from p2p.types import Committee, Member, Message, Proposal, SignedObservation
 from p2p.wire import decode, encode
 from scripts.benches._figure import at_least, at_most, figure
@@ -236,7 +236,7 @@ def _replay(committee: Committee, timing: Timing) -> tuple[float, float]:
     log = MemoryLog()
     log.write((OpenedLog(committee.config),))
     signer = EcdsaSigner(keccak(b"bench 0"))
-    core = Agreement(committee, 0, signer, ToyApplication(committee.config), log, timing)
+    core = Consensus(committee, 0, signer, ToyApplication(committee.config), log, timing)
     core.start(0.0)
     core_s = wire_s = 0.0
     finals = 0
@@ -294,8 +294,8 @@ def taking_part(seconds: float) -> Job:
             log = StoreLog(Store(Path(folder) / "log.db"))
             log.write((OpenedLog(committee.config),))
             application = _Noting(committee.config, proposed)
-            core = Agreement(committee, node.index, signer, application, log, timing)
-            service = AgreementService(core, node.network, log, tell, lambda seen: True)
+            core = Consensus(committee, node.index, signer, application, log, timing)
+            service = ConsensusService(core, node.network, log, tell, lambda seen: True)
             async with trio.open_nursery() as nursery:
                 await nursery.start(service.run)
                 for tick in range(1, int(seconds / timing.tick_s)):

@@ -19,19 +19,19 @@ import trio
 from keeper.chain.index import observation
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
-from keeper.policy_runtime.auction.bidder import Bidder, Reserve, Wish
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
-from p2p.service import AgreementService, verdict_of
+from p2p.service import ConsensusService, verdict_of
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from scripts.benches._figure import at_most, figure
@@ -56,7 +56,7 @@ TICK_S = 2.0
 """Seven members in one process share one core with everything else; figures are in ticks."""
 LINK_S = 60.0
 """Seven hosts link up in seconds on a machine that is not busy."""
-PLENTY = Reserve(10**24, 10**15)
+PLENTY = Reservation(10**24, 10**15)
 
 
 def percentile(values: list[int], share: float) -> int:
@@ -171,11 +171,11 @@ async def member(
     members = tuple(one.address for one in committee.members)
     setting = replace(world.setting, config=committee.config, members=members)
     application = SnapshotApplication(setting, world)
-    hearing = Hearing(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))
+    hearing = BidPool(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))
     bidder = Bidder(NETWORK_ID, 1, committee.config, signer.address, world.parameters)
     log = StoreLog(Store(folder / f"{index}.db"))
     log.write((OpenedLog(committee.config),))
-    core = Agreement(committee, index, signer, application, log, timing)
+    core = Consensus(committee, index, signer, application, log, timing)
 
     def say(kind: bytes, body: bytes) -> None:
         hearing.take(kind + body)
@@ -204,7 +204,7 @@ async def member(
         for body in bidder.follow(view, state)[0]:
             say(REVEAL, body)
         wishes = [
-            Wish(task.target.subject, task.reserve + index, task.value, profit=1)
+            DesiredBid(task.target.subject, task.reserve + index, task.value, profit=1)
             for task in state.tasks
         ]
         if state.collecting and wishes:
@@ -215,7 +215,7 @@ async def member(
                     bench.began.setdefault(task.id, (view, snapshot.header.tick))
                 say(COMMIT, commit.encode())
 
-    service = AgreementService(
+    service = ConsensusService(
         core,
         network,
         log,

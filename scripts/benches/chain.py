@@ -22,21 +22,21 @@ from web3 import AsyncHTTPProvider, AsyncWeb3, HTTPProvider, Web3
 
 from keeper.chain.evm import codec, mpt
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.accounts import AccountIndex
 from keeper.chain.index.table import EMPTY
 from keeper.chain.index.table import IndexedLog as Record
 from keeper.chain.port import BlockRef
-from keeper.chain.socket_rpc import MuxRpc
+from keeper.chain.socket_rpc import SocketRpc
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei, symbol
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, mnemonic_key, run_anvil
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.group_commit import Journal
+from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import Planned, TransactionLedger
-from keeper.transactions.request import Intent, Lane
+from keeper.transactions.request import Intent, SenderRole
 from keeper.transactions.signer import Envelope, Signer
 from scripts.benches._chain_pace import pace
 from scripts.benches._figure import at_least, at_most, figure
@@ -137,18 +137,18 @@ async def transports(url: str, ipc: str, ok: list[bool]) -> None:
     data = _call_data()
     params = [{"to": codec.to_hex(ECHO), "data": codec.to_hex(data)}, "latest"]
 
-    async def raw(rpc: HttpRpc | MuxRpc) -> None:
+    async def raw(rpc: HttpRpc | SocketRpc) -> None:
         params[0] = {"to": codec.to_hex(ECHO), "data": codec.to_hex(_call_data())}
         decode(("bytes4",), codec.data(await rpc.call("eth_call", params)).ljust(32, b"\0"))
 
     async with trio.open_nursery() as nursery:
-        http, ws, unix = HttpRpc(url), MuxRpc(url.replace("http", "ws")), MuxRpc(ipc)
+        http, ws, unix = HttpRpc(url), SocketRpc(url.replace("http", "ws")), SocketRpc(ipc)
         for mux in (ws, unix):
             nursery.start_soon(mux.run)
         p50, rate = await _ours("transport http", partial(raw, http), 8_000)
         await _ours("transport websocket", partial(raw, ws), 8_000)
         await _ours("transport ipc", partial(raw, unix), 8_000)
-        chain = EvmChain(CHAIN, [http], Depth(1))
+        chain = EvmChain(CHAIN, [http], DepthFinality(1))
         at = (await chain.head()).ref
         await _ours("chain port call at a hash", partial(_port_call, chain, at), 4_000)
         their_p50, their_rate = await trio.to_thread.run_sync(_async_web3, url)
@@ -171,7 +171,7 @@ async def _port_call(chain: EvmChain, at: BlockRef) -> None:
 async def proofs(url: str, ok: list[bool]) -> None:
     """Proof checks per second of CPU, against the `trie` package on the same nodes."""
     rpc = HttpRpc(url)
-    chain = EvmChain(CHAIN, [rpc], Depth(1))
+    chain = EvmChain(CHAIN, [rpc], DepthFinality(1))
     head = await chain.head()
     found = await rpc.call("eth_getProof", [codec.to_hex(ECHO), [], hex(head.ref.number)])
     nodes = [codec.data(node) for node in found["accountProof"]]
@@ -206,7 +206,9 @@ def _per_second(action: Callable[[], object], batch: int = 50) -> float:
 async def ledger(ok: list[bool]) -> None:
     """Durable ledger writes per second: one at a time, and 128 writers in group commit."""
     intents = [
-        Intent(n.to_bytes(32, "big"), CHAIN, Lane.URGENT, ECHO, bytes(68), BlockNumber(9), Wei(1))
+        Intent(
+            n.to_bytes(32, "big"), CHAIN, SenderRole.URGENT, ECHO, bytes(68), BlockNumber(9), Wei(1)
+        )
         for n in range(14_000)
     ]
     with tempfile.TemporaryDirectory() as folder:
@@ -216,7 +218,7 @@ async def ledger(ok: list[bool]) -> None:
         for intent in intents[:2_000]:
             tables.apply([Planned(intent)], 0)
         figure("ledger: commits/s, one at a time", 2_000 / (time.perf_counter() - started), "1/s")
-        journal = Journal(tables)
+        journal = GroupCommit(tables)
 
         async def write(mine: list[Intent]) -> None:
             for intent in mine:
@@ -239,8 +241,8 @@ async def ledger(ok: list[bool]) -> None:
 
 async def account_root(url: str, ok: list[bool]) -> None:
     """From a final block's header to the account root after it, 1,000 accounts changed."""
-    chain = EvmChain(CHAIN, [url], Depth(0))
-    proving = EvmChain(CHAIN, [url], Depth(0), prove_logs=True)
+    chain = EvmChain(CHAIN, [url], DepthFinality(0))
+    proving = EvmChain(CHAIN, [url], DepthFinality(0), prove_logs=True)
     proven_times = []
     signer = Signer(mnemonic_key(0))
     index = AccountIndex(CHAIN)

@@ -17,7 +17,7 @@ from keeper.cli.devnet import CACHE
 from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import NOWHERE, Flow, FlowLeg, FlowTerms
-from keeper.devnet.flow_actors import Floor, Party
+from keeper.devnet.flow_actors import FlowActors, Party
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.results import percentile, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import times
@@ -149,7 +149,7 @@ async def commit_flows(folder: Path) -> dict[str, list[float]]:
         parties = [
             Party(f"party {at}", cluster.hub.key(FIRST_ACCOUNT + at)) for at in range(CHAINS)
         ]
-        floor = Floor(cluster, parties)
+        floor = FlowActors(cluster, parties)
         chains = sorted(cluster.chains)
         await floor.fund({(chain, one.address): 10**9 for chain in chains for one in parties})
         flows = []

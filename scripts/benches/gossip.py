@@ -20,7 +20,7 @@ from keeper.common.hashing import keccak
 from p2p.consensus.quorum import quorum
 from p2p.consensus.signing import EcdsaSigner, recover
 from p2p.identity import peer_id_text
-from p2p.port import Road, Role, Topic
+from p2p.port import Role, StreamProtocol, Topic
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._nodes import (
     Crowded,
@@ -272,12 +272,14 @@ def both(rate: float, seconds: float) -> Job:
 
     async def job(node: Node) -> dict[str, Any]:
         other = id_of((node.index + 1) % node.size)
-        node.network.serve(Road.SYNC, lambda _peer, frame: frame)
+        node.network.serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
 
         async def ask() -> None:
             for number in range(int(2 * seconds)):
                 await node.until(number / 2)
-                assert await node.network.request(other, Road.SYNC, bytes(BYTES)) == bytes(BYTES)
+                assert await node.network.request(
+                    other, StreamProtocol.SYNC, bytes(BYTES)
+                ) == bytes(BYTES)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stream(rate, seconds, False), node)
@@ -302,7 +304,7 @@ def flood() -> None:
     """Print how honest traffic feels a flood of garbage."""
 
     async def garbage(attacker: Attacker) -> None:
-        link = await attacker.stream(Road.CONSENSUS)
+        link = await attacker.stream(StreamProtocol.CONSENSUS)
         while True:
             await link.write(b"\x00\x00\x00\x0a\x02\x01" + bytes(8))
             await trio.sleep(0.0005)

@@ -18,23 +18,27 @@ from scipy.sparse import coo_matrix
 
 from keeper.common.units import PPM
 from policies.api import MarketView
-from policies.backtest.simulators.hedging import BAND, GAS_UNITS, ROOM, Scales
+from policies.backtest.simulators.hedging import BAND, GAS_UNITS, ROOM, HedgingSimulator
 from policies.backtest.trial import Settings, opened
 from policies.data.initial_state import ETH
 from policies.data.sources import Opening, as_record
 from policies.hedging import DAY_MS, Hedging
-from policies.lib.view_index import Books
+from policies.lib.view_index import ViewIndex
 from scripts.benches._figure import at_least, at_most, figure
 
 SEEDS, STEP_S, EVERY, LIMIT_S = 5, 10, 12, 20.0
 UNIT = 10**18
 
 
-def played(seed: int) -> tuple[Scales, list[MarketView]]:
+def played(seed: int) -> tuple[HedgingSimulator, list[MarketView]]:
     """Return a day as the policy plays it, and the views it saw."""
     with as_record("sample", opening=Opening(1, 1, STEP_S)) as record:
         start, ticks = opened(record, Settings())
-        world, policy, views = Scales("hedging", start, seed), Hedging(), list[MarketView]()
+        world, policy, views = (
+            HedgingSimulator("hedging", start, seed),
+            Hedging(),
+            list[MarketView](),
+        )
         for tick in ticks:
             views.append(world.view(tick.at_ms, tick.prices))
             decisions, _ = policy.decide(views[-1], b"")
@@ -68,7 +72,7 @@ def cheapest(views: Sequence[MarketView]) -> float:
     total = len(views) * count * 4
     cost, most, rows = np.zeros(total), np.full(total, np.inf), Rows()
     for at, view in enumerate(views):
-        books = Books(view)
+        books = ViewIndex(view)
         price = books.prices[ETH].price / 1e8
         after = views[min(at + 1, len(views) - 1)]
         held = sum(int(one.available) for one in view.inventory) / UNIT

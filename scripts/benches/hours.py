@@ -31,7 +31,7 @@ from keeper.devnet.scenarios.liquidation import (
     quiet,
     take_positions,
 )
-from keeper.devnet.traders import Trader, TradersDesk, make_traders
+from keeper.devnet.traders import Trader, TraderActions, make_traders
 from keeper.web.client import get_json
 from scripts.benches._figure import at_most, figure
 from scripts.benches._measures import FLAT, cpu_s, private_mb, say
@@ -89,7 +89,7 @@ async def _live(cluster: Cluster, feeds: Feeds, traders: list[Trader], seconds: 
         lost = await _shock(cluster, feeds, traders)
         liquidated += len({trader.account for trader in lost} - away)
         await trio.sleep(max(0.0, min(end, begun + EVERY_S) - time.monotonic()))
-        desk = TradersDesk(cluster, lost)
+        desk = TraderActions(cluster, lost)
         try:
             await take_positions(cluster, desk, desk, replace(OPTIONS, traders=len(lost)), say)
             away = set()
@@ -142,7 +142,7 @@ async def _both(seconds: float) -> tuple[Taken, Taken, int]:
         ):
             await cluster.wait("a sealed view", all_sealed, 60)
             traders = make_traders(cluster, OPTIONS.seed, OPTIONS.traders, feeds.prices[MARKET])
-            desk = TradersDesk(cluster, traders)
+            desk = TraderActions(cluster, traders)
             await take_positions(cluster, desk, desk, OPTIONS, say)
             liquidated = await _live(cluster, feeds, traders, seconds / 2)
             first = await _measure(cluster)

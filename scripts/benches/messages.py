@@ -28,13 +28,22 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, markets_of
 from keeper.devnet.launch import PASSWORD, run_cluster
 from keeper.devnet.reaper import run_warden
-from keeper.devnet.scenarios.guard import ETHER, FIRST, GUARDED, START, USD, Town, command, town_of
+from keeper.devnet.scenarios.guard import (
+    ETHER,
+    FIRST,
+    GUARDED,
+    START,
+    USD,
+    GuardStage,
+    command,
+    town_of,
+)
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
 from keeper.node.monitoring.alerts import KINDS
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from keeper.web.client import get_json
 from p2p.frost.keyfile import QUICK
 from scripts.benches._figure import at_most, figure
@@ -142,7 +151,9 @@ class Disk:
         assert self._mount("remount,size=8g") == 0
 
 
-def _home(home: Path, anvils: list[Anvil], town: Town, receiver: Receiver) -> tuple[int, Keys]:
+def _home(
+    home: Path, anvils: list[Anvil], town: GuardStage, receiver: Receiver
+) -> tuple[int, Keys]:
     """Make a home; return its port and keys."""
     password, port = home.parent / "password", free_port()
     password.write_text(PASSWORD + "\n")
@@ -178,7 +189,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         port, keys = _home(home, anvils, town, receiver)
         urgent, purse = (
             to_checksum_address(lane_address(keys.operator, lane))
-            for lane in (Lane.URGENT, Lane.SETTLEMENT)
+            for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
         )
         for anvil in anvils:
             for who in (urgent, purse):

@@ -25,11 +25,11 @@ from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
-from keeper.snapshot.clearing.veto import StopRule
+from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.competition.award import REVEAL_VIEWS, AwardRule
 from keeper.snapshot.competition.bids import Bid, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
-from keeper.snapshot.decisions import CutBlock, Decision, Observed
+from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
 from keeper.snapshot.rotation import CommitteeRule, of_book
 from keeper.transactions.batch_sender import created
@@ -102,7 +102,7 @@ class Net:
             NETWORK, START * 1000, 500, self.chain, (spec,), generation=SECONDS
         )
         clearing = (TransferRule(), ReleaseRule(), CreditRule())
-        rules = (*clearing, AwardRule(), StopRule(), CommitteeRule())
+        rules = (*clearing, AwardRule(), VetoRule(), CommitteeRule())
         parameters = Parameters.devnet([self.chain])
         digest, config = keccak(b"digest"), keccak(b"config")
         self.setting = Setting(self.network, parameters, digest, 1, config, MEMBERS, 1, 3, rules)
@@ -130,7 +130,7 @@ class Net:
             for market, price in sorted(((ETH_USD, self.eth * E8), (USDC, E8)))
         )
         body = ObservationBody(self.tick, (head,), prices, self.commitments, self.reveals)
-        observed = [Observed(i, who, body) for i, who in enumerate(MEMBERS)]
+        observed = [AttachedObservation(i, who, body) for i, who in enumerate(MEMBERS)]
         result = derive(
             self.setting, self, self.snapshot, self.number, self.tick, observed, self.bodies
         )

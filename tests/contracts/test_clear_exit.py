@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.units import ChainId
 from keeper.contracts.records.positions import SystemAccount, house_account, system_account
-from keeper.snapshot.clearing.exit_challenge import StayRule
+from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
 from tests.contracts.test_clear_contracts import Net, fund
 from tests.support.contracts import (
     E8,
@@ -40,7 +40,7 @@ class Home(Net):
         contracts = dict(spec.contracts) | {"Vault": self.world.at["Vault"]}
         spec = replace(spec, contracts=tuple(sorted(contracts.items())))
         self.network = replace(self.network, chains=(spec,))
-        rules = self.setting.rules + ((StayRule(),) if self.watched else ())
+        rules = self.setting.rules + ((ExitChallengeRule(),) if self.watched else ())
         self.setting = replace(self.setting, network=self.network, rules=rules)
         self.chain = ChainId(self.world.chain)
 

@@ -25,13 +25,13 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.order import OnchainOrder, Order
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
-from keeper.contracts.records.house import Lender, Shares, wishes
+from keeper.contracts.records.house import Lender, PoolShares, wishes
 from keeper.contracts.records.ledger import LossLedger
 from keeper.flows import certified_state
 from keeper.flows.terms import read_flow
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -76,7 +76,7 @@ class Home:
         self.folder = self.home = folder
         self.net = net
         self.store_file, self.network_file = folder / "keeper.db", folder / "network.json"
-        self.sent: list[tuple[int, bytes, list[Send]]] = []
+        self.sent: list[tuple[int, bytes, list[BatchCall]]] = []
         self.network_file.write_text(json.dumps(net.spec.to_json()))
         self.archive = Archive(Store(self.store_file))
         (folder / "legs.json").write_text(json.dumps(rows(net)))
@@ -127,7 +127,7 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             blocks = zip(made.net.spec.chains, made.net.blocks, strict=True)
             return {chain.id: held[-1 - LAG].table for chain, held in blocks}
 
-        def send(_: object, chain: int, secret: bytes, sends: list[Send]) -> list[str]:
+        def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
             made.sent.append((chain, secret, sends))
             return ["0x01"] * len(sends)
 
@@ -387,7 +387,7 @@ def test_a_lender_asks_by_words_and_sees_the_houses(home: Home) -> None:
         (FIRST, 0, 0),
         (FIRST + 1, 0, 0),
     ]
-    lent = Shares(own=300, lenders={account_id(net.worlds[0].actor("alice")): Lender(100, 40)})
+    lent = PoolShares(own=300, lenders={account_id(net.worlds[0].actor("alice")): Lender(100, 40)})
     rules = dict(net.snapshot.book.rules) | {
         "transfer": LossLedger(houses={ChainId(FIRST): lent}).encode()
     }

@@ -17,7 +17,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.contracts import encode_call
 from keeper.contracts.records.intents import orders
 from keeper.settings import config
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Envelope, Signer
 from tests.contracts.test_flow_cli import Home, deployed, hexed, home, prepare, stages
@@ -76,7 +76,7 @@ def test_one_leg_that_cannot_be_paid_keeps_no_other_waiting(
     home.view()
     sent: list[int] = []
 
-    def send(_: object, chain: int, secret: bytes, sends: list[Send]) -> list[str]:
+    def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
         if chain == FIRST:
             raise LocalError("a transaction reverted: escrow: token refused")
         sent.append(chain)

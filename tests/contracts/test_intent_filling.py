@@ -20,7 +20,7 @@ from keeper.policy_runtime.filling.runner import TURN_MS, Filler
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Snapshot
-from keeper.transactions.request import Intent, Lane, Status, TaskOutcome
+from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome
 from policies import api
 from policies.api import MarketView
 from policies.filling import Filling, FillingConfig
@@ -149,7 +149,7 @@ class Bank:
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
         assert not settled
-        assert intent.lane is Lane.SETTLEMENT
+        assert intent.lane is SenderRole.SETTLEMENT
         await trio.lowlevel.checkpoint()
         self.sent.append(intent)
         if self.fail is not None:

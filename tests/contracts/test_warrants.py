@@ -12,7 +12,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.calls import bring
 from keeper.contracts.leaves import LeafKind
-from keeper.node.duties.authorization import Warrants, call_of, needs_votes
+from keeper.node.duties.authorization import Authorizations, call_of, needs_votes
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
@@ -94,7 +94,7 @@ async def test_votes_stand_for_seals_once_a_chain_takes_none(world: World) -> No
     vote = vote_digest(EPOCH, keccak(b"config"), int(Kind.FINALIZE), VIEW, digest)
     signed = tuple(b"".join(compact(World.key(f"operator {i}"), vote)) for i in range(3))
     chain: Any = Chain(world)
-    warrants = Warrants(network, archive, log, {spec.id: chain}, chain)
+    warrants = Authorizations(network, archive, log, {spec.id: chain}, chain)
     assert warrants.of(revocation) is None, "nobody has voted for that view yet"
     log.write((block, Certificate(EPOCH, Kind.FINALIZE, VIEW, digest, 0b111, signed)))
 

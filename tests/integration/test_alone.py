@@ -15,11 +15,11 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.doctor.finding import Finding, Grade
-from keeper.node.standalone import Alone
+from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.request import Intent, Lane
+from keeper.transactions.request import Intent, SenderRole
 from keeper.web.client import get_json
 from tests.support.anvil import chain_of
 from tests.support.waiting import fail_after
@@ -37,7 +37,7 @@ def init(home: Path, *more: str) -> dict[str, object]:
     return found
 
 
-async def until(node: Alone, *, ready: bool) -> None:
+async def until(node: StandaloneNode, *, ready: bool) -> None:
     """Wait until a keeper says that it is ready, or that it is not."""
     with fail_after(20):
         while True:
@@ -46,7 +46,7 @@ async def until(node: Alone, *, ready: bool) -> None:
             await trio.sleep(0.05)
 
 
-async def headed(node: Alone) -> None:
+async def headed(node: StandaloneNode) -> None:
     """Return once every chain has told its newest block."""
     with fail_after(60):
         while True:
@@ -68,7 +68,7 @@ async def test_it_runs_on_its_chains_and_says_so(
         settings = config.load(home)
         assert (settings.node.mode, settings.alone) == ("shadow", True)
         assert "p2p" not in tomllib.loads((home / "keeper.toml").read_text())
-        node = Alone(settings, keys.of(settings))
+        node = StandaloneNode(settings, keys.of(settings))
         assert not node.health().ready
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
@@ -114,11 +114,11 @@ async def test_its_key_may_be_elsewhere(
         with (home / "keeper.toml").open("a") as file:
             file.write(f'{section}accounts = {{ urgent = "{account}" }}\n')
         settings = config.load(home)
-        node = Alone(settings, keys.of(settings))
+        node = StandaloneNode(settings, keys.of(settings))
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
             intent = Intent(
-                b"\1" * 32, anvil.chain, Lane.URGENT, b"\x77" * 20, b"", 2**40, Wei(10**17), 7
+                b"\1" * 32, anvil.chain, SenderRole.URGENT, b"\x77" * 20, b"", 2**40, Wei(10**17), 7
             )
             with fail_after(30):
                 done = await node.executor.submit(intent, settled=False)

@@ -19,7 +19,7 @@ from keeper.settings import home as home_folder
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import chain_of
 
@@ -33,7 +33,7 @@ async def deployed(anvil: Anvil) -> NetworkSpec:
     """Return a network of one chain that holds the bonds."""
     parameters = Parameters.devnet([HUB])
     spec = await deploy_chain(
-        Wallet(anvil.rpc, HUB, anvil.key(0)),
+        BatchSender(anvil.rpc, HUB, anvil.key(0)),
         NETWORK,
         parameters,
         hub=True,
@@ -86,7 +86,7 @@ async def test_a_bond_from_its_first_coin_to_its_last(anvil_binary: Path, tmp_pa
         desk = Desk(anvil, tmp_path, spec)
         funds = ["0x" + desk.made.address.hex(), hex(10 * ETHER)]
         await anvil.rpc.call("anvil_setBalance", funds)
-        admin = Wallet(anvil.rpc, HUB, anvil.key(3)).address
+        admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
         assert (await desk.invoke("status"))["status"] == "none"
         joined = await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
@@ -115,7 +115,7 @@ async def test_what_is_not_mined_yet_is_not_sent_twice(
     async with chain_of(anvil_binary, HUB) as anvil:
         desk = Desk(anvil, tmp_path, await deployed(anvil))
         await anvil.rpc.call("anvil_setBalance", ["0x" + desk.made.address.hex(), hex(10 * ETHER)])
-        admin = Wallet(anvil.rpc, HUB, anvil.key(4)).address
+        admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
         await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
         await anvil.rpc.call("evm_setAutomine", [False])
         monkeypatch.setattr(cli_sender, "WAIT_S", 0.5)
@@ -136,13 +136,13 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
         desk = Desk(anvil, tmp_path, spec)
         funds = ["0x" + desk.made.address.hex(), hex(10 * ETHER)]
         await anvil.rpc.call("anvil_setBalance", funds)
-        admin = Wallet(anvil.rpc, HUB, anvil.key(4)).address
+        admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
         await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
         stranger = ("--admin-key", str(desk.admin))
         assert "reverted" in await desk.refused("leave", *stranger)
         bonds = spec.chain(HUB).contract("Bonds")
         leave = encode_call("Bonds", "leave", desk.made.address)
-        await Wallet(anvil.rpc, HUB, anvil.key(4)).send(Send(bonds, leave))
+        await BatchSender(anvil.rpc, HUB, anvil.key(4)).send(BatchCall(bonds, leave))
         assert (await desk.invoke("status"))["status"] == "leaving"
 
 

@@ -17,7 +17,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.node.duties.bridges import Couriers
+from keeper.node.duties.bridges import BridgeRelayers
 from keeper.transactions.request import Intent
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Ignore
@@ -166,7 +166,7 @@ class Purse:
 class Gossip:
     """Publishes to everybody but oneself."""
 
-    def __init__(self, me: int, nodes: dict[int, Couriers]) -> None:
+    def __init__(self, me: int, nodes: dict[int, BridgeRelayers]) -> None:
         self._me, self._nodes = me, nodes
 
     def publish(self, topic: Topic, frame: bytes) -> None:
@@ -176,7 +176,7 @@ class Gossip:
                 assert node.take(b"peer", frame) in (ACCEPT, Ignore(Reason.DUPLICATE))
 
 
-def node_of(world: Pooled, key: bytes, executor: object, network: object) -> Couriers:
+def node_of(world: Pooled, key: bytes, executor: object, network: object) -> BridgeRelayers:
     sections = {"usdc": section(world.route)}
     return composed(sites_of(world), sections, executor, network, key)
 
@@ -184,7 +184,7 @@ def node_of(world: Pooled, key: bytes, executor: object, network: object) -> Cou
 async def test_nodes_deliver_a_transfer_once(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world:
         alice = await mint(world, 100 * ONE)
-        nodes: dict[int, Couriers] = {}
+        nodes: dict[int, BridgeRelayers] = {}
         purses = [Purse(world, me) for me in range(len(KEYS))]
         for me, key in enumerate(KEYS):
             nodes[me] = node_of(world, key, purses[me], Gossip(me, nodes))

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Advance, Call, Level, Retract
 from keeper.common.units import ChainId
 from tests.support.anvil import chain_of
@@ -39,7 +39,7 @@ async def test_reads_agree_with_the_chain(anvil_binary: Path) -> None:
 
 async def test_evm_revert_notifies_nobody_and_is_seen(anvil_binary: Path) -> None:
     async with chain_of(anvil_binary, no_mining=True) as anvil, trio.open_nursery() as nursery:
-        chain = EvmChain(ChainId(31501), [anvil.url], Depth(20), poll_s=0.02)
+        chain = EvmChain(ChainId(31501), [anvil.url], DepthFinality(20), poll_s=0.02)
         watcher = Watcher()
         with fail_after(10):
             nursery.start_soon(chain.run, watcher.emit)
@@ -62,7 +62,7 @@ async def test_a_subscription_wakes_the_tracker(
     socket = f"{tmp_path}/anvil.ipc"
     async with chain_of(anvil_binary, no_mining=True, extra=("--ipc", socket)) as anvil:
         url = anvil.ws_url if kind == "websocket" else socket
-        chain = EvmChain(ChainId(31501), [url], Depth(3), poll_s=60)
+        chain = EvmChain(ChainId(31501), [url], DepthFinality(3), poll_s=60)
         watcher = Watcher()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(chain.run, watcher.emit)

@@ -9,7 +9,7 @@ import trio
 import trio.lowlevel
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import BlockRef, Call, Header, Stalled
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -56,7 +56,7 @@ async def chain_over(
     chain = EvmChain(
         CHAIN,
         [anvil.url for anvil in anvils],
-        Depth(1),
+        DepthFinality(1),
         quorum=quorum,
         poll_s=0.02,
         stall_s=0.3,

@@ -28,7 +28,7 @@ from keeper.devnet.launch import PASSWORD
 from keeper.devnet.traders import FIRST_ACCOUNT
 from keeper.flows.standing.margin_table import LEAST
 from keeper.settings import keys, network
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.web.client import get_json
 from p2p.consensus.signing import EcdsaSigner, vote_hash
 from p2p.identity import peer_id_from_text
@@ -122,11 +122,11 @@ async def states_that_it_stands_well(control: Control, folder: Path) -> None:
     secrets = [mnemonic_key(FIRST_ACCOUNT + at) for at in range(LEAST + 1)]
 
     async def deposit(secret: bytes) -> None:
-        wallet = Wallet(rpc, hub.id, secret)
+        wallet = BatchSender(rpc, hub.id, secret)
         await wallet.send(
-            Send(token, encode_call("DevToken", "mint", wallet.address, DEPOSIT)),
-            Send(token, encode_call("DevToken", "approve", vault, DEPOSIT)),
-            Send(vault, encode_call("Vault", "deposit", 0, token, DEPOSIT)),
+            BatchCall(token, encode_call("DevToken", "mint", wallet.address, DEPOSIT)),
+            BatchCall(token, encode_call("DevToken", "approve", vault, DEPOSIT)),
+            BatchCall(vault, encode_call("Vault", "deposit", 0, token, DEPOSIT)),
         )
 
     async with trio.open_nursery() as nursery:

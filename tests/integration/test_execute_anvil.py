@@ -10,14 +10,14 @@ import trio.lowlevel
 import trio.testing
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Intent, Lane, Mode, Status, TaskState
-from keeper.transactions.worker import LaneWorker
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskState
+from keeper.transactions.worker import SenderWorker
 from tests.support.anvil import chain_of, frozen
 from tests.support.waiting import fail_after
 
@@ -27,7 +27,7 @@ ETH = 10**18
 CHAIN = ChainId(31501)
 
 
-def intent(number: int, lane: Lane = Lane.URGENT, **changes: object) -> Intent:
+def intent(number: int, lane: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
     fields: dict[str, object] = {
         "key": number.to_bytes(32, "big"),
         "chain": CHAIN,
@@ -46,8 +46,8 @@ def intent(number: int, lane: Lane = Lane.URGENT, **changes: object) -> Intent:
 async def executor_of(
     anvil: Anvil, store: Store, depth: int = 1, attempt_s: float = 2.0
 ) -> AsyncIterator[Executor]:
-    chain = EvmChain(CHAIN, [anvil.url], Depth(depth), attempt_s=attempt_s)
-    keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(Lane)}
+    chain = EvmChain(CHAIN, [anvil.url], DepthFinality(depth), attempt_s=attempt_s)
+    keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(SenderRole)}
     executor = Executor(TransactionLedger(store), {CHAIN: chain}, Mode.LIVE, keys, poll_s=0.02)
     try:
         async with trio.open_nursery() as nursery:
@@ -143,7 +143,7 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
             [("eth_getBalance", [f"0x{0x1000 + n:040x}", "latest"]) for n in range(count)]
         )
         assert balances == ["0x1"] * count
-        sender = executor.address(CHAIN, Lane.URGENT)
+        sender = executor.address(CHAIN, SenderRole.URGENT)
         assert sender is not None
         nonce = await anvil.rpc.call("eth_getTransactionCount", ["0x" + sender.hex(), "latest"])
         assert int(nonce, 16) == count
@@ -151,8 +151,8 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
     store.close()
 
 
-def lane_of(executor: Executor) -> LaneWorker:
-    return executor._lanes[CHAIN, Lane.URGENT]
+def lane_of(executor: Executor) -> SenderWorker:
+    return executor._lanes[CHAIN, SenderRole.URGENT]
 
 
 async def test_a_lane_survives_its_endpoints(anvil_binary: Path) -> None:

@@ -23,7 +23,7 @@ from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.results import read_chain
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from tests.support.anvil import chain_of
 from tests.support.shared import shared_path
 from tests.support.waiting import fail_after
@@ -84,10 +84,12 @@ async def publish(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> None:
     """Keep the feeds fresh until cancelled."""
     while True:
         for one in spec.chains:
-            wallet = Wallet(chains[one.id].rpc, one.id, chains[one.id].key(0))
+            wallet = BatchSender(chains[one.id].rpc, one.id, chains[one.id].key(0))
             await wallet.send(
                 *(
-                    Send(feed.address, encode_call("DevFeed", "set_answer", price), gas=200_000)
+                    BatchCall(
+                        feed.address, encode_call("DevFeed", "set_answer", price), gas=200_000
+                    )
                     for feed in one.feeds
                     for price in (PRICES[feed.market.rstrip(b"\0")],)
                 )
@@ -117,7 +119,7 @@ async def test_owners_take_everything_out_of_a_network_of_the_first_release(
         owners = {}
         for at in range(FIRST_TRADER, FIRST_TRADER + TRADERS):
             secret = chains[spec.hub].key(at)
-            owners[spec.account(Wallet.account(secret))] = secret
+            owners[spec.account(BatchSender.account(secret))] = secret
         assert {account for _, account, _ in before} == owners.keys() | {
             account for _, account, _ in before if account in system_accounts(spec)
         }
@@ -145,6 +147,6 @@ async def ask(
     chain: Anvil, spec: NetworkSpec, secret: bytes, place: tuple[ChainId, bytes, bytes], amount: int
 ) -> None:
     """Ask for all that an account has in a vault."""
-    wallet, (_, _, token) = Wallet(chain.rpc, place[0], secret), place
+    wallet, (_, _, token) = BatchSender(chain.rpc, place[0], secret), place
     data = encode_call("Vault", "request_withdraw", 0, token, amount, wallet.address)
-    await wallet.send(Send(spec.chain(place[0]).vault, data, gas=300_000))
+    await wallet.send(BatchCall(spec.chain(place[0]).vault, data, gas=300_000))

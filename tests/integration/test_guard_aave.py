@@ -12,10 +12,10 @@ from keeper.bridges.across.lane import Across, AcrossEnd
 from keeper.bridges.port import LaneTiming
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
-from keeper.devnet.contract_harness import Workshop
-from keeper.guard.decision import Way, Wish
-from keeper.guard.rescue import RescueState, Ward
-from keeper.guard.store import GuardBook
+from keeper.devnet.contract_harness import ContractHarness
+from keeper.guard.decision import GuardSettings, RescueMethod
+from keeper.guard.rescue import GuardedAccount, RescueState
+from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import permit_call
 from tests.support.across_contracts import fill, make, spoke
 from tests.support.anvil import chain_of
@@ -43,8 +43,8 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
         await world.usdc.tx("mint", keeper, 4_000 * USD)
         store = Store(tmp_path / "keeper.db")
-        book = GuardBook(store)
-        ward = Ward(bytes.fromhex(owner[2:]), "aave", WISH)
+        book = GuardStore(store)
+        ward = GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH)
         book.guard(ward)
         unwind = await world.shop.own("Unwind", world.aave.pool.address)
         book.take_order(ward, await signed_by(world, OWNER, order_of(world, OWNER), unwind))
@@ -58,14 +58,14 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
         assert row["health"] == "1.383", row
         await world.fall(1750)  # 1.21
         (repaid,) = await until(book, 1)
-        assert (repaid.way, repaid.state) == (Way.REPAY, RescueState.DONE)
+        assert (repaid.way, repaid.state) == (RescueMethod.REPAY, RescueState.DONE)
         assert 1.59 < await world.aave.health(owner) / ETHER < 1.61
         left = await world.usdc.call("balanceOf", keeper)
         assert 900 * USD < left < 1_100 * USD, "no more than brings it to the target"
         await world.usdc.tx("transfer", owner, left, sender=keeper)
         await world.fall(1110)  # 1.015: the funds are gone, the order stands
         found = await until(book, 2)
-        assert (found[1].way, found[1].state) == (Way.UNWIND, RescueState.DONE), found[1]
+        assert (found[1].way, found[1].state) == (RescueMethod.UNWIND, RescueState.DONE), found[1]
         assert 1.05 < await world.aave.health(owner) / ETHER < 1.15
         nursery.cancel_scope.cancel()
     await closed(chains)
@@ -87,8 +87,10 @@ async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_sp
         await aave.pool.tx("setUserEMode", 1, sender=owner)
         await aave.borrow(owner, staked, 100 * ETHER, world.weth, 108 * ETHER)
         store = Store(tmp_path / "keeper.db")
-        book = GuardBook(store)
-        ward = Ward(bytes.fromhex(owner[2:]), "aave", Wish(1_010_000, 1_100_000, 10**12))
+        book = GuardStore(store)
+        ward = GuardedAccount(
+            bytes.fromhex(owner[2:]), "aave", GuardSettings(1_010_000, 1_100_000, 10**12)
+        )
         book.guard(ward)
         unwind = await shop.own("Unwind", aave.pool.address)
         order = order_of(world, OWNER, collateral=staked.raw, debt=world.weth.raw)
@@ -124,7 +126,7 @@ async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_sp
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
         (done,) = await until(book, 1)
-        assert (done.way, done.state) == (Way.UNWIND, RescueState.DONE), done
+        assert (done.way, done.state) == (RescueMethod.UNWIND, RescueState.DONE), done
         assert (await aave.pool.call("getUserAccountData", owner))[1] == 0, "nothing is owed"
         share = await aave.share(staked)
         assert await share.call("balanceOf", owner) > 4 * ETHER
@@ -138,7 +140,7 @@ async def test_brought_and_repaid_within_the_fill(anvil_binary: Path, tmp_path: 
         chain_of(anvil_binary, 31502) as other,
         trio.open_nursery() as nursery,
     ):
-        anvil, there = world.shop.anvil, Workshop(other)
+        anvil, there = world.shop.anvil, ContractHarness(other)
         owner, keeper, relayer = (world.shop.people[who] for who in (OWNER, KEEPER, RELAYER))
         usdc = await there.token("USDC", 6)
         here_pool, there_pool = await spoke(world.shop), await spoke(there)
@@ -152,8 +154,8 @@ async def test_brought_and_repaid_within_the_fill(anvil_binary: Path, tmp_path: 
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
         await usdc.tx("mint", keeper, 20_000 * USD)
         store = Store(tmp_path / "keeper.db")
-        book = GuardBook(store)
-        book.guard(Ward(bytes.fromhex(owner[2:]), "aave", WISH))
+        book = GuardStore(store)
+        book.guard(GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH))
         guard, executor, chains = guard_of(world, {other.chain: other}, (lane,), book, store)
         for each in (anvil, other):
             nursery.start_soon(mine, each)
@@ -162,7 +164,11 @@ async def test_brought_and_repaid_within_the_fill(anvil_binary: Path, tmp_path: 
         await world.fall(1750)
         await fill(there, there_pool, here_pool, world.usdc, relayer)
         (brought,) = await until(book, 1)
-        assert (brought.way, brought.state, brought.works) == (Way.BRING, RescueState.DONE, True)
+        assert (brought.way, brought.state, brought.works) == (
+            RescueMethod.BRING,
+            RescueState.DONE,
+            True,
+        )
         assert 1.59 < await world.aave.health(owner) / ETHER < 1.61
         assert await world.usdc.call("balanceOf", handler.address) == 0
         await trio.sleep(1)

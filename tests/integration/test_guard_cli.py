@@ -15,7 +15,7 @@ from keeper.cli.main import app
 from keeper.common.errors import LocalError
 from keeper.devnet.chains import free_port
 from keeper.node.backup import restore, save
-from keeper.node.standalone import Alone
+from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys
 from keeper.settings import home as home_folder
 from keeper.settings.sections import Http
@@ -166,7 +166,7 @@ async def test_a_lone_keeper_decides_in_shadow(
         path = home / "keeper.toml"
         path.write_text(path.read_text().partition("[venues.wrong]")[0])
         settings = replace(config.load(home), http=Http(free_port()))
-        node = Alone(settings, keys.load(settings.keys, "guard"))
+        node = StandaloneNode(settings, keys.load(settings.keys, "guard"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
             with fail_after(40):

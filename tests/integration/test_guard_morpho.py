@@ -8,10 +8,10 @@ import trio
 from keeper.common.store import Store
 from keeper.devnet.morpho import deploy_morpho
 from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.decision import Way, Wish
-from keeper.guard.rescue import RescueState, Ward
+from keeper.guard.decision import GuardSettings, RescueMethod
+from keeper.guard.rescue import GuardedAccount, RescueState
 from keeper.guard.service import GuardedVenue
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.venues import uniswap_v3
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.support.anvil import anvil_binary
@@ -32,10 +32,10 @@ async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: 
         await made.borrow(people[1], 10 * ETHER, 12_000 * USD)
         await made.borrow(people[2], ETHER // 2, 600 * USD)
         await world.usdc.tx("mint", people[KEEPER], 5_000 * USD)
-        book = GuardBook(store := Store(tmp_path / "keeper.db"))
+        book = GuardStore(store := Store(tmp_path / "keeper.db"))
         name = f"blue/0x{made.id.hex()}"
         first, small = (
-            Ward(bytes.fromhex(one[2:]), name, Wish(1_250_000, target, 10**12))
+            GuardedAccount(bytes.fromhex(one[2:]), name, GuardSettings(1_250_000, target, 10**12))
             for one, target in zip(people[1:3], (PART, WHOLE), strict=True)
         )
         guard, executor, chains = guard_of(world, {}, (), book, store)
@@ -54,12 +54,12 @@ async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: 
         nursery.start_soon(guard.run)
         await made.price(ETHER, 1_700 * USD)  # 1.218
         (done,) = await until(book, 1)
-        assert (done.way, done.state) == (Way.REPAY, RescueState.DONE), done
+        assert (done.way, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
         (health,) = await market.healths([first.owner], (await market.chain.head()).ref)
         assert 1_590_000 < health < 1_610_000
         book.guard(small)
         done = (await until(book, 2))[1]
-        assert (done.way, done.state) == (Way.REPAY, RescueState.DONE), done
+        assert (done.way, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
         assert (await made.blue.call("position", made.id, people[2]))[1] == 0, "no share is left"
         nursery.cancel_scope.cancel()
     await closed(chains)

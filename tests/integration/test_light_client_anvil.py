@@ -17,7 +17,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.service import LightClientService
 from keeper.chain.light_client.spec import BeaconSpec
-from keeper.chain.light_client.trust import TrustBook
+from keeper.chain.light_client.trust import TrustStore
 from keeper.chain.port import Finalized, Header
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
@@ -81,7 +81,7 @@ async def _line(binary: Path, size: int = 32, blocks: int = 20) -> AsyncIterator
         found = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized")
         line = Line(anvil, node, None)  # type: ignore[arg-type]  # made in the next line
         root = bytes.fromhex(found["data"]["root"][2:])
-        book = TrustBook(Store(":memory:"), CHAIN, beacon.spec, root)
+        book = TrustStore(Store(":memory:"), CHAIN, beacon.spec, root)
         line.service = LightClientService(CHAIN, BeaconRest(url), beacon.spec, root, line.now, book)
         await line.service.step()
         assert line.service.trouble == ""
@@ -221,7 +221,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             now = int(head["timestamp"], 16) - start + 100
             root = bytes.fromhex(found["data"]["root"][2:])
             source = BeaconRest(f"http://127.0.0.1:{port}")
-            book = TrustBook(Store(":memory:"), CHAIN, spec, root)
+            book = TrustStore(Store(":memory:"), CHAIN, spec, root)
             service = LightClientService(CHAIN, source, spec, root, lambda: now, book)
             await service.step()
             assert service.trouble == ""

@@ -17,9 +17,9 @@ from keeper.node.doctor.finding import Finding, Grade
 from keeper.settings import config, home, keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.p2p_ports import free_ports
@@ -44,7 +44,7 @@ async def test_the_preflight_follows_what_becomes_of_a_keeper(
 ) -> None:
     network, parameters = os.urandom(32), Parameters.devnet([A])
     async with chain_of(anvil_binary, A) as anvil:
-        wallet = Wallet(anvil.rpc, A, anvil.key(0))
+        wallet = BatchSender(anvil.rpc, A, anvil.key(0))
         chain = await deploy_chain(
             wallet,
             network,
@@ -87,17 +87,17 @@ async def test_the_preflight_follows_what_becomes_of_a_keeper(
         assert expected.items() <= poor.items()
         assert poor["bond"] is Grade.ODD
         assert poor[f"chain_{A}_gas"] is Grade.BAD  # live, and nothing to pay with
-        coins = [Send(lane_address(mine.operator, lane), value=10**18) for lane in Lane]
+        coins = [BatchCall(lane_address(mine.operator, lane), value=10**18) for lane in SenderRole]
         await wallet.send(*coins)
         opened = keys.load(config.load(tmp_path / "home").keys, "secret")
-        own = Wallet(anvil.rpc, A, opened.operator)
+        own = BatchSender(anvil.rpc, A, opened.operator)
         bonds, breaker = chain.contract("Bonds"), chain.contract("Breaker")
         join = encode_call("Bonds", "join", wallet.address, opened.peer_id)
-        await wallet.send(Send(own.address, value=200 * 10**18))
-        await own.send(Send(bonds, join, 100 * 10**18, gas=500_000))
+        await wallet.send(BatchCall(own.address, value=200 * 10**18))
+        await own.send(BatchCall(bonds, join, 100 * 10**18, gas=500_000))
         rich = await look()
         assert (rich["bond"], rich[f"chain_{A}_gas"]) == (Grade.FINE, Grade.FINE)
         assert Grade.BAD not in rich.values()
-        await wallet.send(Send(breaker, encode_call("Breaker", "pause", bytes(32))))
+        await wallet.send(BatchCall(breaker, encode_call("Breaker", "pause", bytes(32))))
         assert (await look())[f"chain_{A}_breaker"] is Grade.ODD
     assert (await look())[f"chain_{A}"] is Grade.BAD  # the chain is gone

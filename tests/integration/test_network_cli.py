@@ -15,7 +15,7 @@ from keeper.common.units import symbol
 from keeper.contracts import deploy_data
 from keeper.devnet.chains import Anvil
 from keeper.settings import network
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil
@@ -32,10 +32,10 @@ async def invoke(*words: str, code: int = 0) -> str:
 
 async def others(anvil: Anvil) -> tuple[str, str]:
     """Put a token and a feed on a chain, as somebody else's."""
-    wallet = Wallet(anvil.rpc, anvil.chain, anvil.key(5))
+    wallet = BatchSender(anvil.rpc, anvil.chain, anvil.key(5))
     token, feed = await wallet.send(
-        Send(None, deploy_data("DevToken", "A dollar", "USDC", 6)),
-        Send(None, deploy_data("DevFeed", "USDC", 10**8)),
+        BatchCall(None, deploy_data("DevToken", "A dollar", "USDC", 6)),
+        BatchCall(None, deploy_data("DevFeed", "USDC", 10**8)),
     )
     assert token.contract is not None
     assert feed.contract is not None

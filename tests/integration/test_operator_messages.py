@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from keeper.cli.main import app
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.overview import LOOK_S
-from keeper.node.monitoring.notifier import Messenger
+from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
 from tests.support.clearing_world import A
 from tests.support.page import Shop
@@ -29,7 +29,7 @@ async def test_a_fault_brings_one_message_and_its_end_another(
     tmp_path: Path, receiver: Receiver
 ) -> None:
     shop = Shop(tmp_path)
-    messenger = Messenger(Notify((receiver.url,)), Metrics())
+    messenger = Notifier(Notify((receiver.url,)), Metrics())
     shop.overview._messenger = messenger
 
     def looks(seconds: float) -> None:

@@ -36,7 +36,7 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no type
 from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
 from p2p.identity import peer_id_text
-from p2p.port import Limits, Road, Topic
+from p2p.port import Limits, StreamProtocol, Topic
 from p2p.transport.gossip import DEGREE, IDONTWANT_BYTES, GuardedPubsub, LeanGossipSub
 from p2p.transport.gossip_control import ENTRIES_MAX, TOPICS
 from p2p.transport.hardening import (
@@ -108,7 +108,7 @@ async def bad_key(attacker: Attacker) -> None:
 
 
 async def handler_bug(attacker: Attacker) -> None:
-    await send(attacker, Road.SYNC, b"\0\0\0\1x")
+    await send(attacker, StreamProtocol.SYNC, b"\0\0\0\1x")
 
 
 @pytest.mark.parametrize(
@@ -123,11 +123,11 @@ async def test_1_what_a_peer_sends_never_ends_the_process(
         def handler(_peer: bytes, _frame: bytes) -> bytes:
             raise KeyError("a bug of ours that a peer's bytes found")
 
-        network.serve(Road.SYNC, handler)
+        network.serve(StreamProtocol.SYNC, handler)
         await attack(attacker)
         await eventually(lambda: drops(network).get(Reason.MALFORMED))
         assert crashes(network) == 0
-        await send(attacker, Road.CONSENSUS, b"")
+        await send(attacker, StreamProtocol.CONSENSUS, b"")
     assert await trio.to_thread.run_sync(dies, name)
 
 
@@ -282,8 +282,8 @@ async def overrun(attacker: Attacker, protocol: str) -> int:
 
 async def test_5_windows_are_enforced() -> None:
     async with ours() as (network, attacker):
-        network.serve(Road.SYNC, lambda _peer, _frame: b"")
-        await overrun(attacker, Road.SYNC)
+        network.serve(StreamProtocol.SYNC, lambda _peer, _frame: b"")
+        await overrun(attacker, StreamProtocol.SYNC)
         await eventually(lambda: drops(network).get(Reason.OVERSIZE))
     held = []
 

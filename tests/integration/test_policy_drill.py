@@ -11,7 +11,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.drill.forks import copies_of, feed_code
 from keeper.devnet.drill.network import drill, newest_of
-from keeper.devnet.drill.solo_committee import Council
+from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -71,7 +71,7 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
     parameters = Parameters.decode(spec.parameters)
     setting = Setting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
     async with copies_of(spec, urls, CACHE) as copies:
-        council = Council(copies, setting, genesis(setting))
+        council = SoloCommittee(copies, setting, genesis(setting))
         made = [await council.derive() for _ in range(3)][-1]
     store = Store(file)
     Archive(store).add(b"d" * 32, made, 1)

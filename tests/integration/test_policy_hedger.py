@@ -11,17 +11,17 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil
-from keeper.devnet.drill.forks import Copy, copies_of
-from keeper.devnet.drill.solo_committee import Council
+from keeper.devnet.drill.forks import ChainFork, copies_of
+from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.auction.market_view import market_view
 from keeper.policy_runtime.hedging import Hedger
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot, genesis
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.sandbox.process import PolicySpec
 from tests.integration.test_policy_own import WAIT_S, setting_of
@@ -55,21 +55,21 @@ async def open_basis(spec: NetworkSpec, anvils: dict[ChainId, Anvil], secret: by
     """Deposit for a keeper, and open both sides of its basis; return its account."""
     hub = spec.chain(HUB)
     token, vault = hub.tokens[0].address, contract(hub, "Vault")
-    account = spec.account(Wallet(anvils[HUB].rpc, HUB, secret).address)
-    deployer = Wallet(anvils[HUB].rpc, HUB, anvils[HUB].key(0))
+    account = spec.account(BatchSender(anvils[HUB].rpc, HUB, secret).address)
+    deployer = BatchSender(anvils[HUB].rpc, HUB, anvils[HUB].key(0))
     await deployer.send(
-        Send(token, encode_call("DevToken", "mint", deployer.address, DEPOSIT), gas=200_000),
-        Send(token, encode_call("DevToken", "approve", vault, DEPOSIT), gas=200_000),
-        Send(vault, encode_call("Vault", "deposit_for", account, token, DEPOSIT)),
+        BatchCall(token, encode_call("DevToken", "mint", deployer.address, DEPOSIT), gas=200_000),
+        BatchCall(token, encode_call("DevToken", "approve", vault, DEPOSIT), gas=200_000),
+        BatchCall(vault, encode_call("Vault", "deposit_for", account, token, DEPOSIT)),
     )
     for chain, dollars in SIDES.items():
         venue, perps = spec.chain(chain), contract(spec.chain(chain), "Perps")
         order = encode_call("Perps", "order", 0, ETH, units(dollars), False, 0)
-        await Wallet(anvils[chain].rpc, chain, secret).send(
-            Send(perps, encode_call("Perps", "request_credit", 0, CREDIT), gas=500_000),
+        await BatchSender(anvils[chain].rpc, chain, secret).send(
+            BatchCall(perps, encode_call("Perps", "request_credit", 0, CREDIT), gas=500_000),
             credit(venue, account, CREDIT),
             credit(venue, spec.account(perps), 10 * CREDIT),
-            Send(perps, order, gas=2_000_000),
+            BatchCall(perps, order, gas=2_000_000),
         )
         await fill_orders(anvils[chain], venue, [account])
     return account
@@ -84,12 +84,12 @@ async def test_the_smaller_side_of_a_basis_grows_once(anvil_binary: Path, tmp_pa
         async with copies_of(spec, urls, CACHE) as copies:
             await copies.hire(secret)
             setting = setting_of(spec)
-            council = Council(copies, setting, genesis(setting))
+            council = SoloCommittee(copies, setting, genesis(setting))
             with fail_after(90):
                 await hedges(council, account, secret, tmp_path)
 
 
-async def fills(copy: Copy, account: bytes) -> None:
+async def fills(copy: ChainFork, account: bytes) -> None:
     """Fill the account's order once a still market has given it its price."""
     anvil, perps = copy.anvil, contract(copy.spec, "Perps")
     ask = {"to": "0x" + perps.hex(), "data": "0x" + encode_call("Perps", "waiting", account).hex()}
@@ -99,28 +99,28 @@ async def fills(copy: Copy, account: bytes) -> None:
             break
     await anvil.rpc.call("evm_increaseTime", [WAIT_S + 1])
     await anvil.mine()
-    fill = Send(perps, encode_call("Perps", "fill", account, account), gas=1_000_000)
-    await Wallet(anvil.rpc, copy.spec.id, anvil.key(0)).send(fill)
+    fill = BatchCall(perps, encode_call("Perps", "fill", account, account), gas=1_000_000)
+    await BatchSender(anvil.rpc, copy.spec.id, anvil.key(0)).send(fill)
 
 
 def sizes(snapshot: Snapshot, account: bytes) -> dict[int, int]:
     return {leg.chain: leg.size for leg in snapshot.legs[account] if leg.market == ETH}
 
 
-async def hedges(council: Council, account: bytes, secret: bytes, home: Path) -> None:
+async def hedges(council: SoloCommittee, account: bytes, secret: bytes, home: Path) -> None:
     setting, copies = council.setting, council.copies.by_chain
     config = {"band": BAND, "hold_ms": 0, "max_cost_ppm": 50_000}
     policy = PolicySpec("hedging", "policies.hedging:Hedging", config, budget_ms=5_000)
     store, chains = Store(":memory:"), {chain: copy.chain for chain, copy in copies.items()}
-    keys = {(chain, Lane.URGENT): lambda: secret for chain in chains}
+    keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
     executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=0.02)
-    owner = Wallet(copies[HUB].anvil.rpc, HUB, secret).address
+    owner = BatchSender(copies[HUB].anvil.rpc, HUB, secret).address
 
     def show(snapshot: Snapshot) -> api.MarketView:
         gas = tuple(api.Gas(chain, 10**7, 2_000 * 10**8) for chain in chains)
         return market_view(setting, snapshot, (), gas, {}, 0, bytes(32), {account})
 
-    seat = Seat("hedging", "hedging", policy, home, store, lambda _: None, Metrics())
+    seat = PolicyInstance("hedging", "hedging", policy, home, store, lambda _: None, Metrics())
     hedger = Hedger(setting.network, owner, owner, seat, executor, chains, show)
     await council.copies.publish({ETH: PRICE})
     before = await council.derive()

@@ -17,7 +17,7 @@ import trio.testing
 
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Skip
 from policies.sandbox.host import Child, LatestView, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import SINS
@@ -205,7 +205,7 @@ async def test_an_unknown_plug_in_is_a_fault_with_its_name() -> None:
 async def test_a_failing_policy_is_logged_once_and_counted(tmp_path: Path) -> None:
     metrics, store = Metrics(), Store(tmp_path / "it.db")
     policy = PolicySpec("Crashing", plugin("Crashing"))
-    seat = Seat("liquidation", "", policy, tmp_path, store, lambda _entry: None, metrics)
+    seat = PolicyInstance("liquidation", "", policy, tmp_path, store, lambda _entry: None, metrics)
     with structlog.testing.capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(seat.host.run)

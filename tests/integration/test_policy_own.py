@@ -9,19 +9,19 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts import encode_call
-from keeper.devnet.drill.forks import Copy, copies_of
-from keeper.devnet.drill.solo_committee import Council
+from keeper.devnet.drill.forks import ChainFork, copies_of
+from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.auction.market_view import market_view
-from keeper.policy_runtime.deleverage import OwnWork
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.deleverage import DeleverageRunner
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.derive import Setting, Snapshot, genesis
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.records.format import Decided, Entry
 from policies.sandbox.process import PolicySpec
@@ -46,22 +46,24 @@ WAIT_S = 40
 """Of a venue, for the first price after an order."""
 
 
-async def open_one(spec: NetworkSpec, deployer: Wallet, keeper: Wallet) -> bytes:
+async def open_one(spec: NetworkSpec, deployer: BatchSender, keeper: BatchSender) -> bytes:
     """Deposit on the hub for a keeper and open a long at the venue; return its account."""
     hub, venue = spec.chain(HUB), spec.chain(VENUE)
     token, vault, perps = hub.tokens[0].address, contract(hub, "Vault"), contract(venue, "Perps")
     account, notional = spec.account(keeper.address), DEPOSIT * LEVERAGE
     await deployer.send(
-        Send(token, encode_call("DevToken", "mint", deployer.address, 2 * DEPOSIT), gas=200_000),
-        Send(token, encode_call("DevToken", "approve", vault, 2 * DEPOSIT), gas=200_000),
-        Send(vault, encode_call("Vault", "deposit_for", account, token, DEPOSIT)),
+        BatchCall(
+            token, encode_call("DevToken", "mint", deployer.address, 2 * DEPOSIT), gas=200_000
+        ),
+        BatchCall(token, encode_call("DevToken", "approve", vault, 2 * DEPOSIT), gas=200_000),
+        BatchCall(vault, encode_call("Vault", "deposit_for", account, token, DEPOSIT)),
     )
     size = notional * 10**10 // PRICE
     await keeper.send(
-        Send(perps, encode_call("Perps", "request_credit", 0, notional), gas=500_000),
+        BatchCall(perps, encode_call("Perps", "request_credit", 0, notional), gas=500_000),
         credit(venue, account, notional),
         credit(venue, spec.account(perps), notional),
-        Send(perps, encode_call("Perps", "order", 0, ETH, size, False, 0), gas=2_000_000),
+        BatchCall(perps, encode_call("Perps", "order", 0, ETH, size, False, 0), gas=2_000_000),
     )
     return account
 
@@ -79,19 +81,19 @@ async def test_an_own_position_is_reduced_once_and_before_it_is_ill(
         anvils = {HUB: hub, VENUE: venue}
         spec, secret = await deploy(anvils), hub.key(5)
         account = await open_one(
-            spec, Wallet(hub.rpc, HUB, hub.key(0)), Wallet(venue.rpc, VENUE, secret)
+            spec, BatchSender(hub.rpc, HUB, hub.key(0)), BatchSender(venue.rpc, VENUE, secret)
         )
         await fill_orders(venue, spec.chain(VENUE), [account])
         urls = {chain: one.url for chain, one in anvils.items()}
         async with copies_of(spec, urls, CACHE) as copies:
             await copies.hire(secret)
             setting = setting_of(spec)
-            council = Council(copies, setting, genesis(setting))
+            council = SoloCommittee(copies, setting, genesis(setting))
             with fail_after(60):
                 await reduces(council, account, secret, tmp_path)
 
 
-async def fallen(council: Council, account: bytes, below_ppm: int) -> Snapshot:
+async def fallen(council: SoloCommittee, account: bytes, below_ppm: int) -> Snapshot:
     """Let the price fall until an account's health is below."""
     price = PRICE
     while True:
@@ -110,7 +112,7 @@ async def decides_on(view: int, entries: list[Entry]) -> bool:
             return True
 
 
-async def fills(copy: Copy, account: bytes) -> None:
+async def fills(copy: ChainFork, account: bytes) -> None:
     """Fill the account's order once a still market has given it its price."""
     anvil, perps = copy.anvil, contract(copy.spec, "Perps")
     ask = {"to": "0x" + perps.hex(), "data": "0x" + encode_call("Perps", "waiting", account).hex()}
@@ -120,27 +122,27 @@ async def fills(copy: Copy, account: bytes) -> None:
             break
     await anvil.rpc.call("evm_increaseTime", [WAIT_S + 1])
     await anvil.mine()
-    fill = Send(perps, encode_call("Perps", "fill", account, account), gas=1_000_000)
-    await Wallet(anvil.rpc, VENUE, anvil.key(0)).send(fill)
+    fill = BatchCall(perps, encode_call("Perps", "fill", account, account), gas=1_000_000)
+    await BatchSender(anvil.rpc, VENUE, anvil.key(0)).send(fill)
 
 
-async def reduces(council: Council, account: bytes, secret: bytes, home: Path) -> None:
+async def reduces(council: SoloCommittee, account: bytes, secret: bytes, home: Path) -> None:
     setting, copies = council.setting, council.copies.by_chain
     start, target = 1_400_000, 1_700_000
     config = {"accounts": ["0x" + account.hex()], "start_ppm": start, "target_ppm": target}
     policy = PolicySpec("deleverage", "policies.deleverage:Deleverage", config, budget_ms=5_000)
     store, chains = Store(":memory:"), {chain: copy.chain for chain, copy in copies.items()}
-    keys = {(chain, Lane.URGENT): lambda: secret for chain in chains}
+    keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
     ledger = TransactionLedger(store)
     executor = Executor(ledger, chains, Mode.LIVE, keys, poll_s=0.02)
-    owner = Wallet(copies[HUB].anvil.rpc, HUB, secret).address
+    owner = BatchSender(copies[HUB].anvil.rpc, HUB, secret).address
 
     def show(snapshot: Snapshot) -> api.MarketView:
         return market_view(setting, snapshot, (), (), {}, 0, account)
 
     entries: list[Entry] = []
-    seat = Seat("deleverage", "own", policy, home, store, entries.append, Metrics())
-    own = OwnWork(setting.network, owner, seat, executor, chains, show)
+    seat = PolicyInstance("deleverage", "own", policy, home, store, entries.append, Metrics())
+    own = DeleverageRunner(setting.network, owner, seat, executor, chains, show)
     before = await fallen(council, account, start)
     assert before.margins[account].healthy
     async with trio.open_nursery() as nursery:
@@ -165,7 +167,7 @@ async def reduces(council: Council, account: bytes, secret: bytes, home: Path) -
     refuses_strangers(own, before, account)
 
 
-def refuses_strangers(own: OwnWork, snapshot: Snapshot, account: bytes) -> None:
+def refuses_strangers(own: DeleverageRunner, snapshot: Snapshot, account: bytes) -> None:
     """What a policy may not ask for, whatever it says."""
     venue = own._venues[VENUE]
     assert venue is not None

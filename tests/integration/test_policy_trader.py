@@ -12,11 +12,11 @@ import trio
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.devnet.drill.forks import Copies, copies_of
-from keeper.devnet.drill.solo_committee import Council
-from keeper.node.components import Parts
+from keeper.devnet.drill.forks import ChainForks, copies_of
+from keeper.devnet.drill.solo_committee import SoloCommittee
+from keeper.node.components import NodeComponents
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
-from keeper.policy_runtime.auction.runner import Bidding
+from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
@@ -58,7 +58,9 @@ class Road:
         return [frame[1:] for frame in self.frames if frame[:1] == kind]
 
 
-def parts_of(copies: Copies, secret: bytes, road: Road, home: Path, mode: Mode) -> Parts:
+def parts_of(
+    copies: ChainForks, secret: bytes, road: Road, home: Path, mode: Mode
+) -> NodeComponents:
     network = copies.network
     found = SimpleNamespace(
         home=home,
@@ -73,7 +75,7 @@ def parts_of(copies: Copies, secret: bytes, road: Road, home: Path, mode: Mode) 
         executor=SimpleNamespace(mode=mode),
         random_bytes=lambda size: b"\x07" * size,
     )
-    return cast(Parts, found)
+    return cast(NodeComponents, found)
 
 
 async def until(what: Callable[[], Any]) -> None:
@@ -85,7 +87,7 @@ async def until(what: Callable[[], Any]) -> None:
             await trio.sleep(0.02)
 
 
-async def ill(council: Council) -> AwardState:
+async def ill(council: SoloCommittee) -> AwardState:
     """Let the price fall until somebody has to be liquidated."""
     price = PRICE
     while True:
@@ -113,9 +115,9 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
             setting = Setting(
                 spec, parameters, b"d" * 32, 1, b"c" * 32, (me,), faults=0, quorum=1, rules=rules
             )
-            council, road = Council(copies, setting, genesis(setting)), Road()
+            council, road = SoloCommittee(copies, setting, genesis(setting)), Road()
             states: list[AwardState] = []
-            trader = Bidding(
+            trader = AuctionRunner(
                 parts_of(copies, secret, road, tmp_path, Mode.LIVE),
                 setting,
                 PolicySpec("liquidation", "policies.liquidation:Liquidation", budget_ms=5_000),
@@ -143,7 +145,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
         assert shown.bond_free > 0
 
 
-async def wins(council: Council, trader: Bidding, road: Road, me: bytes) -> None:
+async def wins(council: SoloCommittee, trader: AuctionRunner, road: Road, me: bytes) -> None:
     """Follow one round to its award."""
     assert road.frames == [], "an earlier life may have bid in the round that was open at the start"
     state = await council.view()

@@ -12,7 +12,7 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Receipt
 from keeper.common.metrics import Metrics
 from keeper.common.plan import Step
@@ -23,11 +23,11 @@ from keeper.devnet.chains import Anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.drill.aave import drill, target_of
 from keeper.devnet.launch import run_cluster
-from keeper.policy_runtime.venue.runner import Desk, Tools
+from keeper.policy_runtime.venue.runner import RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.settings import open_venue, venues_of
 from policies.records.format import Decided, Entry, Received, RecordReader, Sealed
 from policies.sandbox.host import PolicySpec
@@ -134,20 +134,20 @@ class Bench:
     @asynccontextmanager
     async def desk(
         self, section: dict[str, Any], mode: Mode, store: Store, **config: Any
-    ) -> AsyncIterator[Desk]:
+    ) -> AsyncIterator[VenueRunner]:
         """Run a desk on the venue of a section."""
         (spec,) = venues_of({"one": section}, "keeper.toml")
         raw = bytes.fromhex(self.keeper[2:])
-        keys = {(CHAIN, Lane.URGENT): lambda: self.key}
+        keys = {(CHAIN, SenderRole.URGENT): lambda: self.key}
         executor = Executor(TransactionLedger(store), {CHAIN: self.chain}, mode, keys, poll_s=0.02)
         home = Path("/nowhere")
-        tools = Tools(
+        tools = RunnerServices(
             home, store, executor, raw, self.entries.append, Metrics(), {CHAIN: trio.Lock()}
         )
         venue = await open_venue(spec, self.chain, raw)
         target = config.pop("target", "policies.liquidation:Liquidation")
         policy = PolicySpec("liquidation", target, config, budget_ms=5_000)
-        desk = Desk("one", venue, 0, policy, tools)
+        desk = VenueRunner("one", venue, 0, policy, tools)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
             nursery.start_soon(desk.run)
@@ -170,7 +170,7 @@ class Bench:
 @asynccontextmanager
 async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Bench]:
     async with chain_of(binary, CHAIN, **changes) as anvil:
-        chain = EvmChain(CHAIN, [anvil.url], Depth(1), attempt_s=10)
+        chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
         shop = Workshop(anvil)
         try:
             yield Bench(shop, chain, anvil.key(3), shop.people[3], [])
@@ -358,7 +358,7 @@ async def test_the_node_liquidates_on_aave_and_perpetual_protocol_live(
 async def works_on_venues(cluster: Cluster) -> None:
     (keeper,) = cluster.keepers
     assert keeper.keys is not None
-    me = to_checksum_address(lane_address(keeper.keys.operator, Lane.URGENT))
+    me = to_checksum_address(lane_address(keeper.keys.operator, SenderRole.URGENT))
     anvil = cluster.chains[max(cluster.chains)]
     shop = Workshop(anvil)
     async with mining_at_once(anvil):

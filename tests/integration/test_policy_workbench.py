@@ -12,7 +12,7 @@ from keeper.cli.policy.app import app
 from policies.api import Kind
 from policies.backtest import sweep
 from policies.backtest.notebook import kind_of
-from policies.backtest.sweep import Choice, choice_of, combinations
+from policies.backtest.sweep import SettingRange, choice_of, combinations
 from policies.data.datasets import DAYS, save_day, series_of
 from policies.data.series import read
 from policies.data.sources import Opening, as_record
@@ -85,7 +85,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
 
 
 def test_choices_are_lists_ranges_and_chances() -> None:
-    assert choice_of("a=1,true,x") == Choice("a", (1, True, "x"))
+    assert choice_of("a=1,true,x") == SettingRange("a", (1, True, "x"))
     assert combinations([choice_of("a=1..5..2"), choice_of("b=x")], 0, 1) == [
         {"a": 1, "b": "x"}, {"a": 3, "b": "x"}, {"a": 5, "b": "x"}
     ]  # fmt: skip

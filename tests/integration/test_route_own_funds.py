@@ -16,7 +16,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.bridges.hyperlane.lane import DISPATCH
-from keeper.bridges.shipment_store import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.main import app
 from keeper.cli.policy.promote import promote_home
@@ -26,7 +26,7 @@ from keeper.common.units import BlockNumber
 from keeper.settings.network import load
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from keeper.transactions.request import TaskState as Task
 from policies.records.format import Decided, RecordReader
 from tests.support.anvil import anvil_binary
@@ -41,7 +41,7 @@ ROOT = Path(__file__).resolve().parents[2]
 HOME, AWAY = CHAINS
 USD = 10**6
 FLOOR = 300 * USD
-ME = lane_address(KEYS[0], Lane.SETTLEMENT)
+ME = lane_address(KEYS[0], SenderRole.SETTLEMENT)
 LIMITS = """
 [policy.routing]
 floor = 300000000
@@ -72,7 +72,7 @@ def on_disk(home: Path) -> tuple[list[Shipment], list[Task | None]]:
         suppress(StoreError, OperationalError),
         closing(Store(home / "keeper.db", read_only=True)) as store,
     ):
-        shipments, ledger = ShipmentBook(store).all(), TransactionLedger(store)
+        shipments, ledger = ShipmentStore(store).all(), TransactionLedger(store)
         tasks = [ledger.task(one.main_key) for one in shipments]
         return shipments, [None if task is None else task.state for task in tasks]
     return [], []  # it has not begun

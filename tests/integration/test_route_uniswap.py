@@ -16,7 +16,7 @@ from typer.testing import CliRunner, Result
 
 from keeper.bridges.reader import read_ticks
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId, symbol
@@ -86,7 +86,7 @@ class Dex:
 @asynccontextmanager
 async def dex_of(binary: Path) -> AsyncIterator[Dex]:
     async with chain_of(binary, CHAIN) as anvil:
-        chain = EvmChain(CHAIN, [anvil.url], Depth(1), attempt_s=10)
+        chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
         shop = Workshop(anvil)
         try:
             left, right = await shop.token("A", 18), await shop.token("B", 6)

@@ -19,7 +19,7 @@ from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import chain_of
 
@@ -31,7 +31,7 @@ USD = 10**6
 
 async def deployed(anvil: Anvil) -> ChainSpec:
     return await deploy_chain(
-        Wallet(anvil.rpc, HUB, anvil.key(0)),
+        BatchSender(anvil.rpc, HUB, anvil.key(0)),
         NETWORK,
         Parameters.devnet([HUB]),
         hub=True,
@@ -78,7 +78,7 @@ async def test_a_vault_hands_over_from_the_shell(
     monkeypatch.setattr(cli_sender, "POLL_S", 0.05)
     chain, key = ("--chain", str(HUB)), tmp_path / "key"
     async with chain_of(anvil_binary, HUB) as anvil:
-        wallet = Wallet(anvil.rpc, HUB, anvil.key(0))
+        wallet = BatchSender(anvil.rpc, HUB, anvil.key(0))
         spec = await deployed(anvil)
         network = NetworkSpec(
             NETWORK, 0, 500, HUB, (spec,), Parameters.devnet([HUB]).encode(), generation=2
@@ -87,16 +87,16 @@ async def test_a_vault_hands_over_from_the_shell(
         made = [Member(anvil, tmp_path / f"home{at}", tmp_path / "network.json") for at in range(4)]
         members = sorted(made, key=lambda one: one.keys.address)
         addresses = [one.keys.address for one in members]
-        await wallet.send(*(Send(one, value=10**18, gas=21_000) for one in addresses))
+        await wallet.send(*(BatchCall(one, value=10**18, gas=21_000) for one in addresses))
         await install_committee(
             {HUB: wallet}, [spec], epoch=1, group_key=1, config=NETWORK, members=addresses
         )
         token = spec.tokens[0].address
         await wallet.send(
-            Send(token, encode_call("DevToken", "mint", wallet.address, 10 * USD)),
-            Send(token, encode_call("DevToken", "approve", spec.vault, 10 * USD)),
-            Send(spec.vault, encode_call("Vault", "deposit", 0, token, 4 * USD)),
-            Send(spec.vault, encode_call("Vault", "deposit", 1, token, 1)),
+            BatchCall(token, encode_call("DevToken", "mint", wallet.address, 10 * USD)),
+            BatchCall(token, encode_call("DevToken", "approve", spec.vault, 10 * USD)),
+            BatchCall(spec.vault, encode_call("Vault", "deposit", 0, token, 4 * USD)),
+            BatchCall(spec.vault, encode_call("Vault", "deposit", 1, token, 1)),
         )
         key.write_text(anvil.key(0).hex())
         first, second, third, _ = members

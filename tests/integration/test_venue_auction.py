@@ -11,12 +11,12 @@ import trio
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import symbol
-from keeper.policy_runtime.venue.manager import Floor
-from keeper.policy_runtime.venue.runner import Desk
+from keeper.policy_runtime.venue.manager import VenueManager
+from keeper.policy_runtime.venue.runner import VenueRunner
 from keeper.settings import config, template
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.venue import AaveVenue
 from policies.api import Act, plan_of
 from policies.liquidation import Liquidation, LiquidationConfig
@@ -34,7 +34,7 @@ NEW = 1_890
 @asynccontextmanager
 async def floor_at(
     keeper: Keeper, node: MevShare, home: Path, mode: str, store: Store
-) -> AsyncIterator[Desk]:
+) -> AsyncIterator[VenueRunner]:
     """Run a node's desks, one venue with an auction, from its keeper.toml."""
     text = template.render(
         mode=mode, password_file="", p2p_port=1, bootstrap=(), http_port=2,
@@ -46,9 +46,9 @@ async def floor_at(
     rows.append(f"feeds = {{ WETH = {keeper.made.feed.address!r} }}")
     (home / "keeper.toml").write_text("\n".join([text, "[venues.one]", *rows]))
     chains = {CHAIN: keeper.chain}
-    keys = {(CHAIN, Lane.URGENT): lambda: keeper.key}
+    keys = {(CHAIN, SenderRole.URGENT): lambda: keeper.key}
     executor = Executor(TransactionLedger(store), chains, Mode(mode), keys, poll_s=0.02)
-    floor = Floor(
+    floor = VenueManager(
         config.load(home), chains, store, executor, keeper.address, keeper.entries.append, Metrics()
     )
     async with trio.open_nursery() as nursery:

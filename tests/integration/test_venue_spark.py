@@ -15,14 +15,13 @@ import pytest
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.common.store import Store
-from keeper.devnet.contract_harness import Contract
-from keeper.devnet.contract_harness import Workshop as Plain
+from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import deploy_uniswap
-from keeper.guard.decision import Way, Wish
-from keeper.guard.rescue import RescueState, Ward
-from keeper.guard.store import GuardBook
+from keeper.guard.decision import GuardSettings, RescueMethod
+from keeper.guard.rescue import GuardedAccount, RescueState
+from keeper.guard.store import GuardStore
 from keeper.venues.deployments import known
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.guard_world import KEEPER, closed, guard_of, mine, order_of, signed_by, until
@@ -47,7 +46,7 @@ OWNER = 2
 async def spark(binary: Path) -> AsyncIterator[Keeper]:
     """Run a chain with such a pool, wstETH in an eMode with WETH, and a keeper beside it."""
     async with chain_of(binary, CHAIN) as anvil:
-        shop, plain = Workshop(anvil), Plain(anvil)
+        shop, plain = Workshop(anvil), ContractHarness(anvil)
         aave = await deploy_aave(shop)
         tokens = {}
         for name, decimals, dollars in (("WETH", 18, 2_000), ("wstETH", 18, 2_400), ("USDC", 6, 1)):
@@ -68,7 +67,7 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
         dex = await deploy_uniswap(plain, tokens["WETH"].address, CACHE)
         await dex.add_pool((tokens["wstETH"], tokens["WETH"]), (50_000 * ETHER, 60_000 * ETHER))
         await dex.add_pool((tokens["USDC"], tokens["WETH"]), (20_000_000 * USD, 10_000 * ETHER))
-        chain = EvmChain(CHAIN, [anvil.url], Depth(1), attempt_s=20)
+        chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
         made: Any = SimpleNamespace(shop=plain, aave=aave, dex=dex, tokens=tokens)
         made.weth, made.usdc = tokens["WETH"], tokens["USDC"]
         try:
@@ -113,8 +112,10 @@ async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: 
         who = await loop(keeper)
         made.aave.share = partial(share_of, keeper)
         await ether.tx("mint", shop.people[KEEPER], ETHER)
-        book = GuardBook(store := Store(tmp_path / "keeper.db"))
-        ward = Ward(bytes.fromhex(who[2:]), "aave", Wish(1_005_000, 1_030_000, 10**12))
+        book = GuardStore(store := Store(tmp_path / "keeper.db"))
+        ward = GuardedAccount(
+            bytes.fromhex(who[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
+        )
         book.guard(ward)
         unwind = await shop.own("Unwind", made.aave.pool.address)
         wanted = {"collateral": staked.raw, "debt": ether.raw}
@@ -129,8 +130,8 @@ async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: 
         nursery.start_soon(guard.run)
         await fall(keeper, 2)
         first, second = (await until(book, 2))[:2]
-        assert (first.way, first.state) == (Way.REPAY, RescueState.DONE), first
-        assert (second.way, second.state) == (Way.UNWIND, RescueState.DONE), second
+        assert (first.way, first.state) == (RescueMethod.REPAY, RescueState.DONE), first
+        assert (second.way, second.state) == (RescueMethod.UNWIND, RescueState.DONE), second
         assert (await made.aave.pool.call("getUserAccountData", who))[5] > 1.03 * ETHER
         nursery.cancel_scope.cancel()
     await closed(chains)

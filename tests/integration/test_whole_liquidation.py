@@ -19,7 +19,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import house_account
 from keeper.snapshot.competition.false_heads import contradicted
 from keeper.snapshot.decisions import Decision
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from tests.support.two_chains import BOND, E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
 
 pytestmark = pytest.mark.anvil
@@ -151,8 +151,8 @@ async def test_with_all_keepers_gone_an_ordinary_account_liquidates(anvil_binary
         passer_by = net.indexes[VENUE].anvil.key(7)
         purse = net.network.account(net.wallet(VENUE, passer_by).address)
         perps = net.contract(VENUE, "Perps")
-        flag = Send(perps, encode_call("Perps", "flag", alice), gas=500_000)
-        take = Send(perps, encode_call("Perps", "liquidate_public", alice, ETH, SIZE, purse))
+        flag = BatchCall(perps, encode_call("Perps", "flag", alice), gas=500_000)
+        take = BatchCall(perps, encode_call("Perps", "liquidate_public", alice, ETH, SIZE, purse))
         with pytest.raises(LocalError, match="reverted"):  # within its credit
             await net.send(VENUE, passer_by, flag)
         await net.set_price(FALLEN)
@@ -186,7 +186,7 @@ async def test_a_false_head_of_the_venue_takes_the_bond_on_the_hub(anvil_binary:
         await net.send(
             VENUE,
             honest.secret,
-            Send(
+            BatchCall(
                 net.contract(VENUE, "Committee"),
                 encode_call("Committee", "accuse_head", *found.arguments()),
             ),

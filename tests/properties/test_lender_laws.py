@@ -12,7 +12,7 @@ import pytest
 
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import Table
-from keeper.contracts.records.house import Wish, wishes
+from keeper.contracts.records.house import PoolRequest, wishes
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.lenders import Lenders
 from tests.support.clearing_world import (
@@ -113,7 +113,7 @@ def test_control_answering_at_once_pays_who_knows(monkeypatch: pytest.MonkeyPatc
         chains.append(chain)
         return head(chain)
 
-    def at_once(_: Lenders, spec: ChainSpec, __: Table, answered: int) -> list[Wish]:
+    def at_once(_: Lenders, spec: ChainSpec, __: Table, answered: int) -> list[PoolRequest]:
         table = chains[-1].table
         return sorted(
             (one for one in wishes(spec, table) if one.at >= answered), key=lambda one: one.at

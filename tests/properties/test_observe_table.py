@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keeper.chain.index.rows import PIECE, Rows
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import EMPTY, FOLDING, IndexedLog, Table
 from keeper.chain.port import BlockRef, Log
 from keeper.common.store import Store
@@ -124,7 +124,7 @@ def test_what_is_kept_on_disk_makes_the_same_table(
     blocks: list[list[IndexedLog]], folded: set[int]
 ) -> None:
     spec = ChainSpec(ChainId(7), (("Vault", ADDRESSES[0]),), folds=True)
-    kept, table = KeptIndex(Store(":memory:"), spec), FOLDING
+    kept, table = IndexStore(Store(":memory:"), spec), FOLDING
     for number, block in enumerate(blocks):
         ref = BlockRef(spec.id, BlockNumber(number), bytes(32))
         logs = [

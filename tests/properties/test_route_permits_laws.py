@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from keeper.bridges import limits as permits
 from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.limits import USD, Board, Permit, Price, Quoted, permit
+from keeper.bridges.limits import USD, AssetPrice, Board, Permit, Quoted, permit
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.shipments import NOTHING, Shipment, ShipmentState, stocks
 from keeper.bridges.statistics import lane_now, seen_of
@@ -19,7 +19,7 @@ from keeper.settings.sections import RoutingLimits
 from tests.support.warp_world import AWAY, ENDS, HOME, USDC
 
 ME = b"\x0c" * 20
-PRICE = Price(3 * 10**8, 6)
+PRICE = AssetPrice(3 * 10**8, 6)
 BRIDGES = tuple(
     Hyperlane(
         USDC,

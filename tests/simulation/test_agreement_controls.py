@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 import pytest
 
 from p2p.consensus import core
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.voting import slash_arguments, verify_evidence
 from p2p.consensus.wal import MemoryLog, OpenedLog, Record
 from p2p.types import Committee, Kind, Message, Proposal
@@ -182,7 +182,7 @@ class Vanishing(Keeper):
 def all_crash_at_the_first_certificate(keeper: type[Keeper], seed: int) -> Cluster:
     """Cut the power of all honest members as soon as one holds a certificate of the liar's."""
     calm = Weather(calm_at=0.0)
-    probe = Agreement(
+    probe = Consensus(
         make_committee(4), 0, CheapSigner(make_committee(4).members[0].address),
         Cluster(4, 0).keepers[0].application, MemoryLog(), Cluster(4, 0).timing,
     )  # fmt: skip

@@ -14,7 +14,7 @@ from p2p.consensus.effects import Finalized
 from p2p.consensus.history import answer_sync
 from p2p.consensus.inputs import Close, Jump, Received, Retry, Shown, Started, Ticked
 from p2p.consensus.record_format import entries, pack_entry
-from p2p.consensus.recorder import FlightRecorder, RecordedAgreement
+from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
 from p2p.consensus.replay import ReplayMismatch, replay
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.agreement_cluster import CheapSigner, Cluster, Keeper, Weather
@@ -32,7 +32,7 @@ class Recorded(Keeper):
         self.records = [*getattr(self, "records", []), io.BytesIO()]
         committee, timing = self.cluster.committee, self.cluster.timing
         recorder = FlightRecorder(self.records[-1], committee, self.index, timing)
-        self.core = RecordedAgreement(
+        self.core = RecordedConsensus(
             committee,
             self.index,
             self.signer,

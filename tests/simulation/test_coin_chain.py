@@ -10,7 +10,7 @@ from keeper.chain.bitcoin import daemons
 from keeper.chain.bitcoin.client import CoinChain, table_at
 from keeper.chain.bitcoin.transactions import CoinOutput, Transaction
 from keeper.chain.bitcoin.vault import home
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
@@ -71,7 +71,7 @@ async def test_a_watcher_indexes_coins_like_any_chain(
         daemon.mine()
     store = Store(tmp_path / "node.db")
     port = chain(["a"], hub, store)
-    watcher = Watcher(SPEC, port, None, KeptIndex(store, SPEC))
+    watcher = Watcher(SPEC, port, None, IndexStore(store, SPEC))
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.deadline = trio.current_time() + 30
         nursery.start_soon(watcher.run)

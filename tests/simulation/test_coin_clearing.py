@@ -11,7 +11,14 @@ import pytest
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
-from keeper.chain.bitcoin.ledger import Asked, CoinLedger, NewKey, NewOwner, Wish, decode_coins
+from keeper.chain.bitcoin.ledger import (
+    Asked,
+    CoinLedger,
+    NewKey,
+    NewOwner,
+    WithdrawalRequest,
+    decode_coins,
+)
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import spends
 from keeper.chain.bitcoin.transactions import CoinOutput, Transaction
@@ -180,7 +187,7 @@ def test_a_loss_elsewhere_is_paid_in_coins_and_the_rest_goes_home() -> None:
     left = venue.credits[ALICE][2] - venue.now  # until then its credit may be used
     world.views(2 * left + 4)
     rest = world.balance_of(ALICE)
-    world.coins.asked = [Wish(ALICE, rest, PAYEE, 3)]
+    world.coins.asked = [WithdrawalRequest(ALICE, rest, PAYEE, 3)]
     made = world.views(8)
     assert [fields(one)[2] for one in made if one.kind == "Release"] == [rest]
     world.views(20)
@@ -191,17 +198,17 @@ def test_a_loss_elsewhere_is_paid_in_coins_and_the_rest_goes_home() -> None:
 
 def test_coins_do_not_leave_while_they_are_needed() -> None:
     world = opened()
-    world.coins.asked = [Wish(ALICE, 150 * COIN, PAYEE, 1)]
+    world.coins.asked = [WithdrawalRequest(ALICE, 150 * COIN, PAYEE, 1)]
     world.views(10)
     assert world.coins.paid == 0
-    world.coins.asked = [Wish(ALICE, 10 * COIN, PAYEE, 2)]
+    world.coins.asked = [WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 2)]
     world.views(10)
     assert world.coins.paid == 10 * COIN
 
 
 def test_the_next_committee_gets_all_coins_while_releases_go_on() -> None:
     world = opened()
-    world.coins.asked = [NewKey(2, KEYS[1]), Wish(ALICE, 10 * COIN, PAYEE, 1)]
+    world.coins.asked = [NewKey(2, KEYS[1]), WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 1)]
     world.views(12)
     assert world.coins.paid == 10 * COIN
     rows = world.coins.table.records(VAULT, COINS_RECORD)
@@ -221,7 +228,7 @@ def test_sums_are_exact_whatever_happens(seed: int) -> None:
                 total += value
             case 1:
                 nonce += 1
-                wish = Wish(ALICE, draw.randrange(COIN // 100, 5 * COIN), PAYEE, nonce)
+                wish = WithdrawalRequest(ALICE, draw.randrange(COIN // 100, 5 * COIN), PAYEE, nonce)
                 world.coins.asked.append(wish)
             case 2 if step in (10, 11, 12, 13, 14, 15):
                 epoch = 2

@@ -17,7 +17,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node.duties.bitcoin_payments import Payer
 from keeper.snapshot.settlement.bitcoin import NAME
-from keeper.transactions.bitcoin_lock import Claim, CoinLock
+from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.service import Channel
 from p2p.types import Committee, Member
 from tests.support.coin_world import CHAIN, COIN, CoinWorld
@@ -88,7 +88,7 @@ class Members:
         """Return a member's payer as it is after a start."""
         home = self.folder / str(at)
         (home / "keys").mkdir(parents=True, exist_ok=True)
-        lock = CoinLock(Store(home / "node.db"), home / "keys")
+        lock = BitcoinLock(Store(home / "node.db"), home / "keys")
         seats = [(committee, shares[at]) for committee, shares in self.seats if at < len(shares)]
         link = SimpleNamespace(
             send=lambda peer, frame: self.carry(at, peer, frame), report=lambda *_: None

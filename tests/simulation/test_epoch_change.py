@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import Epoch
-from keeper.node.epoch.catch_up import Chase
+from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.ceremony import (
     KeyCeremony,
     Made,
@@ -28,7 +28,7 @@ from keeper.node.epoch.ceremony import (
 )
 from keeper.settings.keys import Keys
 from p2p.consensus.chain import Start
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.consensus.wal import MemoryLog, OpenedLog
@@ -36,9 +36,9 @@ from p2p.frost.ceremony import Ceremony, Completed
 from p2p.frost.ceremony_service import run_ceremony
 from p2p.frost.keyfile import QUICK
 from p2p.frost.secret import Secret
-from p2p.port import Road
-from p2p.service import AgreementService
-from p2p.simulated import SimulatedNetwork, World
+from p2p.port import StreamProtocol
+from p2p.service import ConsensusService
+from p2p.simulated import SimulatedNetwork, SimulatedWire
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, Member
 from tests.support.agreement_cluster import ToyApplication
@@ -60,13 +60,13 @@ FIRST, SECOND = committee(1, OLD), committee(2, NEW)
 class Hall:
     """Five keepers that may link with each other; each runs one epoch at a time."""
 
-    def __init__(self, nursery: trio.Nursery, world: World) -> None:
+    def __init__(self, nursery: trio.Nursery, world: SimulatedWire) -> None:
         self.nursery, self.world = nursery, world
         self.networks: dict[int, SimulatedNetwork] = {}
         self.logs = {index: MemoryLog() for index in NEW}
         self.finals: dict[tuple[int, int], dict[int, Finalized]] = {}
-        self.cores: dict[int, Agreement] = {}
-        self.services: dict[int, AgreementService] = {}
+        self.cores: dict[int, Consensus] = {}
+        self.services: dict[int, ConsensusService] = {}
         self._scopes: dict[int, trio.CancelScope] = {}
 
     async def open(self) -> None:
@@ -81,7 +81,7 @@ class Hall:
             self._scopes[index].cancel()
         log, signer = self.logs[index], EcdsaSigner(seed_of(index))
         log.write((OpenedLog(epoch.config),))
-        core = self.cores[index] = Agreement(
+        core = self.cores[index] = Consensus(
             epoch, index, signer, ToyApplication(epoch.config), log, TIMING, begins
         )
         told = self.finals.setdefault((index, epoch.epoch), {})
@@ -90,7 +90,7 @@ class Hall:
             if isinstance(effect, Finalized):
                 told[effect.view] = effect
 
-        service = self.services[index] = AgreementService(
+        service = self.services[index] = ConsensusService(
             core,
             self.networks[index],
             log,
@@ -123,7 +123,7 @@ class Hall:
 
 def run(play: Callable[[Hall], Awaitable[None]], seed: int = 1) -> None:
     async def main() -> None:
-        world = World(seed)
+        world = SimulatedWire(seed)
         async with trio.open_nursery() as nursery:
             await nursery.start(world.run)
             hall = Hall(nursery, world)
@@ -206,13 +206,13 @@ def test_a_member_that_does_not_know_the_start_learns_it(gap: float) -> None:
     run(play)
 
 
-def chase(hall: Hall, index: int, newest: Committee) -> Chase:
+def chase(hall: Hall, index: int, newest: Committee) -> EpochCatchUp:
     async def follow(history: History) -> None:
         core = hall.cores[index]
         await hall.services[index].call(lambda: core.jump(history, trio.current_time()))
 
     view = lambda: max(hall.finals[index, 1], default=0)  # noqa: E731
-    return Chase(FIRST, hall.networks[index], lambda: newest, view, follow)
+    return EpochCatchUp(FIRST, hall.networks[index], lambda: newest, view, follow)
 
 
 def test_a_late_member_ends_its_epoch_with_the_help_of_those_who_left() -> None:
@@ -293,7 +293,7 @@ def test_a_member_that_died_at_the_end_gets_its_share_from_the_record(tmp_path: 
             folder.mkdir()
             keep_share(folder, 2, made[index], "secret", QUICK)
             assert held_share(folder, SECOND, "secret") == made[index][0]
-        hall.networks[0].serve(Road.RECOVERY, lambda _, q: record_of(tmp_path / "0", q))
+        hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, q: record_of(tmp_path / "0", q))
         found = await recovered(SECOND, keys_of(4), hall.networks[4])
         assert found is not None
         assert found[0].signing_share == made[4][0].signing_share
@@ -307,8 +307,8 @@ def test_a_newcomer_is_told_who_sits_whatever_peers_their_bonds_name_now(tmp_pat
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
         keep_share(tmp_path, 2, made, "secret", QUICK)
-        hall.networks[0].serve(Road.RECOVERY, lambda _, q: record_of(tmp_path, q))
-        hall.networks[1].serve(Road.RECOVERY, lambda *_: b"no record")
+        hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, q: record_of(tmp_path, q))
+        hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
         rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)
         spec: Any = SimpleNamespace(id=SECOND.network, under=lambda _: rules)
         seated = tuple(member.address for member in SECOND.members)
@@ -378,7 +378,7 @@ def test_a_share_that_was_dealt_anew_is_restored_too() -> None:
             for index in NEW:
                 nursery.start_soon(deal, index)
         record = again[0].recovery.encode()
-        hall.networks[0].serve(Road.RECOVERY, lambda _, __: record)
+        hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, __: record)
         found = await recovered(SECOND, keys_of(4), hall.networks[4])
         assert found is not None
         assert found[0].signing_share == again[4].share.signing_share

@@ -8,9 +8,9 @@ import pytest
 import trio
 import trio.lowlevel
 
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import BlockRef, Call, Level, Receipt, Simulation
-from keeper.chain.simulated import Frame, Reverted, SimulatedChain
+from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
@@ -20,17 +20,17 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from keeper.transactions.request import Effect, Intent, Lane, Mode, Status, TaskState
+from keeper.transactions.request import Effect, Intent, Mode, SenderRole, Status, TaskState
 from keeper.transactions.signer import Envelope, Signer
 from tests.support.chains import ECHO, ETH, echo
 
 CHAIN = ChainId(7)
-SIGNERS = {lane: Signer(mnemonic_key(index)) for index, lane in enumerate(Lane)}
+SIGNERS = {lane: Signer(mnemonic_key(index)) for index, lane in enumerate(SenderRole)}
 FUSED = bytes.fromhex("fe" * 20)
 """A contract that works when simulated before block 6 and reverts from then on."""
 
 
-def fused(frame: Frame) -> bytes:
+def fused(frame: CallFrame) -> bytes:
     if frame.world.storage.get((FUSED, 1)):
         raise Reverted
     return b""
@@ -67,12 +67,12 @@ async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterat
     own = store or Store(":memory:")
     chain = SimulatedChain(
         CHAIN,
-        Depth(2),
+        DepthFinality(2),
         balances={signer.address: 100 * ETH for signer in SIGNERS.values()},
         contracts={ECHO: echo, FUSED: fused},
     )
     chain.mine(2)
-    keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(Lane)}
+    keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(SenderRole)}
     executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
@@ -83,7 +83,7 @@ async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterat
         own.close()
 
 
-def intent(number: int, lane: Lane = Lane.URGENT, **changes: object) -> Intent:
+def intent(number: int, lane: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
     base = Intent(
         number.to_bytes(32, "big"), CHAIN, lane, ECHO, number.to_bytes(32, "big"),
         BlockNumber(1_000), Wei(ETH),
@@ -105,7 +105,7 @@ async def test_a_task_is_done_once_however_often_it_is_brought() -> None:
         while len(outcomes) < 5:
             await at.settle()
         assert {outcome.status for outcome in outcomes} == {Status.SUCCEEDED}
-        assert await at.chain.nonce(SIGNERS[Lane.URGENT].address) == 1
+        assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 1
         assert (await at.executor.submit(intent(1))).succeeded
         with pytest.raises(LocalError, match="another intent"):
             await at.executor.submit(intent(1, data=b"other"))
@@ -114,7 +114,7 @@ async def test_a_task_is_done_once_however_often_it_is_brought() -> None:
 
 async def test_stuck_housekeeping_does_not_delay_an_urgent_one() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        stuck = [intent(n, Lane.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
+        stuck = [intent(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
         for each in stuck:
             nursery.start_soon(at.executor.submit, each)
         while sum(at.state(each) is TaskState.SENT for each in stuck) < MAX_IN_FLIGHT:
@@ -130,7 +130,7 @@ async def test_stuck_housekeeping_does_not_delay_an_urgent_one() -> None:
         receipt = await at.chain.receipt(at.ledger.task(urgent.key).attempts[-1].hash)  # type: ignore[union-attr]
         assert receipt is not None
         assert receipt.block.number == before + 1
-        assert await at.chain.nonce(SIGNERS[Lane.HOUSEKEEPING].address) == 0
+        assert await at.chain.nonce(SIGNERS[SenderRole.HOUSEKEEPING].address) == 0
         nursery.cancel_scope.cancel()
 
 
@@ -189,7 +189,7 @@ async def test_it_is_simulated_again_right_before_signing() -> None:
         await at.block()
         outcome = await at.executor.wait(wanted.key)
         assert (outcome.status, outcome.reason) == (Status.DROPPED, Reason.REVERTED)
-        assert at.ledger.next_nonce(CHAIN, SIGNERS[Lane.URGENT].address) == 0
+        assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
 async def test_no_estimate_asks_for_more_than_a_block(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -211,7 +211,7 @@ async def test_no_estimate_asks_for_more_than_a_block(monkeypatch: pytest.Monkey
 
 async def test_after_a_reorg_the_same_bytes_go_out_again() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(5, Lane.SETTLEMENT)
+        wanted = intent(5, SenderRole.SETTLEMENT)
         nursery.start_soon(at.executor.submit, wanted)
         while at.state(wanted) is not TaskState.SENT:
             await at.settle()
@@ -227,7 +227,7 @@ async def test_after_a_reorg_the_same_bytes_go_out_again() -> None:
         assert outcome.succeeded
         assert task is not None
         assert len(task.attempts) == 1
-        assert await at.chain.nonce(SIGNERS[Lane.SETTLEMENT].address) == 1
+        assert await at.chain.nonce(SIGNERS[SenderRole.SETTLEMENT].address) == 1
         states = [event.state for event in at.ledger.story(wanted.key)]
         assert states == ["planned", "signed", "sent", "mined", "sent", "mined", "final"]
 
@@ -252,7 +252,7 @@ async def test_a_stuck_one_is_outbid_within_its_cap() -> None:
             assert new.offer.tip * 100 >= old.offer.tip * 113
             assert new.offer.max_fee * 100 >= old.offer.max_fee * 113
         assert all(a.gas * a.offer.max_fee <= wanted.fee_cap for a in task.attempts)
-        assert await at.chain.nonce(SIGNERS[Lane.URGENT].address) == 1
+        assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 1
 
 
 async def test_a_stuck_one_is_outbid_where_no_endpoint_shows_what_waits(
@@ -342,7 +342,7 @@ async def stranger_takes_the_nonce(at: Rig) -> None:
     """Mine a transaction that somebody else has signed with our key, in place of ours."""
     at.chain.forget()
     thief = Envelope(CHAIN, 0, bytes(20), b"", 0, 21_000, FeeOffer(Wei(2 * 10**9), Wei(9 * 10**9)))
-    await at.chain.submit(SIGNERS[Lane.URGENT].sign(thief)[1])
+    await at.chain.submit(SIGNERS[SenderRole.URGENT].sign(thief)[1])
     await at.block()
 
 
@@ -410,7 +410,7 @@ async def test_an_effect_that_is_there_is_not_repeated() -> None:
         nursery.start_soon(at.executor.submit, wanted)
         while at.state(wanted) is not TaskState.SUPERSEDED:
             await at.settle()
-        assert at.ledger.next_nonce(CHAIN, SIGNERS[Lane.URGENT].address) == 0
+        assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
 async def test_a_fault_of_the_chain_loses_nothing() -> None:
@@ -440,7 +440,7 @@ async def test_no_signer_exists_in_any_other_mode(
         assert outcome.reason is Reason.MODE_OFF
         assert not outcome.succeeded
         assert at.ledger.recent() == []
-        assert await at.chain.nonce(SIGNERS[Lane.URGENT].address) == 0
+        assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 0
         if mode is Mode.DRY:
             assert outcome.status is Status.REHEARSED
             assert (await at.executor.submit(intent(15, data=b""))).reason is Reason.REVERTED

@@ -18,7 +18,7 @@ from keeper.snapshot.state import Registered
 from p2p.consensus.application import Candidate
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of, peer_id_text
-from p2p.simulated import SimulatedNetwork, World
+from p2p.simulated import SimulatedNetwork, SimulatedWire
 from tests.support.snapshots import (
     CONFIG,
     EchoRule,
@@ -81,7 +81,7 @@ class Machine:
 
 
 def lonely() -> Machine:
-    return Machine(SimulatedNetwork(World(1), SEEDS[0]), tuple)
+    return Machine(SimulatedNetwork(SimulatedWire(1), SEEDS[0]), tuple)
 
 
 def test_a_block_follows_one_that_was_not_final_before_everybody_stopped() -> None:
@@ -135,7 +135,7 @@ def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
 @pytest.mark.parametrize("accounts", [10, 15_000, 30_000])
 def test_a_state_is_handed_over_however_many_accounts_there_ever_were(accounts: int) -> None:
     async def main() -> None:
-        world = World(1)
+        world = SimulatedWire(1)
         networks = [SimulatedNetwork(world, seed) for seed in SEEDS]
         peers = [peer_id_of(seed) for seed in SEEDS]
         for network in networks:
@@ -162,7 +162,7 @@ def test_a_state_is_handed_over_however_many_accounts_there_ever_were(accounts: 
 @pytest.mark.parametrize("held", [True, False])
 def test_a_state_that_cannot_be_derived_comes_from_a_peer_or_is_named(held: bool) -> None:
     async def main() -> None:
-        world = World(1)
+        world = SimulatedWire(1)
         networks = [SimulatedNetwork(world, seed) for seed in SEEDS]
         peers = [peer_id_of(seed) for seed in SEEDS]
         for network in networks:

@@ -7,9 +7,9 @@ import trio
 
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.guard.decision import USD, Way
+from keeper.guard.decision import USD, RescueMethod
 from keeper.guard.rescue import RescueState
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode
 from tests.support.guard_memory import AWAY, DEBT, HOME, WARD, World, live
 
@@ -18,7 +18,7 @@ def story(funds: dict[ChainId, int], path: Path, kill_at: int) -> World:
     """Return a world after a guard was killed at a step, and another one went on."""
     world = World(dict(funds), kill_at=kill_at)
     store = Store(path)
-    GuardBook(store).guard(WARD)
+    GuardStore(store).guard(WARD)
     try:
         trio.run(live, world, store, 9)
     except BaseException as error:
@@ -27,7 +27,7 @@ def story(funds: dict[ChainId, int], path: Path, kill_at: int) -> World:
         store.close()
         store = Store(path)
         trio.run(live, world, store, 9)
-    found = GuardBook(store).rescues()
+    found = GuardStore(store).rescues()
     assert all(one.state is not RescueState.FAILED for one in found)
     if kill_at < 0:
         assert [one.arrived_s > one.began_s for one in found if one.crossing] == [True] * (
@@ -63,7 +63,7 @@ def test_without_a_book_two_rescues_happen(tmp_path: Path) -> None:
     world, found = World({HOME: 0, AWAY: 20_000 * USD}), 0
     for name in ("one", "two"):
         store = Store(tmp_path / f"{name}.db")
-        GuardBook(store).guard(WARD)
+        GuardStore(store).guard(WARD)
         trio.run(live, world, store, 1)
         found = sum(data[:1] == b"b" for data in world.sent)
         store.close()
@@ -72,11 +72,11 @@ def test_without_a_book_two_rescues_happen(tmp_path: Path) -> None:
 
 def test_in_shadow_it_tells_once_and_sends_nothing(tmp_path: Path) -> None:
     world, store = World({HOME: 20_000 * USD, AWAY: 0}), Store(tmp_path / "guard.db")
-    GuardBook(store).guard(WARD)
+    GuardStore(store).guard(WARD)
     trio.run(live, world, store, 5, Mode.SHADOW)
-    (told,) = GuardBook(store).rescues()
+    (told,) = GuardStore(store).rescues()
     assert (told.state, told.way, told.said) == (
-        RescueState.TOLD, Way.REPAY, "mode shadow: nothing was sent",
+        RescueState.TOLD, RescueMethod.REPAY, "mode shadow: nothing was sent",
     )  # fmt: skip
     assert world.sent == []
     store.close()
@@ -84,7 +84,7 @@ def test_in_shadow_it_tells_once_and_sends_nothing(tmp_path: Path) -> None:
 
 def test_what_was_begun_ends_though_nobody_guards_any_more(tmp_path: Path) -> None:
     world, store = World({HOME: 0, AWAY: 20_000 * USD}), Store(tmp_path / "guard.db")
-    book = GuardBook(store)
+    book = GuardStore(store)
     book.guard(WARD)
     trio.run(live, world, store, 1)
     book.leave(WARD)

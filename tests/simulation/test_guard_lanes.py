@@ -16,7 +16,7 @@ from keeper.common.store import Store
 from keeper.guard import execution
 from keeper.guard.decision import USD
 from keeper.guard.rescue import LIFE_S, Rescue, RescueState
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.transactions.request import Status, TaskState
 from tests.support import guard_memory
 from tests.support.guard_memory import AWAY, HOME, WARD, Lane, World, live
@@ -28,7 +28,7 @@ class Run:
     def __init__(self, path: Path, **changes: Any) -> None:
         self.world = World({HOME: 0, AWAY: 20_000 * USD})
         self.store, self.changes = Store(path / "guard.db"), changes
-        self.book = GuardBook(self.store)
+        self.book = GuardStore(self.store)
         self.book.guard(WARD)
         self.go(1)
         assert self.count(b"b") == 1
@@ -169,7 +169,7 @@ def test_what_left_for_a_silent_chain_keeps_no_other_account_waiting(
 
     monkeypatch.setattr(guard_memory, "LANE_BLOCKS", 2 * LIFE_S)
     run = Run(tmp_path)
-    monkeypatch.setattr(execution.RescueSending, "follow", silent)
+    monkeypatch.setattr(execution.RescueExecutor, "follow", silent)
     run.book.guard(replace(WARD, owner=b"\x14" * 20))
     run.book.guard(replace(WARD, owner=b"\x15" * 20))
     run.go(1)

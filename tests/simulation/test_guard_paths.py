@@ -2,7 +2,7 @@
 
 import random
 
-from keeper.guard.decision import USD, Way
+from keeper.guard.decision import USD, RescueMethod
 from tests.support.guard_paths import draw, play, shares
 from tests.support.guard_world import WISH
 
@@ -20,5 +20,5 @@ def test_it_spends_no_more_than_it_may() -> None:
     wish = type(WISH)(WISH.floor_ppm, WISH.target_ppm, 1_000 * USD)
     for _ in range(3):
         ended = play(draw(chance), wish)
-        assert 0 < ended.moved[Way.REPAY].amount <= 1_000 * USD
-        assert ended.moved[Way.BRING].amount <= 1_000 * USD
+        assert 0 < ended.moved[RescueMethod.REPAY].amount <= 1_000 * USD
+        assert ended.moved[RescueMethod.BRING].amount <= 1_000 * USD

@@ -10,7 +10,7 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from tests.support import guard_memory
 from tests.support.guard_memory import HOME, WARD, World
 
@@ -23,7 +23,7 @@ def test_who_is_worst_comes_first_and_an_endpoint_that_failed_is_asked_again(
     world, store, asked = World({HOME: 0, guard_memory.AWAY: 0}), Store(tmp_path / "guard.db"), []
     position = guard_memory.Market.position
     for owner in HEALTHS:
-        GuardBook(store).guard(replace(WARD, owner=owner))
+        GuardStore(store).guard(replace(WARD, owner=owner))
 
     async def healths(self: Any, owners: list[bytes], at: Any) -> list[int]:
         return [HEALTHS[owner] for owner in owners]

@@ -24,7 +24,7 @@ from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clock import LEAST_LIFE_S
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.decisions import Decision, Observed
+from keeper.snapshot.decisions import AttachedObservation, Decision
 from tests.support.clearing_world import (
     ETH,
     GENESIS_MS,
@@ -58,7 +58,7 @@ class BreakerWorld(World):
     forgers: int = 0
     answers: dict[bytes, list[int]] = field(default_factory=dict)
 
-    def observed(self, tick: int) -> tuple[Observed, ...]:
+    def observed(self, tick: int) -> tuple[AttachedObservation, ...]:
         seen = list(super().observed(tick))
         for i in range(self.forgers):
             heads = tuple(sorted((*seen[i].body.heads, *self.forged)))

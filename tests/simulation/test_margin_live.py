@@ -9,7 +9,7 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin.engine import AccountMargin, Engine, Row
-from keeper.margin.incremental import Legs, Live
+from keeper.margin.incremental import IncrementalMargins, Legs
 from keeper.margin.marks import Marks
 from tests.support import margin_books as support
 
@@ -56,15 +56,15 @@ def test_kept_margins_are_those_computed_anew(seed: int) -> None:
         support.PRICES, support.funding(draw), support.parameters(local=seed == 2), support.AGES
     )
     held: Legs = {keccak(bytes([number])): legs(draw) for number in range(80)}
-    live = Live(Engine(marks), held)
+    live = IncrementalMargins(Engine(marks), held)
     saved = 0
     for _ in range(40):
         if draw.random() < 0.5:
             held = dict(held) | {keccak(bytes([draw.randrange(100)])): legs(draw)}
         marks = moved(marks, draw)
         engine = CountingEngine(marks)
-        live = Live(engine, held, live)
-        assert live.margins == Live(Engine(marks), held).margins
+        live = IncrementalMargins(engine, held, live)
+        assert live.margins == IncrementalMargins(Engine(marks), held).margins
         saved += len(held) - engine.computed
     assert saved > 40 * 80 // 3
 
@@ -73,12 +73,14 @@ def test_what_follows_from_margins_is_made_once_for_the_same_ones() -> None:
     marks = Marks(support.PRICES, {}, support.parameters(), support.AGES)
     held = {keccak(b"a"): legs(random.Random(5))}
     one, other, made = object(), object(), []
-    first = Live(Engine(marks), held)
-    same = Live(Engine(Marks(support.PRICES, {}, marks.parameters, support.AGES)), held, first)
+    first = IncrementalMargins(Engine(marks), held)
+    same = IncrementalMargins(
+        Engine(Marks(support.PRICES, {}, marks.parameters, support.AGES)), held, first
+    )
     for live, given in ((first, one), (same, one), (same, other)):
         live.once("name", (given,), lambda: made.append(1))
     assert len(made) == 2
     risen = {market: price * 2 for market, price in support.PRICES.items()}
-    later = Live(Engine(Marks(risen, {}, marks.parameters, support.AGES)), held, same)
+    later = IncrementalMargins(Engine(Marks(risen, {}, marks.parameters, support.AGES)), held, same)
     later.once("name", (other,), lambda: made.append(1))
     assert len(made) == 3

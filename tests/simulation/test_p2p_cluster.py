@@ -9,13 +9,13 @@ from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.port import Topic
-from p2p.service import AgreementService
-from p2p.simulated import SimulatedNetwork, Weather, World
+from p2p.service import ConsensusService
+from p2p.simulated import LinkFaults, SimulatedNetwork, SimulatedWire
 from p2p.sync import Follower, HistoryServer
 from p2p.types import Certificate, Committee, Kind, Member
 from p2p.wire import encode
@@ -36,7 +36,7 @@ def committee() -> Committee:
 class Cluster:
     """Four keepers and a follower on one world."""
 
-    def __init__(self, nursery: trio.Nursery, world: World) -> None:
+    def __init__(self, nursery: trio.Nursery, world: SimulatedWire) -> None:
         self.nursery, self.world = nursery, world
         self.committee = committee()
         self.finals: dict[int, dict[int, bytes]] = {}
@@ -62,10 +62,10 @@ class Cluster:
         signer, log = EcdsaSigner(seed_of(index)), MemoryLog()
         log.write((OpenedLog(self.committee.config),))
         timing = Timing(genesis=0.0, tick_s=0.5, bound_s=0.15)
-        core = Agreement(
+        core = Consensus(
             self.committee, index, signer, ToyApplication(self.committee.config), log, timing
         )
-        service = AgreementService(
+        service = ConsensusService(
             core, network, log, self.tell(index), lambda _seen: True,
             clock=trio.current_time, in_thread=False,
         )  # fmt: skip
@@ -74,7 +74,7 @@ class Cluster:
         self.nursery.start_soon(self._observe, service, signer, timing)
 
     async def _observe(
-        self, service: AgreementService, signer: EcdsaSigner, timing: Timing
+        self, service: ConsensusService, signer: EcdsaSigner, timing: Timing
     ) -> None:
         while True:
             tick = timing.tick_at(trio.current_time()) + 1
@@ -95,9 +95,9 @@ class Cluster:
         return max(merged, default=0)
 
 
-def run(play: Callable[[Cluster], Any], weather: Weather | None = None, seed: int = 1) -> None:
+def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed: int = 1) -> None:
     async def main() -> None:
-        world = World(seed, weather)
+        world = SimulatedWire(seed, weather)
         async with trio.open_nursery() as nursery:
             await nursery.start(world.run)
             cluster = Cluster(nursery, world)
@@ -118,7 +118,7 @@ def test_decides_in_bad_weather(seed: int) -> None:
         assert cluster.check_one_chain() >= 10
         assert all(max(cluster.finals[i]) >= 10 for i in range(SIZE))
 
-    run(play, Weather(loss=0.15, duplicate=0.1, reorder=0.1), seed)
+    run(play, LinkFaults(loss=0.15, duplicate=0.1, reorder=0.1), seed)
 
 
 def test_a_partition_heals_into_one_chain() -> None:
@@ -142,7 +142,7 @@ def test_nobody_honest_is_blamed() -> None:
         for network in cluster.networks.values():
             assert all(row.score < 5 for row in network.peers()), network.peers()
 
-    run(play, Weather(loss=0.1, duplicate=0.2, reorder=0.2))
+    run(play, LinkFaults(loss=0.1, duplicate=0.2, reorder=0.2))
 
 
 def test_a_member_that_was_away_is_blamed_by_nobody_and_is_back_at_once() -> None:

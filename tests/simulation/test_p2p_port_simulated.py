@@ -7,14 +7,14 @@ import trio
 from trio.testing import MockClock
 
 from p2p.port import Limits
-from p2p.simulated import SimulatedNetwork, World
+from p2p.simulated import SimulatedNetwork, SimulatedWire
 from tests.support.p2p_contract import SCENARIOS, Cluster, Node, Scenario, seed_of
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 def test_port(scenario: Scenario) -> None:
     async def main() -> None:
-        world = World(seed=1)
+        world = SimulatedWire(seed=1)
 
         def make(index: int, limits: Limits) -> Node:
             return SimulatedNetwork(world, seed_of(index), limits)

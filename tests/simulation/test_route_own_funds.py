@@ -18,7 +18,7 @@ import trio.lowlevel
 from msgspec import structs
 from typer.testing import CliRunner
 
-from keeper.bridges.shipment_store import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.bridges.statistics import LaneTraffic
 from keeper.chain.port import Chain
@@ -30,13 +30,13 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.devnet.chains import mnemonic_key
-from keeper.policy_runtime.routing.runner import RoutingWork
+from keeper.policy_runtime.routing.runner import RoutingRunner
 from keeper.settings import template
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
 from keeper.transactions.fees import Schedule
 from keeper.transactions.ledger import Change, TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.request import TaskState as Task
 from keeper.transactions.signer import Signer
 from policies import api
@@ -49,7 +49,7 @@ ME = Signer(SECRET).address
 USD = 10**6
 FLOOR = 300 * USD
 WIDE = RoutingLimits(transfer_usd=10_000, window_usd=50_000)
-PATIENT = {lane: Schedule(patience=10_000) for lane in Lane}
+PATIENT = {lane: Schedule(patience=10_000) for lane in SenderRole}
 VIEW = api.MarketView(
     view=1, now_ms=1_000, seed=1, prices=(api.Price(USDC, 10**8, 6, 0),),
     gas=(api.Gas(HOME, 10**9, 2_000 * 10**8), api.Gas(AWAY, 10**9, 2_000 * 10**8)),
@@ -86,7 +86,7 @@ class FusedLedger(TransactionLedger):
         self.fuse.step(f"after {name}")
 
 
-class FusedBook(ShipmentBook):
+class FusedBook(ShipmentStore):
     fuse: Fuse
 
     def put(self, *shipments: Shipment) -> None:
@@ -124,7 +124,7 @@ class Node:
     """One life of the process."""
 
     world: WarpWorld
-    router: RoutingWork
+    router: RoutingRunner
     policy: Fixed
     ledger: TransactionLedger
     executor: Executor
@@ -155,7 +155,7 @@ class Node:
         for chain in self.world.chains.values():
             mined = {name: one for block in chain._blocks for name, one in block.receipts.items()}
             final = len(chain._blocks) - 1 - 2
-            for task in self.ledger.open_tasks(chain.id, Lane.SETTLEMENT):
+            for task in self.ledger.open_tasks(chain.id, SenderRole.SETTLEMENT):
                 found = [mined[each.hash] for each in task.attempts if each.hash in mined]
                 seen = task.state is Task.MINED and found and found[0].block.number > final
                 if not (seen or (task.state is Task.SENT and not found)):
@@ -196,9 +196,9 @@ async def life(
     ledger, book = FusedLedger(store), FusedBook(store)
     ledger.fuse = book.fuse = fuse or Fuse()
     ports: dict[Any, Chain] = dict(world.chains) if chains is None else chains
-    keys = {(chain, Lane.SETTLEMENT): lambda: SECRET for chain in world.chains}
+    keys = {(chain, SenderRole.SETTLEMENT): lambda: SECRET for chain in world.chains}
     executor = Executor(ledger, ports, mode, keys, schedules=PATIENT, poll_s=60)
-    router = RoutingWork(
+    router = RoutingRunner(
         world.network, executor, ports, [world.route], policy, lambda _: VIEW, ME, limits, book,
         dict, LaneTraffic(), metrics, clock=lambda: clock.now,
     )  # fmt: skip

@@ -7,7 +7,7 @@ import trio
 from eth_abi.abi import decode
 
 from keeper.bridges.across.lane import DEPOSITED
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, Workshop
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness
 from keeper.devnet.packages import package
 from tests.support.lending import CACHE
 from tests.support.waiting import fail_after
@@ -20,14 +20,14 @@ _DEPOSIT = (
 )
 
 
-async def make(shop: Workshop, name: str, *args: Any) -> Contract:
+async def make(shop: ContractHarness, name: str, *args: Any) -> Contract:
     """Deploy one of Across's contracts."""
     path = package(PACK, CACHE) / f"dist/evm/artifacts/{name}.sol/{name}.json"
     made = json.loads(path.read_text())
     return await shop.deploy(made["abi"], made["bytecode"], *args)
 
 
-async def spoke(shop: Workshop) -> Contract:
+async def spoke(shop: ContractHarness) -> Contract:
     """Deploy a SpokePool that the shop's first account administers."""
     coin = await make(shop, "WETH9")
     inner = await make(shop, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO)
@@ -37,7 +37,7 @@ async def spoke(shop: Workshop) -> Contract:
 
 
 async def fill(
-    there: Workshop, origin: Contract, target: Contract, token: Contract, who: str
+    there: ContractHarness, origin: Contract, target: Contract, token: Contract, who: str
 ) -> None:
     """Wait for a deposit on `origin` and fill it on `target`, as any relayer does."""
     query = {"address": origin.address, "topics": ["0x" + DEPOSITED.hex()], "fromBlock": "0x0"}

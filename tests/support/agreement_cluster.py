@@ -19,7 +19,7 @@ from typing import ClassVar
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import (
     Broadcast,
     Effect,
@@ -211,7 +211,7 @@ class Weather:
     """Share of ticks after which a link loses everything for up to a second."""
 
 
-class Shameless(Agreement):
+class Shameless(Consensus):
     """The core of a liar: votes of its own key that its log does not know do not stop it."""
 
     def _recognize(self, vote: Vote) -> None:
@@ -222,7 +222,7 @@ class Shameless(Agreement):
 class Keeper:
     """One honest keeper: drives the core exactly as a service does."""
 
-    kind: ClassVar[type[Agreement]] = Agreement
+    kind: ClassVar[type[Consensus]] = Consensus
     cluster: "Cluster"
     index: int
     log: MemoryLog = field(default_factory=MemoryLog)
@@ -230,7 +230,7 @@ class Keeper:
     finals: dict[int, Finalized] = field(default_factory=dict)
     evidence: list[Evidence] = field(default_factory=list)
     refused: list[Refused] = field(default_factory=list)
-    core: Agreement = field(init=False)
+    core: Consensus = field(init=False)
     wake_at: float | None = None
     still_until: float = 0.0
 

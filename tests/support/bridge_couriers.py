@@ -7,7 +7,7 @@ import trio
 
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import Bridge, BridgeCall
-from keeper.bridges.relayer import Courier
+from keeper.bridges.relayer import BridgeRelayer
 from keeper.common.units import ChainId
 from tests.support.hyperlane_contracts import Site
 
@@ -18,7 +18,7 @@ async def running(
 ) -> AsyncIterator[list[bytes]]:
     """Run a courier for each key, less the silent ones. Yields all that was said."""
     said: list[bytes] = []
-    couriers: dict[int, Courier] = {}
+    couriers: dict[int, BridgeRelayer] = {}
 
     def voice(me: int) -> Callable[[bytes], None]:
         def say(frame: bytes) -> None:
@@ -40,7 +40,7 @@ async def running(
     for me, key in enumerate(keys):
         if me not in silent:
             origins = origins_of([bridge], key)
-            couriers[me] = Courier(
+            couriers[me] = BridgeRelayer(
                 origins, chains, voice(me), purse(me), patience_s=0.2, poll_s=0.02
             )
     async with trio.open_nursery() as nursery:

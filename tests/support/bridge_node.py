@@ -11,13 +11,13 @@ import trio
 from keeper.chain.port import Chain
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.duties.bridges import Couriers
+from keeper.node.duties.bridges import BridgeRelayers
 from keeper.settings.keys import Keys, address_of
 from keeper.settings.network import Token
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import lane_address, lane_key
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from p2p.identity import peer_id_text
 from p2p.port import Limits, Topic
 from p2p.transport.host import Libp2pNetwork
@@ -45,7 +45,7 @@ def section(world: Bridged) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def couriers_of(world: Bridged, executor: object, network: object, key: bytes) -> Couriers:
+def couriers_of(world: Bridged, executor: object, network: object, key: bytes) -> BridgeRelayers:
     return composed(world.sites, {"usdc": section(world)}, executor, network, key)
 
 
@@ -55,7 +55,7 @@ def composed(
     executor: object,
     network: object,
     key: bytes,
-) -> Couriers:
+) -> BridgeRelayers:
     """Compose what a member composes, with the parts that a courier uses."""
     watchers = {chain: SimpleNamespace(chain=site.chain) for chain, site in sites.items()}
     parts = SimpleNamespace(
@@ -63,7 +63,7 @@ def composed(
         executor=executor, p2p=network,
     )  # fmt: skip
     config = SimpleNamespace(home=Path("home"), bridges=sections)
-    return Couriers(cast(Any, parts), cast(Any, config))
+    return BridgeRelayers(cast(Any, parts), cast(Any, config))
 
 
 def home_of(world: Bridged, home: Path) -> None:
@@ -87,11 +87,14 @@ def network_of(me: int, ports: list[int]) -> Libp2pNetwork:
 
 def executor_of(store: Store, chains: dict[ChainId, Chain], key: bytes) -> Executor:
     """Return the live executor of a keeper's settlement lane."""
-    lanes = {(chain, Lane.SETTLEMENT): lambda: lane_key(key, Lane.SETTLEMENT) for chain in chains}
+    lanes = {
+        (chain, SenderRole.SETTLEMENT): lambda: lane_key(key, SenderRole.SETTLEMENT)
+        for chain in chains
+    }
     return Executor(TransactionLedger(store), chains, Mode.LIVE, lanes, poll_s=0.02)
 
 
-async def serve(network: Libp2pNetwork, couriers: Couriers) -> None:
+async def serve(network: Libp2pNetwork, couriers: BridgeRelayers) -> None:
     while True:
         item = await network.inbox.receive()
         if item.road == Topic.MESSAGES:
@@ -122,6 +125,6 @@ async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nurser
 
     nursery.start_soon(work)
     nursery.start_soon(serve, network, couriers)
-    account = lane_address(KEYS[me], Lane.SETTLEMENT)
+    account = lane_address(KEYS[me], SenderRole.SETTLEMENT)
     await fund(world, account)
     return account

@@ -27,13 +27,13 @@ from keeper.contracts.calls import BY_VOTES, SealTuple, bring, bring_by_votes
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.positions import SystemAccount, house_account, system_account
 from keeper.contracts.records.vault import queued_leaves, withdraw_requests
-from keeper.devnet.network_plan import ChainPace, main_set
+from keeper.devnet.network_plan import BlockTiming, main_set
 from keeper.node.epoch.member import rules
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.breakers import decode
 from keeper.snapshot.clearing.conservation import imbalances
-from keeper.snapshot.decisions import CutBlock, Decision, Observed
+from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
 from keeper.snapshot.rotation import is_closed, of_book
 from keeper.transactions.batch_sender import created
@@ -190,7 +190,7 @@ class Campaign:
         specs = tuple(chain.spec for chain in self.chains)
         ids = [spec.id for spec in specs]
         measured = {
-            chain.spec.id: ChainPace(int(1_000 * chain.block_s), chain.final_s)
+            chain.spec.id: BlockTiming(int(1_000 * chain.block_s), chain.final_s)
             for chain in self.chains
         }
         self.parameters = main_set(Parameters.devnet(ids), measured)
@@ -321,7 +321,7 @@ class Campaign:
         rotation = of_book(self.snapshot.book)
         named = self.council.named(self.network, rotation, self.tick)
         body = ObservationBody(self.tick, heads, seen, next_key=named)
-        observed = [Observed(i, who, body) for i, who in enumerate(self.setting.members)]
+        observed = [AttachedObservation(i, who, body) for i, who in enumerate(self.setting.members)]
         made = derive(self.setting, self, self.snapshot, self.view_number, self.tick, observed, {})
         assert not isinstance(made, Lacking)
         self.snapshot, _ = made

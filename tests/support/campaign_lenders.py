@@ -6,7 +6,7 @@ withdrawals, or a chain stands still.
 
 from typing import TYPE_CHECKING
 
-from keeper.contracts.records.house import Lender, Shares
+from keeper.contracts.records.house import Lender, PoolShares
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
 from keeper.contracts.records.positions import LEDGER_STATE, house_account
@@ -44,7 +44,7 @@ class Lenders:
         houses = decode(run.snapshot.book.rules[LEDGER_STATE]).houses
         for (at, who), since in list(self.leaving.items()):
             spec, table = run.chains[at].spec, run.chains[at].table
-            shares = houses.get(spec.id, Shares())
+            shares = houses.get(spec.id, PoolShares())
             held = shares.lenders.get(run.id(who), Lender(0))
             if shares.answered > since and not held.leaving:
                 del self.leaving[at, who]

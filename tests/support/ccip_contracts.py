@@ -19,9 +19,9 @@ from eth_abi.abi import encode
 
 from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.port import LaneTerms, LaneTiming, Read, Transfer
+from keeper.bridges.port import BridgeRead, LaneTerms, LaneTiming, Transfer
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.common.ecdsa import sign
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
@@ -67,7 +67,7 @@ class End:
     def selector(self) -> int:
         return selector(self.site.chain.id)
 
-    async def read(self, one: Read) -> bytes:
+    async def read(self, one: BridgeRead) -> bytes:
         (done,) = await self.site.chain.calls([one.call], (await self.site.chain.head()).ref)
         return done.output if done.ok else b""
 
@@ -137,7 +137,7 @@ async def joined(binary: Path) -> AsyncIterator[tuple[End, End]]:
         ends = []
         for chain in (HOME, AWAY):
             anvil = await stack.enter_async_context(chain_of(binary, chain))
-            port = EvmChain(chain, [anvil.url], Depth(1), attempt_s=10)
+            port = EvmChain(chain, [anvil.url], DepthFinality(1), attempt_s=10)
             stack.push_async_callback(port.aclose)
             shop = Workshop(anvil)
             ends.append(End(Site(shop, port, {}), await _deploy(shop, chain)))
@@ -153,7 +153,7 @@ class Pooled:
     ends: dict[ChainId, End]
     route: Ccip
 
-    async def answers(self, reads: Sequence[Read]) -> list[bytes]:
+    async def answers(self, reads: Sequence[BridgeRead]) -> list[bytes]:
         """Return the answers at the newest blocks."""
         return [await self.ends[read.chain].read(read) for read in reads]
 

@@ -13,9 +13,9 @@ from typing import Protocol
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Advance, Chain, ChainEvent, Retract
-from keeper.chain.simulated import Frame, Reverted, SimulatedChain
+from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.transactions.signer import Signer
@@ -28,7 +28,7 @@ ETH = 10**18
 ACCOUNTS = 4
 
 
-def echo(frame: Frame) -> bytes:
+def echo(frame: CallFrame) -> bytes:
     """The contract in Python."""
     data = frame.call.data
     if not data:
@@ -104,7 +104,7 @@ async def evm_knobs(
         chain = EvmChain(
             CHAIN,
             [anvil.url],
-            Depth(depth),
+            DepthFinality(depth),
             poll_s=0.02,
             window=window,
             prove_logs=prove_logs,
@@ -121,7 +121,7 @@ async def simulated_knobs(*, depth: int = 2, window: int = 256) -> AsyncIterator
     owners = [Signer(mnemonic_key(index)).address for index in range(ACCOUNTS)]
     chain = SimulatedChain(
         CHAIN,
-        Depth(depth),
+        DepthFinality(depth),
         balances=dict.fromkeys(owners, 10000 * ETH),
         contracts={ECHO: echo},
         window=window,

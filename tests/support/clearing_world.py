@@ -37,7 +37,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
-from keeper.snapshot.decisions import CutBlock, Decision, DecisionRule, Observed
+from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
 
 A, B = ChainId(31501), ChainId(31502)
@@ -242,7 +242,7 @@ class World:
         found = self.chains[ref.chain].heads.get(ref.number)
         return None if found is None or found[0] != ref.hash else found[1]
 
-    def observed(self, tick: int) -> tuple[Observed, ...]:
+    def observed(self, tick: int) -> tuple[AttachedObservation, ...]:
         heads = tuple(chain.head() for chain in self.chains.values())
         now = GENESIS_MS // 1000 + tick // 2
         prices = tuple(SeenPrice(m, p, now) for m, p in sorted(self.prices.items()))
@@ -255,7 +255,7 @@ class World:
                 if member == i
             )
             body = ObservationBody(tick, heads, prices, tuple(seen), tuple(sorted(self.reveals[i])))
-            found.append(Observed(i, who, body))
+            found.append(AttachedObservation(i, who, body))
         return tuple(found)
 
     def view(self, mine: bool = True, skip: int = 0) -> Snapshot:

@@ -12,8 +12,8 @@ from keeper.chain.port import Call as Read
 from keeper.common.abi import calldata
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, Wei, symbol
-from keeper.policy_runtime.venue.borrowers import Roster
-from keeper.venues.aave_v3.calls import Market, Reserve
+from keeper.policy_runtime.venue.borrowers import BorrowerSet
+from keeper.venues.aave_v3.calls import AaveDeployment, AaveReserve
 from keeper.venues.aave_v3.venue import AaveVenue
 
 WETH, USDC = symbol("WETH"), symbol("USDC")
@@ -46,13 +46,13 @@ class Crowd:
         self._people, self.fallen_ppm, self.height = people, PPM, 0
         self.calls_made, self.asked = 0, set[bytes]()
         reserves = tuple(
-            Reserve(name, token, 18, 830_000, 50_000, place=place, share=token)
+            AaveReserve(name, token, 18, 830_000, 50_000, place=place, share=token)
             for place, (token, name) in enumerate(TOKENS.items())
         )
         chain = SimpleNamespace(id=CHAIN, calls=self._calls, fees=self._fees)
-        market = Market(CHAIN, POOL, POOL, POOL, reserves)
+        market = AaveDeployment(CHAIN, POOL, POOL, POOL, reserves)
         self.venue = AaveVenue(cast(Chain, chain), market, None, bytes(20), WETH)
-        self.roster = Roster(Store(":memory:"), "crowd", 0)
+        self.roster = BorrowerSet(Store(":memory:"), "crowd", 0)
         self.roster.add(map(user_of, range(len(people))), 1)
 
     def health(self, user: bytes) -> int:

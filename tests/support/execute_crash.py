@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
@@ -24,7 +24,7 @@ from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.executor import Executor
 from keeper.transactions.fees import Schedule
 from keeper.transactions.ledger import Change, TransactionLedger
-from keeper.transactions.request import Intent, Lane, Mode, TaskOutcome
+from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
 
 CHAIN = ChainId(31501)
 KEY = mnemonic_key(0)
@@ -92,18 +92,18 @@ async def _mine(url: str) -> None:
 
 async def _execute(database: str, url: str, number: int, fuse: Fuse) -> TaskOutcome:
     store = Store(database)
-    ledger, chain = FusedLedger(store), FusedChain(CHAIN, [url], Depth(2))
+    ledger, chain = FusedLedger(store), FusedChain(CHAIN, [url], DepthFinality(2))
     ledger.fuse = chain.fuse = fuse
     executor = Executor(
         ledger,
         {CHAIN: chain},
         Mode.LIVE,
-        {(CHAIN, Lane.URGENT): lambda: KEY},
-        schedules={Lane.URGENT: PATIENT},
+        {(CHAIN, SenderRole.URGENT): lambda: KEY},
+        schedules={SenderRole.URGENT: PATIENT},
         poll_s=0.01,
     )
     intent = Intent(
-        key_of(number), CHAIN, Lane.URGENT, recipient_of(number), b"", BlockNumber(10**6),
+        key_of(number), CHAIN, SenderRole.URGENT, recipient_of(number), b"", BlockNumber(10**6),
         Wei(10**18), 1,
     )  # fmt: skip
     async with trio.open_nursery() as nursery:

@@ -26,11 +26,11 @@ from keeper.margin.breaker import Action, BreakerLevel, chain_scope
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED
-from keeper.snapshot.decisions import CutBlock, Decision, DecisionRule, Observed
+from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
-from keeper.snapshot.state import Book
+from keeper.snapshot.state import SnapshotState
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -104,7 +104,7 @@ class Net:
 
     worlds: Sequence[World]
     rules: tuple[DecisionRule, ...] = (FlowRule(), AttestationRule())
-    is_last: Callable[[Book], bool] = lambda _book: False
+    is_last: Callable[[SnapshotState], bool] = lambda _book: False
     epoch: int = EPOCH
     named: NextKey | None = None
     """What every member's observation says of the next committee's key."""
@@ -248,7 +248,7 @@ class Net:
         prices = tuple(SeenPrice(market, at, now) for market, at in sorted(self.prices.items()))
         body = ObservationBody(self.tick, tuple(heads), prices, next_key=self.named)
         observed = [
-            Observed(i, who, replace(body, rule_set=self.releases.get(who, 0)))
+            AttachedObservation(i, who, replace(body, rule_set=self.releases.get(who, 0)))
             for i, who in enumerate(self.members)
         ]
         result = derive(self.setting, self, self.snapshot, self.number, self.tick, observed, {})

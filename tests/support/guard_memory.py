@@ -11,7 +11,7 @@ from typing import Any
 import trio
 import trio.testing
 
-from keeper.bridges.port import BridgeCall, Crossing, Read, Stage, Transfer
+from keeper.bridges.port import BridgeCall, BridgeRead, Crossing, Stage, Transfer
 from keeper.chain.port import BlockRef, Call, Fees, Header, Level, Log, Receipt, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -19,12 +19,12 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.guard.decision import USD, Means, Way, Wish
-from keeper.guard.funding import Ready
-from keeper.guard.position import Part, Position
-from keeper.guard.rescue import Ward
+from keeper.guard.decision import USD, FundingSource, GuardSettings, RescueMethod
+from keeper.guard.funding import PreparedSource
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard, GuardedVenue
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Intent, Mode, Status, TaskOutcome
 from keeper.transactions.request import TaskState as TaskState
@@ -34,7 +34,7 @@ OWNER, USDC, WETH = b"\x11" * 20, b"\x12" * 20, b"\x13" * 20
 CROSSING = Crossing(AWAY, HOME, b"USDC".ljust(32, b"\0"))
 DEBT = 10_000 * USD
 LANE_BLOCKS = 3
-WARD = Ward(OWNER, "aave", Wish(1_250_000, 1_600_000, 10**12))
+WARD = GuardedAccount(OWNER, "aave", GuardSettings(1_250_000, 1_600_000, 10**12))
 
 
 def hash_of(number: int) -> bytes:
@@ -161,8 +161,8 @@ class Market:
 
     async def position(self, owner: bytes, at: BlockRef, now_s: int) -> Position:
         self.world.step()
-        debt = Part(USDC, "USDC", 6, self.world.debt, 10**8)
-        held = Part(WETH, "WETH", 6, self.world.collateral, 10**8, 850_000)
+        debt = TokenPosition(USDC, "USDC", 6, self.world.debt, 10**8)
+        held = TokenPosition(WETH, "WETH", 6, self.world.collateral, 10**8, 850_000)
         return Position(owner, at, self._health(), (debt,), (held,))
 
     async def past(self, tokens: object, at: object) -> dict[bytes, tuple[tuple[int, int], ...]]:
@@ -206,8 +206,8 @@ class Lane:
     def sent(self, crossing: Crossing, logs: tuple[Log, ...]) -> tuple[Transfer, ...]:
         return (Transfer(logs[0].transaction, crossing, b"\x31" * 20, 1),)
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
-        return (Read(HOME, Call(b"\x22" * 20, transfer.id)),)
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
+        return (BridgeRead(HOME, Call(b"\x22" * 20, transfer.id)),)
 
     def stage(self, transfer: Transfer, replies: list[bytes]) -> Stage:
         return (Stage.SENT, Stage.ARRIVED, Stage.RETURNED)[replies[0][0]]
@@ -218,7 +218,7 @@ class Purse:
     world: World
     account = b"\x51" * 20
 
-    async def means(self, *_: object) -> list[Ready]:
+    async def means(self, *_: object) -> list[PreparedSource]:
         self.world.step()
         here, there = self.world.funds[HOME], self.world.funds[AWAY]
 
@@ -230,27 +230,47 @@ class Purse:
             return (BridgeCall(AWAY, b"\x42" * 20, b"b" + amount.to_bytes(8, "big")),)
 
         return [
-            Ready(Means(Way.REPAY, "funds here", USDC, min(here, self.world.debt), 2), repays),
-            Ready(
-                Means(Way.BRING, "funds there", USDC, min(there, self.world.debt), 20, USD), brings,
-                (AWAY, USDC), b"\x21" * 20, CROSSING,
+            PreparedSource(
+                FundingSource(
+                    RescueMethod.REPAY, "funds here", USDC, min(here, self.world.debt), 2
+                ),
+                repays,
             ),
-        ]  # fmt: skip
+            PreparedSource(
+                FundingSource(
+                    RescueMethod.BRING, "funds there", USDC, min(there, self.world.debt), 20, USD
+                ),
+                brings,
+                (AWAY, USDC),
+                b"\x21" * 20,
+                CROSSING,
+            ),
+        ]
 
 
 def started(
-    world: World, store: Store, clock: Callable[[], float], mode: Mode = Mode.LIVE,
-    lane: Any = None, known: tuple[ChainId, ...] = (HOME, AWAY),
-) -> Guard:  # fmt: skip
+    world: World,
+    store: Store,
+    clock: Callable[[], float],
+    mode: Mode = Mode.LIVE,
+    lane: Any = None,
+    known: tuple[ChainId, ...] = (HOME, AWAY),
+) -> Guard:
     chains: Any = {chain: Chain(world, chain) for chain in known}
     executor: Any = Executor(world, mode)
     market: Any = Market(world, chains[HOME])
     purse: Any = Purse(world)
     lane = lane or Lane()
     return Guard(
-        GuardBook(store), {"aave": GuardedVenue(market)}, purse, (lane,), chains, executor,
-        Metrics(), clock=clock,
-    )  # fmt: skip
+        GuardStore(store),
+        {"aave": GuardedVenue(market)},
+        purse,
+        (lane,),
+        chains,
+        executor,
+        Metrics(),
+        clock=clock,
+    )
 
 
 async def live(

@@ -5,8 +5,8 @@ import random
 from collections.abc import Iterable
 
 from keeper.guard import backtest
-from keeper.guard.backtest import Case, Found
-from keeper.guard.decision import Wish
+from keeper.guard.backtest import BacktestOutcomes, Case
+from keeper.guard.decision import GuardSettings
 
 SPAN_S = 2 * 3600
 Path = tuple[list[int], Case]
@@ -29,13 +29,13 @@ def draw(chance: random.Random, fall: tuple[float, float] = (0.25, 0.5)) -> Path
     return prices, backtest.draw(chance, 1.3, 1.55)
 
 
-def play(path: Path, wish: Wish) -> Found:
+def play(path: Path, wish: GuardSettings) -> BacktestOutcomes:
     """Return how one position ends, with and without a guard."""
     prices, case = path
     return backtest.replay([case], wish, enumerate(prices))
 
 
-def shares(paths: Iterable[Path], wish: Wish) -> dict[str, int]:
+def shares(paths: Iterable[Path], wish: GuardSettings) -> dict[str, int]:
     """Return how many of some positions ended how."""
     ended = [play(path, wish) for path in paths]
     names = ("positions", "savable", "lost", "lost_though_savable", "unguarded_lost")

@@ -13,24 +13,24 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.chains import Anvil
-from keeper.devnet.contract_harness import Contract, Workshop
+from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.decision import Wish
-from keeper.guard.funding import GuardPurse
+from keeper.guard.decision import GuardSettings
+from keeper.guard.funding import GuardFunding
 from keeper.guard.rescue import Rescue, RescueState
 from keeper.guard.service import Guard, GuardedVenue
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import SignedOrder, UnwindOrder, order_data, permit_data
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
-from keeper.venues.aave_v3.calls import Market as Pool
+from keeper.transactions.request import Mode, SenderRole
+from keeper.venues.aave_v3.calls import AaveDeployment
 from tests.support.lending import Lending
 from tests.support.waiting import fail_after
 
 KEEPER = 6
 """The keeper's account of the local chain's."""
-WISH = Wish(1_250_000, 1_600_000, 10**12)
+WISH = GuardSettings(1_250_000, 1_600_000, 10**12)
 
 
 def order_of(world: Lending, who: int, **changes: Any) -> UnwindOrder:
@@ -63,7 +63,7 @@ async def signed_by(
 
 
 @asynccontextmanager
-async def undone(shop: Workshop) -> AsyncIterator[None]:
+async def undone(shop: ContractHarness) -> AsyncIterator[None]:
     """Take back what happens inside."""
     mark = await shop.anvil.rpc.call("evm_snapshot")
     try:
@@ -83,25 +83,25 @@ async def refusal(contract: Contract, name: str, *args: Any, sender: str) -> str
 
 
 def guard_of(
-    world: Lending, others: dict[ChainId, Anvil], bridges: tuple[Any, ...], book: GuardBook,
+    world: Lending, others: dict[ChainId, Anvil], bridges: tuple[Any, ...], book: GuardStore,
     store: Store, mode: Mode = Mode.LIVE,
 ) -> tuple[Guard, Executor, Any]:  # fmt: skip
     """Return a guard of one venue, what sends for it, and its chains."""
     anvil = world.shop.anvil
     chains: Any = {one.chain: EvmChain(one.chain, [one.url]) for one in (anvil, *others.values())}
-    keys = {(chain, Lane.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}
+    keys = {(chain, SenderRole.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}
     executor = Executor(TransactionLedger(store), chains, mode, keys, poll_s=0.05)
     account = bytes.fromhex(world.shop.people[KEEPER][2:])
     aave = world.aave
-    pool = Pool(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
+    pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
     market = AaveMarket(chains[anvil.chain], pool, (), symbol("WETH"))
     place = GuardedVenue(market, world.dex.router02.raw)
-    purse = GuardPurse(chains, bridges, account)
+    purse = GuardFunding(chains, bridges, account)
     guard = Guard(book, {"aave": place}, purse, bridges, chains, executor, Metrics())
     return guard, executor, chains
 
 
-async def until(book: GuardBook, count: int) -> list[Rescue]:
+async def until(book: GuardStore, count: int) -> list[Rescue]:
     """Return the rescues once so many have ended."""
     with fail_after(60):
         while True:

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from keeper.bridges.hyperlane.lane import End, Hyperlane
-from keeper.bridges.port import BridgeCall, LaneTerms, LaneTiming, Read
+from keeper.bridges.port import BridgeCall, BridgeRead, LaneTerms, LaneTiming
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Receipt
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
@@ -90,7 +90,7 @@ class Bridged:
     token: Contract
     synthetic: Contract
 
-    async def answers(self, reads: Sequence[Read]) -> list[bytes]:
+    async def answers(self, reads: Sequence[BridgeRead]) -> list[bytes]:
         """Return the answers at the newest blocks."""
         found = []
         for read in reads:
@@ -134,7 +134,7 @@ async def bridged(binary: Path) -> AsyncIterator[Bridged]:
         sites = {}
         for chain, remote in (CHAINS, CHAINS[::-1]):
             anvil = await stack.enter_async_context(chain_of(binary, chain))
-            port = EvmChain(chain, [anvil.url], Depth(1), attempt_s=10)
+            port = EvmChain(chain, [anvil.url], DepthFinality(1), attempt_s=10)
             stack.push_async_callback(port.aclose)
             shop = Workshop(anvil)
             sites[chain] = Site(shop, port, await _core(shop, chain, remote))

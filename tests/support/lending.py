@@ -10,7 +10,7 @@ import pytest
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet.aave import Aave, deploy_aave
-from keeper.devnet.contract_harness import Contract, Workshop
+from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from tests.support.anvil import chain_of
 
@@ -32,7 +32,7 @@ def fetched() -> Iterator[None]:
 class Lending:
     """WETH and USDC, listed and lent at Aave, traded at Uniswap; the price is moved in both."""
 
-    shop: Workshop
+    shop: ContractHarness
     aave: Aave
     dex: Uniswap
     weth: Contract
@@ -54,7 +54,7 @@ async def lending(
     `at` is the section of a known deployment: its contracts then stand where it says.
     """
     async with chain_of(binary, chain, **changes) as anvil:
-        shop = Workshop(anvil)
+        shop = ContractHarness(anvil)
         with fetched():
             aave = await deploy_aave(shop, CACHE, at)
         weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)

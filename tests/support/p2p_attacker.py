@@ -24,7 +24,7 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
 from p2p.identity import peer_id_of, sign
-from p2p.port import Road
+from p2p.port import StreamProtocol
 from p2p.transport.gossip import signed_bytes
 from p2p.transport.hardening import NETWORK_FAULTS
 from p2p.transport.links import MESSAGE, PING, PONG, FrameReader, frame
@@ -58,7 +58,7 @@ class Attacker:
         # answering identify is all it serves; asking would outlive the attack
         self.host.get_network().retry_config = RetryConfig(max_retries=0)
         self.host._schedule_identify = lambda peer_id, *, reason: None
-        self.host.set_stream_handler(TProtocol(Road.CONSENSUS), answer_pings)
+        self.host.set_stream_handler(TProtocol(StreamProtocol.CONSENSUS), answer_pings)
         async with self.host.run([]):
             yield self
             with trio.move_on_after(0.5):
@@ -69,7 +69,7 @@ class Attacker:
         with fail_after(5):
             return await self.host.get_network().dial_addr(Multiaddr(self.address), ID(self.victim))
 
-    async def stream(self, protocol: str = Road.CONSENSUS) -> Any:
+    async def stream(self, protocol: str = StreamProtocol.CONSENSUS) -> Any:
         """Open a stream of a protocol, connecting first if need be."""
         if not self.connections():
             await self.connect()

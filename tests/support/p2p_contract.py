@@ -16,7 +16,7 @@ from keeper.common.reasons import Reason
 from keeper.devnet.cluster import patient
 from p2p.gater import Gate
 from p2p.identity import peer_id_of
-from p2p.port import Inbound, Limits, Network, Road, Role, Topic
+from p2p.port import Inbound, Limits, Network, Role, StreamProtocol, Topic
 from p2p.scoring import PeerStanding, Reject
 from tests.support.waiting import fail_after
 
@@ -145,7 +145,7 @@ async def broadcast_reaches_every_other_member_once(cluster: Cluster) -> None:
     nodes[0].broadcast(b"to all")
     for node in nodes[1:]:
         (item,) = await take(node, 1)
-        assert (item.peer, item.road, item.frame) == (id_of(0), Road.CONSENSUS, b"to all")
+        assert (item.peer, item.road, item.frame) == (id_of(0), StreamProtocol.CONSENSUS, b"to all")
     await trio.sleep(0.2)
     assert all(empty(node) for node in nodes)
 
@@ -180,43 +180,43 @@ async def publish_reaches_everybody_once_but_not_us(cluster: Cluster) -> None:
 async def request_is_answered_or_refused(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
     with pytest.raises(RemoteFault) as refused, fail_after(PATIENCE_S):
-        await nodes[0].request(id_of(1), Road.SYNC, b"nobody serves this")
+        await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"nobody serves this")
     assert refused.value.reason is Reason.REFUSED
 
     async def later(peer: bytes, frame: bytes) -> bytes:
         await trio.sleep(0.01)
         return peer + frame
 
-    nodes[1].serve(Road.SYNC, later)
-    nodes[1].serve(Road.NEED, lambda _peer, frame: frame * 1000)
+    nodes[1].serve(StreamProtocol.SYNC, later)
+    nodes[1].serve(StreamProtocol.NEED, lambda _peer, frame: frame * 1000)
     with fail_after(PATIENCE_S):
-        assert await nodes[0].request(id_of(1), Road.SYNC, b"?") == id_of(0) + b"?"
-        assert len(await nodes[0].request(id_of(1), Road.NEED, b"x" * 1000)) == 1_000_000
+        assert await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"?") == id_of(0) + b"?"
+        assert len(await nodes[0].request(id_of(1), StreamProtocol.NEED, b"x" * 1000)) == 1_000_000
 
 
 async def request_to_nobody_is_unreachable(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
     with pytest.raises(RemoteFault) as gone, fail_after(PATIENCE_S):
-        await nodes[0].request(id_of(5), Road.SYNC, b"")
+        await nodes[0].request(id_of(5), StreamProtocol.SYNC, b"")
     assert gone.value.reason is Reason.UNREACHABLE
 
 
 async def request_of_too_many_bytes_costs_the_asker(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
-    nodes[1].serve(Road.SYNC, lambda _peer, frame: frame)
+    nodes[1].serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
     with pytest.raises(RemoteFault), fail_after(PATIENCE_S):
-        await nodes[0].request(id_of(1), Road.SYNC, bytes(65 * 1024))
+        await nodes[0].request(id_of(1), StreamProtocol.SYNC, bytes(65 * 1024))
     await eventually(lambda: Reason.OVERSIZE in dict(nodes[1].gate.scores.drops(id_of(0))))
 
 
 async def requests_are_limited_in_rate(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
-    nodes[1].serve(Road.SYNC, lambda _peer, frame: frame)
+    nodes[1].serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
     refused: list[Reason] = []
     with fail_after(20):
         for _ in range(100):
             try:
-                await nodes[0].request(id_of(1), Road.SYNC, b"")
+                await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"")
             except RemoteFault as fault:
                 refused.append(fault.reason)
                 break
@@ -232,9 +232,9 @@ async def a_fault_in_a_handler_is_the_askers(cluster: Cluster) -> None:
     def handler(peer: bytes, _frame: bytes) -> bytes:
         raise RemoteFault(peer.hex(), Reason.MALFORMED)
 
-    nodes[1].serve(Road.SYNC, handler)
+    nodes[1].serve(StreamProtocol.SYNC, handler)
     with pytest.raises(RemoteFault), fail_after(PATIENCE_S):
-        await nodes[0].request(id_of(1), Road.SYNC, b"?")
+        await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"?")
     await eventually(lambda: nodes[1].gate.scores.drops(id_of(0)) == ((Reason.MALFORMED, 1),))
 
 
@@ -260,9 +260,9 @@ async def a_stranger_may_follow_but_not_speak(cluster: Cluster) -> None:
     stranger = await cluster.start(5, ids(0, 1), frozenset(), Limits())
     await eventually(lambda: cluster.linked(stranger, id_of(0)))
     await eventually(lambda: cluster.linked(stranger, id_of(1)))
-    nodes[0].serve(Road.SYNC, lambda _peer, _frame: b"history")
+    nodes[0].serve(StreamProtocol.SYNC, lambda _peer, _frame: b"history")
     with fail_after(PATIENCE_S):
-        assert await stranger.request(id_of(0), Road.SYNC, b"") == b"history"
+        assert await stranger.request(id_of(0), StreamProtocol.SYNC, b"") == b"history"
     await gossiping(nodes[1], stranger)
     nodes[1].publish(Topic.CERTIFICATES, b"final")
     (item,) = await take(stranger, 1)

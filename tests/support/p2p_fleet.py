@@ -25,7 +25,7 @@ import trio
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.history import finalized_since
 from p2p.consensus.signing import EcdsaSigner, sign_observation
@@ -33,7 +33,7 @@ from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
 from p2p.identity import peer_id_text
 from p2p.port import Limits
 from p2p.score_store import StoredScores
-from p2p.service import AgreementService
+from p2p.service import ConsensusService
 from p2p.sync import Follower, HistoryServer
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
@@ -86,8 +86,8 @@ class Node:
         for final in finalized_since(log, 1, 0):
             application.states.add(final.digest)
             self.tell(final)
-        core = Agreement(self.committee, self.index, signer, application, log, self.timing)
-        service = AgreementService(core, self.network, log, self.tell, lambda _seen: True)
+        core = Consensus(self.committee, self.index, signer, application, log, self.timing)
+        service = ConsensusService(core, self.network, log, self.tell, lambda _seen: True)
         HistoryServer(log, lambda: 1).attach(self.network)
         await nursery.start(service.run)
         roots = (bytes(32), bytes(32), bytes(32))

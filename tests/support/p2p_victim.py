@@ -21,14 +21,14 @@ import trio.lowlevel
 
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Timing
 from p2p.consensus.signing import EcdsaSigner
 from p2p.consensus.wal import MemoryLog
 from p2p.identity import peer_id_text
 from p2p.port import Limits
 from p2p.scoring import ACCEPT, Verdict
-from p2p.service import AgreementService, Channel
+from p2p.service import Channel, ConsensusService
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.agreement_cluster import ToyApplication
@@ -67,11 +67,11 @@ class Victim:
         )
         self.allow([], [])
         log = MemoryLog()
-        core = Agreement(
+        core = Consensus(
             committee(), VICTIM, EcdsaSigner(seed_of(VICTIM)),
             ToyApplication(committee().config), log, Timing(genesis=time.time() + 3600),
         )  # fmt: skip
-        self.service = AgreementService(
+        self.service = ConsensusService(
             core, self.network, log, lambda _effect: None, lambda _observation: True,
             {Channel.SEALING: self.echo},
         )  # fmt: skip

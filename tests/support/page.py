@@ -20,13 +20,13 @@ from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.margin import report
 from keeper.node.api.network_status import NetworkStatus
-from keeper.node.api.snapshots import Shown
-from keeper.node.components import Parts
-from keeper.node.dashboard.event_log import Diary
-from keeper.node.dashboard.network import NetworkOwner
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.components import NodeComponents
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.network import NetworkDashboard
 from keeper.node.dashboard.overview import Overview
 from keeper.node.epoch.member import MemberWork
-from keeper.node.monitoring.gas_balance import Held
+from keeper.node.monitoring.gas_balance import GasBalance
 from keeper.node.monitoring.risk import tick_of
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, SignerSection
@@ -80,8 +80,8 @@ class Shop:
             rules=(BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
         )
         self.store = Store(home / "keeper.db")
-        self.archive, self.diary = Archive(self.store), Diary(self.store)
-        self.shown = Shown(self.world.setting, self.archive, 1)
+        self.archive, self.diary = Archive(self.store), EventLog(self.store)
+        self.shown = SnapshotRoutes(self.world.setting, self.archive, 1)
         self.now, self.metrics = NOW, Metrics()
         self.ill = b""
         """Whom this keeper liquidated."""
@@ -110,7 +110,7 @@ class Shop:
         self.work.risk, self.work.hedger = SimpleNamespace(tick=None, report=None), None
         self.work.trader = SimpleNamespace(seat=SimpleNamespace(host=SimpleNamespace(faults={})))
         self.parts = cast(
-            Parts,
+            NodeComponents,
             SimpleNamespace(
                 home=home,
                 network=NETWORK,
@@ -139,7 +139,7 @@ class Shop:
             http=Http(1),
             chains=dict.fromkeys((A, B), ChainSection(("http://127.0.0.1:1",))),
         )
-        self.owner = NetworkOwner(self.parts, self.epochs, self.status, config, self.diary)
+        self.owner = NetworkDashboard(self.parts, self.epochs, self.status, config, self.diary)
         self.overview = Overview(
             self.owner.name,
             ME,
@@ -150,7 +150,7 @@ class Shop:
             metrics=self.metrics,
         )
         for chain in (A, B):
-            self.owner._purse.held[chain] = {"urgent": Held(ME, 10**18, 900)}
+            self.owner._purse.held[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
         for who in KEEPERS:
             self.world.bond(who)
         self._open(traders)

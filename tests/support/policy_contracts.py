@@ -19,8 +19,7 @@ from web3 import Web3
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet import packages
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, linked
-from keeper.devnet.contract_harness import Workshop as LocalWorkshop
+from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness, linked
 
 __all__ = ["MOST", "ZERO", "Contract"]
 CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"
@@ -103,7 +102,7 @@ def feed_artifact() -> tuple[list[Any], str]:
     return made["abi"], made["bytecode"]
 
 
-class Workshop(LocalWorkshop):
+class Workshop(ContractHarness):
     """Deploys artefacts of packages, too."""
 
     web3 = Web3()

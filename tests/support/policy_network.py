@@ -13,7 +13,7 @@ from keeper.devnet.deploy import NewMarket, account_id, deploy_chain
 from keeper.devnet.drill.forks import constant_code
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import Send, Wallet, broadcast
+from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 
 HUB, VENUE = ChainId(31601), ChainId(31602)
 NETWORK = keccak(b"drill test")
@@ -30,7 +30,7 @@ async def deploy(
     specs = []
     for chain, anvil in anvils.items():
         spec = await deploy_chain(
-            Wallet(anvil.rpc, chain, anvil.key(0)),
+            BatchSender(anvil.rpc, chain, anvil.key(0)),
             NETWORK,
             parameters,
             hub=chain == HUB,
@@ -56,13 +56,13 @@ def contract(spec: ChainSpec, name: str) -> bytes:
     return found
 
 
-def credit(spec: ChainSpec, account: bytes, limit: int) -> Send:
+def credit(spec: ChainSpec, account: bytes, limit: int) -> BatchCall:
     """Return the call that grants a credit under a root of this one decision."""
     perps = contract(spec, "Perps")
     leaf = CREDIT.leaf(
         NETWORK, 1, spec.id, perps, account=account, limit=limit, nonce=1, expiry=2**40
     )
-    return Send(
+    return BatchCall(
         perps,
         encode_call("Perps", "apply_credit", (1, 1, leaf, 1, 1, 1), [], account, limit, 1, 2**40),
         gas=1_000_000,
@@ -72,13 +72,13 @@ def credit(spec: ChainSpec, account: bytes, limit: int) -> Send:
 async def fill_orders(anvil: Anvil, venue: ChainSpec, accounts: Sequence[bytes]) -> None:
     """Tell the price a second later, and fill an order of each account at it."""
     await anvil.rpc.call("evm_increaseTime", [1])
-    wallet, perps = Wallet(anvil.rpc, venue.id, anvil.key(0)), contract(venue, "Perps")
+    wallet, perps = BatchSender(anvil.rpc, venue.id, anvil.key(0)), contract(venue, "Perps")
     feed = next(feed.address for feed in venue.feeds if feed.market == ETH)
     purse = venue.id.to_bytes(32, "big")
     fills = [encode_call("Perps", "fill", account, purse) for account in accounts]
     await wallet.send(
-        Send(feed, encode_call("DevFeed", "set_answer", PRICE), gas=200_000),
-        *(Send(perps, fill, gas=1_000_000) for fill in fills),
+        BatchCall(feed, encode_call("DevFeed", "set_answer", PRICE), gas=200_000),
+        *(BatchCall(perps, fill, gas=1_000_000) for fill in fills),
     )
 
 
@@ -95,29 +95,29 @@ async def open_positions(
     """Open positions of many leverages, every fourth short, secured by deposits on the hub."""
     hub, venue = spec.chain(HUB), spec.chain(VENUE)
     token, vault, perps = hub.tokens[0].address, contract(hub, "Vault"), contract(venue, "Perps")
-    minter = Wallet(anvils[HUB].rpc, HUB, anvils[HUB].key(0))
+    minter = BatchSender(anvils[HUB].rpc, HUB, anvils[HUB].key(0))
     house, accounts = spec.account(perps), []
     sends = [
-        Send(token, encode_call("DevToken", "mint", minter.address, 10**7 * USD), gas=200_000),
-        Send(token, encode_call("DevToken", "approve", vault, 10**9 * USD), gas=200_000),
-        Send(vault, encode_call("Vault", "deposit_for", house, token, 3 * 10**6 * USD)),
+        BatchCall(token, encode_call("DevToken", "mint", minter.address, 10**7 * USD), gas=200_000),
+        BatchCall(token, encode_call("DevToken", "approve", vault, 10**9 * USD), gas=200_000),
+        BatchCall(vault, encode_call("Vault", "deposit_for", house, token, 3 * 10**6 * USD)),
     ]
-    lender = Wallet(anvils[VENUE].rpc, VENUE, anvils[VENUE].key(0))
+    lender = BatchSender(anvils[VENUE].rpc, VENUE, anvils[VENUE].key(0))
     await lender.send(credit(venue, house, 3 * 10**6 * USD))
     raws = []
     for place in range(people):
-        wallet = Wallet(anvils[VENUE].rpc, VENUE, anvils[VENUE].key(5 + place))
+        wallet = BatchSender(anvils[VENUE].rpc, VENUE, anvils[VENUE].key(5 + place))
         account = spec.account(wallet.address)
         accounts.append(account)
         deposit = (1_000 + 37 * place) * USD
-        sends.append(Send(vault, encode_call("Vault", "deposit_for", account, token, deposit)))
+        sends.append(BatchCall(vault, encode_call("Vault", "deposit_for", account, token, deposit)))
         notional = deposit * (20 + 55 * place // people) // 10
         size = notional * 10**10 // PRICE
         raws += await wallet.sign(
             [
-                Send(perps, encode_call("Perps", "request_credit", 0, notional), gas=500_000),
+                BatchCall(perps, encode_call("Perps", "request_credit", 0, notional), gas=500_000),
                 credit(venue, account, notional),
-                Send(
+                BatchCall(
                     perps,
                     encode_call(
                         "Perps", "order", 0, ETH, -size if place % 4 == 3 else size, False, 0

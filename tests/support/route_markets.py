@@ -5,7 +5,7 @@ import numpy as np
 from keeper.common.units import ChainId, symbol
 from keeper.route.graph import Graph, Lane, Place, Swap, TickSwap
 from keeper.route.pools import (
-    Bridge,
+    BridgePool,
     Pool,
     Problem,
     Product,
@@ -133,7 +133,7 @@ def bridged(seed: int) -> Problem:
         origin, other = map(int, chance.choice(chains, 2, replace=False))
         kind = int(chance.integers(kinds))
         made.append(
-            Bridge(
+            BridgePool(
                 (origin * kinds + kind, other * kinds + kind),
                 float(chance.uniform(0.995, 1.0)),
                 float(chance.uniform(10, 50)),
@@ -141,7 +141,7 @@ def bridged(seed: int) -> Problem:
                 int(chance.integers(-1, 2)),
             )
         )
-    made.append(Bridge((0, kinds), 0.99, 100.0, 4000.0, 0))
+    made.append(BridgePool((0, kinds), 0.99, 100.0, 4000.0, 0))
     made.append(Product((kinds, tokens - 1), (150.0, 150.0), 0.997))
     worth, held = [0.0] * tokens, [0.0] * tokens
     worth[tokens - 1], held[0] = 1.0, 20.0

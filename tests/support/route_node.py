@@ -15,13 +15,13 @@ import structlog
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Chain
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.node.duties.bridges import Couriers
-from keeper.policy_runtime.auction.market_view import Costs
+from keeper.node.duties.bridges import BridgeRelayers
+from keeper.policy_runtime.auction.market_view import ExecutionCosts
 from keeper.policy_runtime.routing.runner import routing_of
 from keeper.settings import config, network
 from keeper.settings.keys import Keys
@@ -38,7 +38,7 @@ PRICES = {symbol("USDC"): 10**8, symbol("ETH-USD"): 2_000 * 10**8}
 async def run(home: Path, me: int, ports: list[int]) -> None:
     settings, spec = config.load(home), network.load(home / "network.json")
     chains: dict[ChainId, Chain] = {
-        chain: EvmChain(chain, urls, Depth(1)) for chain, urls in settings.endpoints.items()
+        chain: EvmChain(chain, urls, DepthFinality(1)) for chain, urls in settings.endpoints.items()
     }
     store, peers = Store(settings.store_file), network_of(me, ports)
     record = RecordFolder(home / "records", {})
@@ -53,8 +53,8 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
     start = genesis(setting)
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
     snapshot = replace(start, book=replace(start.book, prices=prices))
-    costs = Costs(spec, chains, settings.coins, ())
-    couriers = Couriers(cast(Any, parts), settings)
+    costs = ExecutionCosts(spec, chains, settings.coins, ())
+    couriers = BridgeRelayers(cast(Any, parts), settings)
     work = routing_of(cast(Any, parts), settings, setting, costs, dict, couriers.traffic)
     assert work is not None
     work._round_s = 0.1

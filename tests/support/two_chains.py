@@ -28,8 +28,8 @@ from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
 from keeper.node.epoch.member import rules
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
-from keeper.policy_runtime.auction.bidder import Bidder, Reserve, Wish
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
@@ -37,7 +37,7 @@ from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import CutBlock, Decision
 from keeper.snapshot.derive import Setting, Snapshot
-from keeper.transactions.batch_sender import Send, Sent, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall
 from p2p.consensus.application import Candidate, Proposed, Valid
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.frost.aggregate import Signature, aggregate
@@ -56,7 +56,7 @@ E8, USD, ETHER = 10**8, 10**6, 10**18
 ETH, USDC = symbol("ETH-USD"), symbol("USDC")
 NETWORK_ID = keccak(b"two chains")
 BOND = 100 * ETHER
-PLENTY = Reserve(BOND, 0)
+PLENTY = Reservation(BOND, 0)
 COINS = hex(1_000 * ETHER)
 
 
@@ -67,7 +67,7 @@ class Keeper:
     signer: EcdsaSigner
     secret: bytes
     share: KeyShare
-    hearing: Hearing
+    hearing: BidPool
     bidder: Bidder
 
     @property
@@ -119,7 +119,7 @@ class TwoChains:
         self.indexes, self.network, self.parameters = indexes, network, parameters
         self.prices = {ETH: 2_000 * E8, USDC: E8}
         self.keepers: list[Keeper] = []
-        self.sent: list[Sent] = []
+        self.sent: list[MinedCall] = []
         self.view_number = self.tick = 0
         self.lies: dict[bytes, Callable[[SeenHead], SeenHead]] = {}
         self.observed: list[SignedObservation] = []
@@ -157,12 +157,12 @@ class TwoChains:
             for index in self.indexes.values():
                 funds = ["0x" + signer.address.hex(), COINS]
                 await index.anvil.rpc.call("anvil_setBalance", funds)
-            hearing = Hearing(self.network.id, 1, config, self._stake)
+            hearing = BidPool(self.network.id, 1, config, self._stake)
             bidder = Bidder(self.network.id, 1, config, signer.address, self.parameters)
             share = shares[Identifier(number + 1)]
             self.keepers.append(Keeper(signer, secret, share, hearing, bidder))
             join = encode_call("Bonds", "join", keccak(signer.address)[:20], b"peer")
-            await self.send(HUB, secret, Send(self.contract(HUB, "Bonds"), join, BOND))
+            await self.send(HUB, secret, BatchCall(self.contract(HUB, "Bonds"), join, BOND))
         await install_committee(
             {chain: self.wallet(chain, self.deployer) for chain in self.indexes},
             self.network.chains,
@@ -192,20 +192,20 @@ class TwoChains:
 
     # --- transactions
 
-    def wallet(self, chain: ChainId, secret: bytes) -> Wallet:
+    def wallet(self, chain: ChainId, secret: bytes) -> BatchSender:
         """Return a key's wallet on a chain."""
-        return Wallet(self.indexes[chain].anvil.rpc, chain, secret)
+        return BatchSender(self.indexes[chain].anvil.rpc, chain, secret)
 
-    async def send(self, chain: ChainId, secret: bytes, *sends: Send) -> list[Sent]:
+    async def send(self, chain: ChainId, secret: bytes, *sends: BatchCall) -> list[MinedCall]:
         """Send transactions and wait until they are mined."""
         return await self.wallet(chain, secret).send(*sends)
 
     async def transact(
         self, chain: ChainId, name: str, function: str, *args: object, secret: bytes
-    ) -> Sent:
+    ) -> MinedCall:
         """Call a contract of the network."""
         data = encode_call(name, function, *args)
-        (sent,) = await self.send(chain, secret, Send(self.contract(chain, name), data))
+        (sent,) = await self.send(chain, secret, BatchCall(self.contract(chain, name), data))
         return sent
 
     async def ask(self, chain: ChainId, name: str, function: str, *args: object) -> Any:
@@ -225,9 +225,9 @@ class TwoChains:
         await self.send(
             chain,
             self.deployer,
-            Send(token, encode_call("DevToken", "mint", me, amount)),
-            Send(token, encode_call("DevToken", "approve", vault, amount)),
-            Send(vault, encode_call("Vault", "deposit_for", account, token, amount)),
+            BatchCall(token, encode_call("DevToken", "mint", me, amount)),
+            BatchCall(token, encode_call("DevToken", "approve", vault, amount)),
+            BatchCall(vault, encode_call("Vault", "deposit_for", account, token, amount)),
         )
 
     async def set_price(self, dollars: int) -> None:
@@ -235,7 +235,7 @@ class TwoChains:
         self.prices[ETH] = dollars * E8
         feed = next(f.address for f in self.network.chain(VENUE).feeds if f.market == ETH)
         data = encode_call("DevFeed", "set_answer", dollars * E8)
-        await self.send(VENUE, self.deployer, Send(feed, data))
+        await self.send(VENUE, self.deployer, BatchCall(feed, data))
 
     async def time(self, chain: ChainId) -> int:
         """Return the time of a chain's newest block."""
@@ -348,7 +348,7 @@ class TwoChains:
         (task,) = self.competition.tasks
         step = (task.bonus - task.reserve) // (2 * len(self.keepers))
         for number, keeper in enumerate(self.keepers):
-            wish = Wish(task.target.subject, task.reserve + step * number, task.value)
+            wish = DesiredBid(task.target.subject, task.reserve + step * number, task.value)
             commit = keeper.bidder.commit(
                 self.competition.collecting,
                 [wish],
@@ -365,16 +365,16 @@ class TwoChains:
         await self.view()
         return self.only("Award")
 
-    async def _call(self, call: Call, secret: bytes) -> Sent:
-        (sent,) = await self.send(call.chain, secret, Send(call.to, call.data))
+    async def _call(self, call: Call, secret: bytes) -> MinedCall:
+        (sent,) = await self.send(call.chain, secret, BatchCall(call.to, call.data))
         return sent
 
-    async def bring(self, decision: Decision) -> Sent:
+    async def bring(self, decision: Decision) -> MinedCall:
         """Bring a decision as a keeper would."""
         call = bring(*self.sealed[decision.leaf])
         return await self._call(call, self.keepers[0].secret)
 
-    async def execute(self, award: Decision, keeper: bytes) -> Sent:
+    async def execute(self, award: Decision, keeper: bytes) -> MinedCall:
         """Send the one transaction of a keeper that runs an award."""
         decision, seal, proof = self.sealed[award.leaf]
         size = decision.fields[4]
@@ -404,7 +404,7 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
         receivers = [account_id(NETWORK_ID, bytes(19) + bytes([at])) for at in range(4)]
         specs = [
             await deploy_chain(
-                Wallet(anvil.rpc, chain, anvil.key(0)),
+                BatchSender(anvil.rpc, chain, anvil.key(0)),
                 NETWORK_ID,
                 parameters,
                 hub=chain == HUB,

@@ -9,16 +9,16 @@ from typing import Any
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Fees
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.policy_runtime.venue.runner import Desk, Tools
+from keeper.policy_runtime.venue.runner import RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.venues import close_contract
 from keeper.venues.port import Venue
 from keeper.venues.settings import open_venue, venues_of
@@ -94,19 +94,19 @@ class Keeper:
         mode: Mode = Mode.LIVE,
         store: Store | None = None,
         **config: Any,
-    ) -> AsyncIterator[Desk]:
+    ) -> AsyncIterator[VenueRunner]:
         """Run a desk on the venue of a section."""
         store = store or Store(":memory:")
         (spec,) = venues_of({"one": section}, "keeper.toml")
-        keys = {(CHAIN, Lane.URGENT): lambda: self.key}
+        keys = {(CHAIN, SenderRole.URGENT): lambda: self.key}
         executor = Executor(TransactionLedger(store), {CHAIN: self.chain}, mode, keys, poll_s=0.02)
         turns: dict[int, trio.Lock] = {CHAIN: trio.Lock()}
         record = self.entries.append
         home = Path("/nowhere")
-        tools = Tools(home, store, executor, self.address, record, Metrics(), turns)
+        tools = RunnerServices(home, store, executor, self.address, record, Metrics(), turns)
         venue = await open_venue(spec, self.chain, self.address)
         policy = PolicySpec("x", "policies.liquidation:Liquidation", config, budget_ms=5_000)
-        desk = Desk("one", venue, 0, policy, tools)
+        desk = VenueRunner("one", venue, 0, policy, tools)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
             nursery.start_soon(desk.run)
@@ -147,7 +147,7 @@ async def keeper_at(binary: Path, **changes: Any) -> AsyncIterator[Keeper]:
     """Run a chain with a lending market and a keeper on it."""
     async with lending(binary, CHAIN, **changes) as made:
         anvil = made.shop.anvil
-        chain = EvmChain(CHAIN, [anvil.url], Depth(1), attempt_s=20)
+        chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
             address = bytes.fromhex(made.shop.people[ME][2:])
             yield Keeper(made, chain, address, anvil.key(ME))

@@ -12,9 +12,9 @@ from eth_abi.abi import decode, encode
 from keeper.bridges.hyperlane.lane import DISPATCH, PROCESSED, RECEIVED, End, Hyperlane
 from keeper.bridges.message import HyperlaneMessage, decode_hyperlane
 from keeper.bridges.port import LaneTiming
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Log
-from keeper.chain.simulated import Frame, Reverted, SimulatedChain
+from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, Wei, symbol
@@ -49,7 +49,7 @@ def _slot(*parts: bytes) -> int:
     return int.from_bytes(keccak(b"|".join(parts)), "big")
 
 
-def _add(frame: Frame, token: bytes, owner: bytes, amount: int) -> None:
+def _add(frame: CallFrame, token: bytes, owner: bytes, amount: int) -> None:
     place = token, _slot(b"balance", owner)
     left = frame.world.storage.get(place, 0) + amount
     if left < 0:
@@ -57,7 +57,7 @@ def _add(frame: Frame, token: bytes, owner: bytes, amount: int) -> None:
     frame.world.storage[place] = left
 
 
-def _token(frame: Frame) -> bytes | None:
+def _token(frame: CallFrame) -> bytes | None:
     """Answer as an ERC-20 of the called address."""
     call, storage = frame.call, frame.world.storage
     selector, body = call.data[:4], call.data[4:]
@@ -90,7 +90,7 @@ class WarpWorld:
         self.chains = {
             chain: SimulatedChain(
                 chain,
-                Depth(2),
+                DepthFinality(2),
                 balances={STRANGER.address: ETHER},
                 contracts=self._contracts(chain),
             )
@@ -124,17 +124,17 @@ class WarpWorld:
 
     # contracts
 
-    def _contracts(self, chain: ChainId) -> dict[bytes, Callable[[Frame], bytes]]:
+    def _contracts(self, chain: ChainId) -> dict[bytes, Callable[[CallFrame], bytes]]:
         end = ENDS[chain]
-        made: dict[bytes, Callable[[Frame], bytes]] = {
+        made: dict[bytes, Callable[[CallFrame], bytes]] = {
             end.router: self._router(end), end.mailbox: self._mailbox(end), end.ism: _module,
         }  # fmt: skip
         if end.token:
             made[end.token] = lambda frame: _token(frame) or b""
         return made
 
-    def _router(self, end: End) -> Callable[[Frame], bytes]:
-        def run(frame: Frame) -> bytes:
+    def _router(self, end: End) -> Callable[[CallFrame], bytes]:
+        def run(frame: CallFrame) -> bytes:
             selector, body = frame.call.data[:4], frame.call.data[4:]
             if selector == _selector("quoteGasPayment(uint32)"):
                 return COIN.to_bytes(32, "big")
@@ -149,7 +149,9 @@ class WarpWorld:
 
         return run
 
-    def _transfer(self, end: End, frame: Frame, to: int, recipient: bytes, amount: int) -> bytes:
+    def _transfer(
+        self, end: End, frame: CallFrame, to: int, recipient: bytes, amount: int
+    ) -> bytes:
         call, storage = frame.call, frame.world.storage
         if call.value < COIN:
             raise Reverted(b"fee")
@@ -173,8 +175,8 @@ class WarpWorld:
         frame.logs.append((end.mailbox, topics, encode(["bytes"], [raw])))
         return message.id
 
-    def _mailbox(self, end: End) -> Callable[[Frame], bytes]:
-        def run(frame: Frame) -> bytes:
+    def _mailbox(self, end: End) -> Callable[[CallFrame], bytes]:
+        def run(frame: CallFrame) -> bytes:
             selector, body = frame.call.data[:4], frame.call.data[4:]
             if selector == _selector("recipientIsm(address)"):
                 return word(end.ism)
@@ -188,7 +190,7 @@ class WarpWorld:
 
         return run
 
-    def _process(self, end: End, frame: Frame, raw: bytes) -> None:
+    def _process(self, end: End, frame: CallFrame, raw: bytes) -> None:
         message = decode_hyperlane(raw)
         place = end.mailbox, _slot(b"done", message.id)
         if frame.world.storage.get(place):
@@ -237,6 +239,6 @@ class WarpWorld:
         return count
 
 
-def _module(frame: Frame) -> bytes:
+def _module(frame: CallFrame) -> bytes:
     signers = ["0x" + one.hex() for one in VALIDATORS]
     return encode(["address[]", "uint8"], [signers, 2])

@@ -19,7 +19,7 @@ from keeper.settings import config, template
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Noted, Persist, Timing
 from p2p.consensus.journal import Journal
-from p2p.consensus.recorder import FlightRecorder, RecordedAgreement
+from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
 from p2p.consensus.signing import EcdsaSigner, sign_observation, vote_hash
 from p2p.consensus.voting import Evidence
 from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
@@ -167,7 +167,7 @@ def fly(path: Path) -> None:
     application = ToyApplication(committee.config)
     with path.open("wb") as file:
         recorder = FlightRecorder(file, committee, 0, timing)
-        core = RecordedAgreement(
+        core = RecordedConsensus(
             committee, 0, SIGNERS[0], application, log, timing, Start(), recorder
         )
         steps: list[Callable[[float], object]] = [core.start]

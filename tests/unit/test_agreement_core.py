@@ -16,7 +16,7 @@ from p2p.consensus.core import (
     RELAYED_SIZE,
     VIEWS_AHEAD,
     VIEWS_KEPT,
-    Agreement,
+    Consensus,
 )
 from p2p.consensus.effects import (
     Broadcast,
@@ -74,10 +74,10 @@ class Bench:
         if opened:
             self.log.write((OpenedLog(COMMITTEE.config),))
         self.application = Obedient(COMMITTEE.config)
-        probe = Agreement(COMMITTEE, 0, SIGNERS[0], self.application, self.log, TIMING)
+        probe = Consensus(COMMITTEE, 0, SIGNERS[0], self.application, self.log, TIMING)
         self.leader = probe.leader(1)
         self.me = next(i for i in range(4) if i not in (self.leader, probe.leader(2)))
-        self.core = Agreement(
+        self.core = Consensus(
             COMMITTEE, self.me, SIGNERS[self.me], self.application, self.log, TIMING
         )
         self.others = [i for i in range(4) if i != self.me]
@@ -96,7 +96,7 @@ class Bench:
         return self.do(self.core.receive(sender, message, now))
 
 
-def begin(core: Agreement) -> None:
+def begin(core: Consensus) -> None:
     """Let everybody say that nothing is final yet: the epoch begins."""
     config = core.committee.config
     for member in set(range(core.committee.size)) - {core.me}:
@@ -153,7 +153,7 @@ def bench() -> Bench:
 
 def test_a_signer_that_is_not_the_member_is_refused() -> None:
     with pytest.raises(ValueError, match="is not member 1"):
-        Agreement(COMMITTEE, 1, SIGNERS[0], ToyApplication(COMMITTEE.config), MemoryLog(), TIMING)
+        Consensus(COMMITTEE, 1, SIGNERS[0], ToyApplication(COMMITTEE.config), MemoryLog(), TIMING)
 
 
 def test_a_valid_block_gets_a_vote_after_its_body_is_written(bench: Bench) -> None:
@@ -247,7 +247,7 @@ def test_in_a_larger_committee_a_vote_comes_from_its_signer() -> None:
     signers = [CheapSigner(member.address) for member in committee.members]
     log = MemoryLog()
     log.write((OpenedLog(committee.config),))
-    core = Agreement(committee, 0, signers[0], ToyApplication(committee.config), log, TIMING)
+    core = Consensus(committee, 0, signers[0], ToyApplication(committee.config), log, TIMING)
     core.start(0.5)
     begin(core)
     signature = signers[2].sign(vote_hash(committee, Kind.NOTARIZE, 1, D))
@@ -403,7 +403,7 @@ def test_who_starts_with_an_empty_log_votes_at_once_only_where_an_epoch_begins()
     for final, waits in ((COMMITTEE.config, False), (D, True)):
         log = MemoryLog()
         log.write((OpenedLog(COMMITTEE.config),))
-        core = Agreement(COMMITTEE, 0, SIGNERS[0], ToyApplication(COMMITTEE.config), log, TIMING)
+        core = Consensus(COMMITTEE, 0, SIGNERS[0], ToyApplication(COMMITTEE.config), log, TIMING)
         core.start(0.5)
         assert not core.may_vote, "it has heard nobody"
         for member in (1, 2):
@@ -514,14 +514,14 @@ class Wordy(ToyApplication):
         return None if made is None else replace(made, payload=made.payload + bytes(200_000))
 
 
-def leading(size: Callable[[int], int]) -> tuple[Agreement, list[Proposal], list[str]]:
+def leading(size: Callable[[int], int]) -> tuple[Consensus, list[Proposal], list[str]]:
     """Let a core lead view 1 of 31 members that say so many bytes each; return what it did."""
     committee = make_committee(31)
     signers = [CheapSigner(member.address) for member in committee.members]
     application, log = Wordy(committee.config), MemoryLog()
     log.write((OpenedLog(committee.config),))
-    me = Agreement(committee, 0, signers[0], application, log, TIMING).leader(1)
-    core = Agreement(committee, me, signers[me], application, log, TIMING)
+    me = Consensus(committee, 0, signers[0], application, log, TIMING).leader(1)
+    core = Consensus(committee, me, signers[me], application, log, TIMING)
     core.start(0.5)
     begin(core)
     roots = (keccak(b"h"), keccak(b"p"), keccak(b"r"))

@@ -1,4 +1,4 @@
-"""docs/architecture.md shows the packages that exist, in the order that the import rules enforce."""
+"""The architecture page lists the packages in the order that the import rules enforce."""
 
 import re
 import tomllib

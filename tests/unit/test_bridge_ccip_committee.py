@@ -14,7 +14,7 @@ from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import BridgeCall, Crossing
-from keeper.bridges.relayer import Courier
+from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import answers
 from keeper.common.ecdsa import ORDER, sign
@@ -193,7 +193,7 @@ async def test_a_courier_says_what_is_on_its_way_and_brings_it_in_its_turn() -> 
     chains: Any = {HERE.chain: home, THERE.chain: away}
     other = token(replace(COMMITTEE, signers=tuple(sorted(map(address_of, KEYS[1:]))), threshold=2))
     tokens = [token(first_block=2), token(first_block=1), other]
-    courier = Courier(
+    courier = BridgeRelayer(
         origins_of(tokens, KEYS[0]), chains, said.append, bring, lambda *one: heard.append(one),
         patience_s=0.0,
     )  # fmt: skip

@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 from keeper.bridges.ccip.committee import CCIP_FRAME
 from keeper.bridges.hyperlane.multisig import FRAME
-from keeper.bridges.origin import OriginWatch, Ready, SignedMessage
-from keeper.bridges.port import Bridge, BridgeCall, Crossing, Read, Stage, Transfer
-from keeper.bridges.relayer import BRING_S, SAY_AGAIN_S, Courier
+from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
+from keeper.bridges.port import Bridge, BridgeCall, BridgeRead, Crossing, Stage, Transfer
+from keeper.bridges.relayer import BRING_S, SAY_AGAIN_S, BridgeRelayer
 from keeper.chain.port import BlockRef, Call, Header, Level, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -64,8 +64,8 @@ class Far:
 
     name = "far"
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
-        return (Read(transfer.crossing.destination, Call(BOX, transfer.id)),)
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
+        return (BridgeRead(transfer.crossing.destination, Call(BOX, transfer.id)),)
 
     def stage(self, transfer: Transfer, answers: Sequence[bytes]) -> Stage:
         return Stage.ARRIVED if answers == [b"arrived"] else Stage.SENT
@@ -94,9 +94,9 @@ class Messages:
     def receive(self, frame: bytes) -> Reason | None:
         return self.said
 
-    def ready(self) -> tuple[Ready, ...]:
+    def ready(self) -> tuple[ReadyDelivery, ...]:
         return tuple(
-            Ready(name, 0, BridgeCall(one.crossing.destination, BOX, name))
+            ReadyDelivery(name, 0, BridgeCall(one.crossing.destination, BOX, name))
             for name, one in self.held.items()
         )
 
@@ -121,7 +121,7 @@ class World:
         self._refused = refused
         self.still: ChainId | None = None
         chains: Any = self.ports
-        self.courier = Courier(origins, chains, self.said.append, self._bring)
+        self.courier = BridgeRelayer(origins, chains, self.said.append, self._bring)
 
     async def _bring(self, send: BridgeCall) -> bool:
         self.brought.append((trio.current_time(), send))

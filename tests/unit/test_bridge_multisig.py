@@ -22,7 +22,7 @@ from keeper.bridges.port import (
     lane_of,
     step_sends,
 )
-from keeper.bridges.relayer import Courier
+from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import word
 from keeper.common.ecdsa import ORDER, sign, signer_of
@@ -277,7 +277,7 @@ async def test_nothing_is_said_on_leaves_that_do_not_give_the_hooks_root() -> No
         raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: liar, AWAY: Liar([], MessageTree().root)}
-    courier = Courier(origins_of([route()], KEYS[0]), chains, said.append, bring)
+    courier = BridgeRelayer(origins_of([route()], KEYS[0]), chains, said.append, bring)
     (followed, _) = courier._followed
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
         liar.logs = logs
@@ -308,7 +308,7 @@ async def test_how_long_others_messages_take_is_heard() -> None:
 
     chains: Any = {HOME: home, AWAY: away}
     origins = origins_of([route()], KEYS[0])
-    courier = Courier(origins, chains, lambda _: None, bring, lambda *one: heard.append(one))
+    courier = BridgeRelayer(origins, chains, lambda _: None, bring, lambda *one: heard.append(one))
     (followed, _) = courier._followed
     await courier._follow(followed)
     assert (heard, len(followed.sent_at)) == ([], 3)
@@ -352,7 +352,9 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         AWAY: Dead([], b""),
         third: Liar([], MessageTree().root),
     }
-    courier = Courier(origins_of([bridge], KEYS[0]), chains, said.append, bring, patience_s=0.0)
+    courier = BridgeRelayer(
+        origins_of([bridge], KEYS[0]), chains, said.append, bring, patience_s=0.0
+    )
     followed = courier._followed[0]
     await courier._follow(followed)
     assert [frame[8:40] for frame in said] == [further.id]

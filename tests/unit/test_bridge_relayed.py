@@ -9,7 +9,7 @@ from eth_abi.abi import decode, encode
 from keeper.bridges.across.lane import DEPOSITED, Across
 from keeper.bridges.cctp.lane import SENT, Cctp
 from keeper.bridges.cctp.message import decode as burn_of
-from keeper.bridges.port import Calling, Crossing, LaneTerms, Proven, Stage
+from keeper.bridges.port import CallingBridge, Crossing, LaneTerms, Proven, Stage
 from keeper.bridges.settings import bridges_of
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import ConfigError
@@ -144,7 +144,7 @@ def test_what_is_no_burn_of_this_token(raw: bytes) -> None:
 
 def test_a_deposit_names_what_arrives_and_who_may_make_calls() -> None:
     lane, _ = lanes()
-    assert isinstance(lane, Calling)
+    assert isinstance(lane, CallingBridge)
     terms = lane.quoted(OUT, [bytes(32), (21_600).to_bytes(32, "big"), bytes(32)])
     assert terms == LaneTerms(fee_fixed=50, fee_ppm=1000)
     stopped = lane.quoted(OUT, [(1).to_bytes(32, "big"), (21_600).to_bytes(32, "big"), bytes(32)])

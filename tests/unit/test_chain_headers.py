@@ -7,7 +7,7 @@ import pytest
 
 from keeper.chain.endpoints import Endpoints, TooFewAnswers
 from keeper.chain.evm import codec
-from keeper.chain.evm.headers import Headers
+from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request
 from keeper.common.units import ChainId
@@ -34,7 +34,7 @@ class Provider:
 
 async def test_a_header_is_held_for_an_hour() -> None:
     provider = Provider()
-    headers = Headers(CHAIN, Endpoints([provider], quorum=1))
+    headers = HeaderCache(CHAIN, Endpoints([provider], quorum=1))
     for block in provider.blocks:
         headers.read(provider, block)
     for number in (HOUR, HOUR - 1):
@@ -52,9 +52,9 @@ async def test_a_block_is_missing_only_where_no_endpoint_has_it() -> None:
 
     provider = Provider()
     wanted = codec.header(CHAIN, provider.blocks[1])
-    headers = Headers(CHAIN, Endpoints([Still(), provider], quorum=1))
+    headers = HeaderCache(CHAIN, Endpoints([Still(), provider], quorum=1))
     assert await headers.block(wanted.ref.hash) == wanted
-    assert await Headers(CHAIN, Endpoints([Still(), Still()])).block(bytes(32)) is None
+    assert await HeaderCache(CHAIN, Endpoints([Still(), Still()])).block(bytes(32)) is None
 
 
 async def test_a_node_that_lags_is_not_broken() -> None:
@@ -67,6 +67,6 @@ async def test_a_node_that_lags_is_not_broken() -> None:
     endpoints = Endpoints([Lagging()], quorum=1)
     for _ in range(3):
         with pytest.raises(TooFewAnswers) as caught:
-            await Headers(CHAIN, endpoints).numbered([1])
+            await HeaderCache(CHAIN, endpoints).numbered([1])
         assert caught.value.refusals == {EndpointRefusal.NO_BLOCK}
     assert endpoints.health[0].failed == 0

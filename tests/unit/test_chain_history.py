@@ -10,7 +10,7 @@ import trio.testing
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.chain.rpc import Request, RpcError
@@ -76,7 +76,7 @@ async def test_half_a_million_blocks_over_a_restart(
     ref = codec.header(CHAIN, LAST).ref
     for stops_at in (BLOCKS // 2, BLOCKS):
         watcher = Watcher(
-            spec, EvmChain(CHAIN, [provider], attempt_s=5), kept=KeptIndex(store, spec)
+            spec, EvmChain(CHAIN, [provider], attempt_s=5), kept=IndexStore(store, spec)
         )
         with trio.CancelScope() as life:
 

@@ -14,7 +14,7 @@ from keeper.chain import rpc
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.mpt import EMPTY_ROOT
-from keeper.chain.finality import Anchored, Depth, Tag
+from keeper.chain.finality import Anchored, DepthFinality, Tag
 from keeper.chain.port import Call, ChainEvent, Fees, Level
 from keeper.chain.rpc import Request, RpcError, down
 from keeper.chain.tracker import Tracker, Wants
@@ -60,7 +60,7 @@ class Scripted:
 
 
 def chain_of(*endpoints: Scripted, **options: Any) -> EvmChain:
-    return EvmChain(CHAIN, endpoints, options.pop("finality", Depth(1)), **options)
+    return EvmChain(CHAIN, endpoints, options.pop("finality", DepthFinality(1)), **options)
 
 
 def numbered(number: int, parent: bytes) -> dict[str, Any]:

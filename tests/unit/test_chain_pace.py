@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from keeper.chain.finality import Depth, Tag
+from keeper.chain.finality import DepthFinality, Tag
 from keeper.chain.follower import ChainFollower
 from keeper.chain.port import Advance, BlockRef, ChainEvent, Header, Level
 from keeper.common.hashing import keccak
@@ -59,7 +59,7 @@ async def test_looks_follow_the_time_between_blocks(
             late.append(trio.current_time() - (event.ref.number - BEFORE) * block_s)
 
     with trio.move_on_after(120 * block_s):
-        await ChainFollower(CHAIN, blocks, Depth(2)).run(emit)
+        await ChainFollower(CHAIN, blocks, DepthFinality(2)).run(emit)
     assert len(late) >= 98
     assert (blocks.looks - learned) / 100 <= most
     assert max(late) <= max(0.5, block_s / 8) + 0.05

@@ -20,11 +20,11 @@ from cryptography.x509.oid import NameOID
 
 from keeper.chain import rpc as frames
 from keeper.chain import socket_rpc
-from keeper.chain.batching import Fitted
+from keeper.chain.batching import AdaptiveBatcher
 from keeper.chain.http import HttpRpc
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import RpcError
-from keeper.chain.socket_rpc import MuxRpc
+from keeper.chain.socket_rpc import SocketRpc
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 
@@ -267,7 +267,7 @@ async def test_nobody_there() -> None:
         with pytest.raises(ConfigError):
             HttpRpc(url)
     with pytest.raises(ConfigError):
-        MuxRpc("ftp://x")
+        SocketRpc("ftp://x")
     assert "secret" not in HttpRpc("https://user:secret@host/key").name
 
 
@@ -331,7 +331,7 @@ async def test_wss(tmp_path: Path) -> None:
     async with trio.open_nursery() as nursery:
         serve = partial(trio_websocket.serve_websocket, talk, "127.0.0.1", 0, server)
         listening = await nursery.start(serve)
-        rpc = MuxRpc(f"wss://localhost:{listening.port}", trusted)
+        rpc = SocketRpc(f"wss://localhost:{listening.port}", trusted)
         nursery.start_soon(rpc.run)
         with trio.fail_after(10):
             assert await rpc.call("eth_x") == "eth_x"
@@ -363,7 +363,7 @@ async def test_a_websocket_that_is_refused_is_tried_again(
         await stream.send_all(refusal)
 
     async with served(refuse) as port, trio.open_nursery() as nursery:
-        rpc = MuxRpc(f"ws://127.0.0.1:{port}")
+        rpc = SocketRpc(f"ws://127.0.0.1:{port}")
         nursery.start_soon(rpc.run)
         while visits < 2:
             await trio.testing.wait_all_tasks_blocked(0.01)
@@ -395,11 +395,11 @@ async def test_a_connection_that_died_without_a_word_is_given_up(
             return await self.take.receive()
 
     @asynccontextmanager
-    async def connect() -> AsyncIterator[socket_rpc.Link]:
+    async def connect() -> AsyncIterator[socket_rpc.MessageSocket]:
         opened.append(trio.current_time())
         yield Alive() if len(opened) > 1 else Dead()
 
-    rpc = MuxRpc("ipc:///nowhere")
+    rpc = SocketRpc("ipc:///nowhere")
     rpc._open = connect
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rpc.run)
@@ -414,7 +414,7 @@ async def test_a_connection_that_died_without_a_word_is_given_up(
 
 
 @asynccontextmanager
-async def unix_served(path: Path, handler: Handler) -> AsyncIterator[MuxRpc]:
+async def unix_served(path: Path, handler: Handler) -> AsyncIterator[SocketRpc]:
     socket = trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM)
     await socket.bind(str(path))
     socket.listen()
@@ -431,7 +431,7 @@ async def unix_served(path: Path, handler: Handler) -> AsyncIterator[MuxRpc]:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, guarded, [listener])
-        rpc = MuxRpc(f"ipc://{path}")
+        rpc = SocketRpc(f"ipc://{path}")
         nursery.start_soon(rpc.run)
         with trio.fail_after(10):
             yield rpc
@@ -483,7 +483,7 @@ async def test_a_batch_that_is_refused_as_a_whole_is_not_waited_for(tmp_path: Pa
     async with unix_served(tmp_path / "s", server) as rpc:
         with pytest.raises(RpcError, match="at most 2"):
             await rpc.batch([("a", []), ("b", []), ("c", [])])
-        assert await Fitted(rpc).batch([(name, []) for name in "abcde"]) == list("abcde")
+        assert await AdaptiveBatcher(rpc).batch([(name, []) for name in "abcde"]) == list("abcde")
 
 
 async def test_ipc_reconnects_and_fails_what_was_open(tmp_path: Path) -> None:

@@ -16,9 +16,9 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli import join, main
-from keeper.cli.guard.context import Desk
+from keeper.cli.guard.context import GuardContext
 from keeper.cli.mcp import moment
-from keeper.cli.run import Records, start_logging
+from keeper.cli.run import FlightRecordFiles, start_logging
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.units import ChainId, symbol
@@ -163,15 +163,15 @@ token = "0x{domain:040x}"
 def test_funds_for_the_guard_are_those_that_a_lane_brings(home: Path) -> None:
     first, second = (chain.id for chain in NETWORK.chains)
     with pytest.raises(ConfigError, match=r"add \[bridges"):
-        Desk(home).check_sources([(first, symbol("USDC"))])
+        GuardContext(home).check_sources([(first, symbol("USDC"))])
     ends = END.format(chain=first, domain=3) + END.format(chain=second, domain=6)
     with (home / "keeper.toml").open("a") as file:
         file.write(CCTP + ends)
-    Desk(home).check_sources([(first, symbol("USDC"))])
+    GuardContext(home).check_sources([(first, symbol("USDC"))])
     with pytest.raises(ConfigError, match=f"no lane brings usdc .* one of {first}:USDC"):
-        Desk(home).check_sources([(first, symbol("usdc"))])
+        GuardContext(home).check_sources([(first, symbol("usdc"))])
     with pytest.raises(ConfigError, match="no endpoint"):
-        Desk(home).check_sources([(ChainId(5), symbol("USDC"))])
+        GuardContext(home).check_sources([(ChainId(5), symbol("USDC"))])
 
 
 def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Path) -> None:
@@ -202,10 +202,10 @@ def test_a_level_that_is_none_is_named() -> None:
 def test_a_keeper_started_again_goes_on_with_another_record(tmp_path: Path) -> None:
     for names in (["record"], ["record.7"], ["record.7.2"]):
         with ExitStack() as stack:
-            made = Records(tmp_path / "record", stack).open(7)
+            made = FlightRecordFiles(tmp_path / "record", stack).open(7)
             assert [Path(made.name).name] == names
     with ExitStack() as stack, pytest.raises(ConfigError, match="no such folder"):
-        Records(tmp_path / "none" / "record", stack)
+        FlightRecordFiles(tmp_path / "none" / "record", stack)
 
 
 class Page(BaseHTTPRequestHandler):

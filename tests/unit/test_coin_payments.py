@@ -12,7 +12,7 @@ from keeper.chain.bitcoin.payments import MAX_COINS, MAX_RAISES
 from keeper.chain.bitcoin.transactions import Transaction
 from keeper.common.store import Store
 from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
-from keeper.transactions.bitcoin_lock import Claim, CoinLock
+from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from tests.support.coin_world import ACCOUNTS, COIN, KEYS, CoinWorld
 
 PAYEE = b"\x99" * 20
@@ -146,15 +146,15 @@ def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
 # ---- the lock
 
 
-def lock_of(folder: Path, name: str = "node.db") -> CoinLock:
+def lock_of(folder: Path, name: str = "node.db") -> BitcoinLock:
     (folder / "keys").mkdir(exist_ok=True)
-    return CoinLock(Store(folder / name), folder / "keys")
+    return BitcoinLock(Store(folder / name), folder / "keys")
 
 
 COINS = [b"coin %d" % at for at in range(4)]
 
 
-def may(lock: CoinLock, leaf: bytes, coins: list[bytes], payout: bytes, unspent: list[bytes]):
+def may(lock: BitcoinLock, leaf: bytes, coins: list[bytes], payout: bytes, unspent: list[bytes]):
     (found,) = lock.acquire([Claim(leaf, tuple(coins), payout)], unspent)
     return found
 

@@ -13,7 +13,7 @@ from keeper.snapshot.competition.award import COMMIT_VIEWS, REVEAL_VIEWS
 from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.decisions import award_decision
 from keeper.snapshot.competition.state import OpenAward
-from keeper.snapshot.competition.task import Target, Task, bond_lock
+from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
 from keeper.snapshot.decisions import Context, Decision
 from tests.support.clearing_world import (
     BOND,
@@ -507,7 +507,7 @@ def test_contracts_of_each_generation_get_the_award_that_they_know(
     network: NetworkSpec, selector: str
 ) -> None:
     """Venues of release 0.1.0 pay their own bonus; later ones are told which."""
-    task = Task(bytes(32), Target(B, ALICE, VENUE, ETH), 1, 5, USD, 7_000, 1, 1)
+    task = LiquidationTask(bytes(32), Target(B, ALICE, VENUE, ETH), 1, 5, USD, 7_000, 1, 1)
     award = OpenAward(task, b"", (K[0],), 1, 1, 1, 2, 3, 4, 5)
     context: Any = SimpleNamespace(network=network, epoch=1)
     context.decide = partial(Context.decide, context)

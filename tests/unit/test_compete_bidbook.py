@@ -4,18 +4,18 @@ from pathlib import Path
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.policy_runtime.auction.bidder import MAX_ROUNDS, Bidder, Reserve, Wish
-from keeper.policy_runtime.auction.store import BidBook
+from keeper.policy_runtime.auction.bidder import MAX_ROUNDS, Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.store import BidStorage
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import Commit
 from keeper.snapshot.competition.state import AwardState, Round
 from p2p.consensus.signing import EcdsaSigner
 
 SIGNER, CONFIG, NETWORK = EcdsaSigner(keccak(b"bidder")), keccak(b"config"), keccak(b"network")
-PLENTY = Reserve(10**24, 0)
+PLENTY = Reservation(10**24, 0)
 
 
-def life(book: BidBook) -> Bidder:
+def life(book: BidStorage) -> Bidder:
     """Return a bidder as a node makes it when it starts."""
     bidder = Bidder(NETWORK, 1, CONFIG, SIGNER.address, Parameters.devnet())
     for vector in book.load(1):
@@ -24,18 +24,18 @@ def life(book: BidBook) -> Bidder:
 
 
 def commit(bidder: Bidder, view: int) -> Commit | None:
-    wish = Wish(keccak(b"subject"), 1_000_000, 10_000_000)
+    wish = DesiredBid(keccak(b"subject"), 1_000_000, 10_000_000)
     return bidder.commit(view, [wish], PLENTY, keccak(b"salt %d" % view), SIGNER.sign)
 
 
 def test_what_was_promised_is_opened_in_the_next_life(tmp_path: Path) -> None:
     store = Store(tmp_path / "keeper.db")
-    bidder = life(BidBook(store))
+    bidder = life(BidStorage(store))
     made = commit(bidder, 7)
     assert made is not None
-    BidBook(store).keep(1, bidder.vectors[7])
+    BidStorage(store).keep(1, bidder.vectors[7])
     store.close()
-    again = life(BidBook(Store(tmp_path / "keeper.db")))
+    again = life(BidStorage(Store(tmp_path / "keeper.db")))
     frozen = Round(7, ((SIGNER.address, made.commitment),))
     (body,), _ = again.follow(8, AwardState(collecting=8, revealing=(frozen,)))
     assert keccak(body) == made.commitment
@@ -45,7 +45,7 @@ def test_what_was_promised_is_opened_in_the_next_life(tmp_path: Path) -> None:
 
 def test_old_rounds_and_epochs_are_forgotten() -> None:
     store = Store(":memory:")
-    book, bidder = BidBook(store), life(BidBook(store))
+    book, bidder = BidStorage(store), life(BidStorage(store))
     for view in range(1, 3 * MAX_ROUNDS):
         assert commit(bidder, view) is not None
         book.keep(1, bidder.vectors[view])
@@ -57,7 +57,7 @@ def test_old_rounds_and_epochs_are_forgotten() -> None:
 
 def test_a_damaged_row_is_no_vector() -> None:
     store = Store(":memory:")
-    book, bidder = BidBook(store), life(BidBook(store))
+    book, bidder = BidStorage(store), life(BidStorage(store))
     assert commit(bidder, 3) is not None
     book.keep(1, bidder.vectors[3])
     with store.durable() as rows:

@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.policy_runtime.auction.bidder import Bidder, Reserve, Wish
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -18,7 +18,7 @@ from keeper.snapshot.competition.bids import (
     verify_commit,
 )
 from keeper.snapshot.competition.state import AwardState, OpenAward, Round
-from keeper.snapshot.competition.task import Target, Task, bond_lock
+from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
 from p2p.consensus.signing import EcdsaSigner
 
 NETWORK, CONFIG = keccak(b"n"), keccak(b"c")
@@ -26,7 +26,7 @@ SIGNER = EcdsaSigner(b"\7" * 32)
 SALT = b"\5" * 32
 PARAMETERS = Parameters.devnet()
 USD = 10**6
-PLENTY = Reserve(10**24, 10**15)
+PLENTY = Reservation(10**24, 10**15)
 
 
 def subject(number: int) -> bytes:
@@ -104,8 +104,8 @@ def bidder() -> Bidder:
     return Bidder(NETWORK, 1, CONFIG, SIGNER.address, PARAMETERS)
 
 
-def wish(number: int, price: int = 10 * USD, capital: int = 0) -> Wish:
-    return Wish(subject(number), price, 1_000 * USD, capital, profit=price)
+def wish(number: int, price: int = 10 * USD, capital: int = 0) -> DesiredBid:
+    return DesiredBid(subject(number), price, 1_000 * USD, capital, profit=price)
 
 
 def test_one_commitment_a_view() -> None:
@@ -121,13 +121,13 @@ def test_one_commitment_a_view() -> None:
 def test_bids_beyond_bond_or_capital_are_left_out() -> None:
     one = bidder()
     lock = bond_lock(1_000 * USD, 10 * USD, PARAMETERS)
-    assert one.commit(3, [wish(1), wish(2)], Reserve(lock - 1, 0), SALT, SIGNER.sign) is None
-    assert one.commit(3, [wish(1), wish(2)], Reserve(lock, 0), SALT, SIGNER.sign) is not None
+    assert one.commit(3, [wish(1), wish(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign) is None
+    assert one.commit(3, [wish(1), wish(2)], Reservation(lock, 0), SALT, SIGNER.sign) is not None
     assert len(one.vectors[3].bids) == 1
-    assert one.reserved() == Reserve(lock, 0)
-    assert one.commit(4, [wish(3)], Reserve(lock, 0), SALT, SIGNER.sign) is None
+    assert one.reserved() == Reservation(lock, 0)
+    assert one.commit(4, [wish(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
     other = bidder()
-    rich = Reserve(lock * 9, 70 * USD)
+    rich = Reservation(lock * 9, 70 * USD)
     wishes = [wish(1, capital=50 * USD), wish(2, capital=50 * USD), wish(3, capital=20 * USD)]
     assert other.commit(3, wishes, rich, SALT, SIGNER.sign) is not None
     assert other.reserved().capital == 70 * USD
@@ -151,10 +151,10 @@ def test_reveal_when_frozen_then_free_or_held() -> None:
     assert [keccak(body) for body in bodies] == [commit.commitment]
     assert won == []
     target = Target(ChainId(1), b"\1" * 32, b"\2" * 20, b"\3" * 32)
-    task = Task(b"t" * 32, target, 3, 1, 1, 1, 1, 1)
+    task = LiquidationTask(b"t" * 32, target, 3, 1, 1, 1, 1, 1)
     held = OpenAward(task, b"l" * 32, (SIGNER.address,), 5, 77, 1, 2, 3, 4, 5)
     _, won = one.follow(5, AwardState(collecting=5, awards=(held,)))
     assert won == [held]
-    assert one.reserved() == Reserve(77, 0)
+    assert one.reserved() == Reservation(77, 0)
     one.follow(6, AwardState(collecting=6))
-    assert one.reserved() == Reserve()
+    assert one.reserved() == Reservation()

@@ -14,7 +14,7 @@ from keeper.common.store import Store
 from keeper.contracts import abi_type, artifact
 from keeper.flows import certified_state
 from keeper.snapshot.archive import Archive
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from tests.support.clearing_world import ETH, NETWORK, UNIT, USD, A, B, World, trader
 
 ALICE = trader(1)
@@ -127,7 +127,7 @@ def test_challenge_says_whether_the_chain_contradicts(
         assert asked == ref
         return ref.hash if true else b"\1" * 32
 
-    def send(_: object, chain: int, secret: bytes, sends: list[Send]) -> list[str]:
+    def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
         sent.append((chain, sends[0].to, sends[0].data[:4]))
         return ["0xabc"]
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice, decode
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.node.epoch.observer import Observer
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
+from keeper.node.epoch.observer import ChainObserver
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
 from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_OPENED
 from keeper.snapshot.competition.award import MAX_REVEALING
 from keeper.snapshot.competition.bids import (
@@ -41,9 +41,9 @@ def commit_frame(signer: EcdsaSigner, view: int) -> bytes:
     return COMMIT + commit.encode()
 
 
-def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> Hearing:
+def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
     """Return what a keeper heard of rounds that all were committed to and opened."""
-    hearing = Hearing(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
+    hearing = BidPool(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
     who = tuple(signers)
     for view in views:
         for signer in who:
@@ -100,7 +100,7 @@ def test_what_a_crowd_bids_leaves_an_observation_of_many_chains_small_enough() -
         for chain in {head.chain for head in heads}
     }
     prices = tuple(SeenPrice(bytes([market]) * 32, 2**40, 2**32) for market in range(20))
-    observer = Observer(
+    observer = ChainObserver(
         SimpleNamespace(),
         committee_of(3),
         EcdsaSigner(seed_of(1)),

@@ -7,7 +7,7 @@ import pytest
 from keeper.common.units import PPM
 from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.standing_bids import MAX_STANDING, standing_tasks
-from keeper.snapshot.competition.task import Task
+from keeper.snapshot.competition.task import LiquidationTask
 from tests.support.clearing_world import ETH, UNIT, USD, A, World, trader
 
 ALICE = trader(1)
@@ -35,7 +35,7 @@ def near_world(traders: int = 1) -> World:
     return world
 
 
-def standing(world: World) -> list[Task]:
+def standing(world: World) -> list[LiquidationTask]:
     one = world.snapshot
     return standing_tasks(
         world.setting.network, world.parameters, one.book.prices, one.legs, one.margins

@@ -15,8 +15,14 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.settings import config, template
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.ledger import Attempt, Moved, Planned, SignedTransaction, TransactionLedger
-from keeper.transactions.request import Intent, Lane, TaskState
+from keeper.transactions.ledger import (
+    Attempt,
+    Planned,
+    SignedTransaction,
+    StateChange,
+    TransactionLedger,
+)
+from keeper.transactions.request import Intent, SenderRole, TaskState
 
 CHAIN = ChainId(7)
 Run = Callable[..., str]
@@ -29,7 +35,7 @@ def key(number: int) -> bytes:
 def plan(number: int) -> Intent:
     why = f"reason {number}"
     return Intent(
-        key(number), CHAIN, Lane.URGENT, bytes(20), b"", BlockNumber(9), Wei(10**15), 0, why
+        key(number), CHAIN, SenderRole.URGENT, bytes(20), b"", BlockNumber(9), Wei(10**15), 0, why
     )
 
 
@@ -55,10 +61,10 @@ def run(tmp_path: Path) -> Run:
     ledger.apply(
         [
             SignedTransaction(key(1), bytes(20), 0, attempt),
-            Moved(key(1), TaskState.SENT),
-            Moved(key(1), TaskState.MINED, receipt=receipt),
-            Moved(key(1), TaskState.FINAL, receipt=receipt),
-            Moved(key(2), TaskState.DROPPED, Reason.OVER_CAP),
+            StateChange(key(1), TaskState.SENT),
+            StateChange(key(1), TaskState.MINED, receipt=receipt),
+            StateChange(key(1), TaskState.FINAL, receipt=receipt),
+            StateChange(key(2), TaskState.DROPPED, Reason.OVER_CAP),
         ],
         1_700_000_001,
     )

@@ -12,13 +12,13 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.transactions.batch_sender import Send
-from keeper.transactions.cli_sender import TOLD_S, Notes, Owner
+from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.cli_sender import TOLD_S, CliSender, Notes
 from keeper.transactions.signer import Signer, call_of, nonce_of
 
 CHAIN = ChainId(7)
 REF = BlockRef(CHAIN, BlockNumber(9), bytes(32))
-APPROVE, DEPOSIT = Send(b"\x01" * 20, b"approve"), Send(b"\x02" * 20, b"deposit")
+APPROVE, DEPOSIT = BatchCall(b"\x01" * 20, b"approve"), BatchCall(b"\x02" * 20, b"deposit")
 
 
 class Ledger:
@@ -83,20 +83,20 @@ def ledger() -> Ledger:
 
 
 @pytest.fixture
-def owner(ledger: Ledger, tmp_path: Path) -> Owner:
+def owner(ledger: Ledger, tmp_path: Path) -> CliSender:
     notes = Notes(tmp_path / "under-way.json")
-    return Owner(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None)
+    return CliSender(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None)
 
 
 async def test_endpoints_that_differ_for_a_moment_end_no_verb(
-    owner: Owner, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.disagree = 3
     assert len(await owner.send([APPROVE, DEPOSIT])) == 2
 
 
 async def test_what_nobody_answered_for_is_not_signed_anew(
-    owner: Owner, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The endpoint took it, and its answer was lost."""
     ledger.arrives = True
@@ -108,7 +108,7 @@ async def test_what_nobody_answered_for_is_not_signed_anew(
 
 
 async def test_after_a_refusal_the_rest_follows_without_a_gap(
-    owner: Owner, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.faults = [None, RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds")]
     with pytest.raises(RemoteFault):
@@ -118,7 +118,7 @@ async def test_after_a_refusal_the_rest_follows_without_a_gap(
 
 
 async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
-    owner: Owner, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
     with pytest.raises(LocalError, match="not mined"):
@@ -132,7 +132,11 @@ async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
 
 @pytest.mark.parametrize(("later_s", "sent"), [(60, 2), (TOLD_S - 1, 2), (TOLD_S, 4)])
 async def test_a_verb_that_was_stopped_is_told_for_an_hour_and_then_sent_anew(
-    owner: Owner, ledger: Ledger, autojump_clock: trio.testing.MockClock, later_s: int, sent: int
+    owner: CliSender,
+    ledger: Ledger,
+    autojump_clock: trio.testing.MockClock,
+    later_s: int,
+    sent: int,
 ) -> None:
     ledger.mines = False
     with trio.move_on_after(5) as stopped:
@@ -148,13 +152,13 @@ async def test_a_verb_that_was_stopped_is_told_for_an_hour_and_then_sent_anew(
 
 
 async def test_an_approval_that_another_command_has_used_is_sent_anew(
-    owner: Owner, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
     with trio.move_on_after(5):
         await owner.send([APPROVE, DEPOSIT])
     ledger.mines = True
-    other = Send(b"\x02" * 20, b"another deposit")
+    other = BatchCall(b"\x02" * 20, b"another deposit")
     ledger.refused = {other.data}
     await owner.send([APPROVE, other])
     assert [call_of(raw)[1] for raw in ledger.pool[2:]] == [APPROVE.data, other.data]

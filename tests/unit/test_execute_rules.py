@@ -17,26 +17,28 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.transactions import fees, lifecycle, modes
 from keeper.transactions.executor import Executor
 from keeper.transactions.fees import FeeOffer, Schedule
-from keeper.transactions.group_commit import Journal
+from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import (
     _TABLES,
     ASKED_S,
     KEPT_S,
     Attempt,
     LedgerTask,
-    Moved,
     Planned,
     SignedTransaction,
+    StateChange,
     TransactionLedger,
 )
 from keeper.transactions.profit import COIN_LOGS, NATIVE, TRANSFER, Price, profit
-from keeper.transactions.request import Intent, Lane, Mode, Status, TaskOutcome, TaskState
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome, TaskState
 from keeper.transactions.signer import Envelope, Signer
 
 CHAIN = ChainId(7)
 GWEI = 10**9
 SENDER = b"\x51" * 20
-INTENT = Intent(b"task", CHAIN, Lane.URGENT, b"\x70" * 20, b"x", BlockNumber(100), Wei(10**17))
+INTENT = Intent(
+    b"task", CHAIN, SenderRole.URGENT, b"\x70" * 20, b"x", BlockNumber(100), Wei(10**17)
+)
 MARKET = Fees(Wei(10 * GWEI), Wei(GWEI))
 RULES = Schedule(patience=3)
 FIRST = Attempt(b"\xa1" * 32, b"raw", FeeOffer(Wei(GWEI), Wei(21 * GWEI)), 50_000, 10)
@@ -116,8 +118,8 @@ def finished(ledger: TransactionLedger, number: int, at: int, deadline: int) -> 
         [
             Planned(replace(INTENT, key=key, deadline=BlockNumber(deadline))),
             SignedTransaction(key, SENDER, number, done),
-            Moved(key, TaskState.MINED, receipt=seen),
-            Moved(key, TaskState.FINAL, receipt=seen),
+            StateChange(key, TaskState.MINED, receipt=seen),
+            StateChange(key, TaskState.FINAL, receipt=seen),
         ],
         at,
     )
@@ -196,7 +198,7 @@ def test_looking_at_a_task_is_asking_for_it() -> None:
         hourly(ledger, 0, 1)
         key, stories = (0).to_bytes(4, "big"), []
         for later in (ASKED_S - 1, ASKED_S, ASKED_S + 1):
-            journal = Journal(ledger, lambda later=later: NOW + later)  # type: ignore[misc]
+            journal = GroupCommit(ledger, lambda later=later: NOW + later)  # type: ignore[misc]
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(journal.run)
                 assert await journal.look(key) is not None
@@ -232,25 +234,25 @@ def decided(of: LedgerTask, **changes: object) -> lifecycle.Action:
 
 def test_receipts_move_a_task_forward() -> None:
     assert decided(task(), receipt=receipt()) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.MINED, receipt=receipt())
+        StateChange(INTENT.key, TaskState.MINED, receipt=receipt())
     )
     assert decided(task(TaskState.MINED), receipt=receipt()) == lifecycle.Wait()
     assert decided(task(TaskState.MINED), receipt=receipt(), final=12) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.FINAL, receipt=receipt())
+        StateChange(INTENT.key, TaskState.FINAL, receipt=receipt())
     )
     bad = receipt(ok=False)
     assert decided(task(), receipt=bad) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.MINED, Reason.REVERTED, receipt=bad)
+        StateChange(INTENT.key, TaskState.MINED, Reason.REVERTED, receipt=bad)
     )
     moved = receipt(fork=1)
     assert decided(task(TaskState.MINED), receipt=moved, final=12) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.MINED, receipt=moved)
+        StateChange(INTENT.key, TaskState.MINED, receipt=moved)
     ), "another block is recorded before it may be final"
 
 
 def test_a_vanished_receipt_is_a_reorg() -> None:
     assert decided(task(TaskState.MINED)) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.SENT, detail="its block was retracted")
+        StateChange(INTENT.key, TaskState.SENT, detail="its block was retracted")
     )
 
 
@@ -261,7 +263,7 @@ def test_unknown_is_not_failed() -> None:
     assert decided(task(), nonce=6) == lifecycle.Wait(), "mined by whom is not known yet"
     assert decided(task(), nonce=6, nonce_final=5) == lifecycle.Wait()
     assert decided(task(), nonce=6, nonce_final=6) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN)
+        StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN)
     )
 
 
@@ -303,16 +305,16 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
     )
     done = receipt(cancel, 101)
     assert decided(cancelled, receipt=done) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.MINED, Reason.PAST_DEADLINE, "cancelled", done)
+        StateChange(INTENT.key, TaskState.MINED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     mined = task(TaskState.MINED, (FIRST, cancel))
     assert decided(mined, receipt=done) == lifecycle.Wait()
     assert decided(mined, receipt=done, final=101) == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.SUPERSEDED, Reason.PAST_DEADLINE, "cancelled", done)
+        StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     late = decided(cancelled, receipt=receipt(FIRST, 101))
     assert late == lifecycle.WriteDown(
-        Moved(INTENT.key, TaskState.MINED, receipt=receipt(FIRST, 101))
+        StateChange(INTENT.key, TaskState.MINED, receipt=receipt(FIRST, 101))
     )
 
 
@@ -338,11 +340,11 @@ def sign(nonce: int = 5, attempt: Attempt = FIRST, key: bytes = INTENT.key) -> S
 def test_every_arrow_that_is_not_drawn_raises() -> None:
     mined = receipt()
     moves = {
-        TaskState.SENT: Moved(INTENT.key, TaskState.SENT),
-        TaskState.MINED: Moved(INTENT.key, TaskState.MINED, receipt=mined),
-        TaskState.FINAL: Moved(INTENT.key, TaskState.FINAL, receipt=mined),
-        TaskState.DROPPED: Moved(INTENT.key, TaskState.DROPPED, Reason.OVER_CAP),
-        TaskState.SUPERSEDED: Moved(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN),
+        TaskState.SENT: StateChange(INTENT.key, TaskState.SENT),
+        TaskState.MINED: StateChange(INTENT.key, TaskState.MINED, receipt=mined),
+        TaskState.FINAL: StateChange(INTENT.key, TaskState.FINAL, receipt=mined),
+        TaskState.DROPPED: StateChange(INTENT.key, TaskState.DROPPED, Reason.OVER_CAP),
+        TaskState.SUPERSEDED: StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN),
     }
     reach: dict[TaskState, list[object]] = {
         TaskState.PLANNED: [],
@@ -386,13 +388,13 @@ def test_a_nonce_has_one_task_and_a_task_one_nonce() -> None:
         ledger.apply([sign(5, second, b"other")], 0)
     assert ledger.next_nonce(CHAIN, SENDER) == 6
     ledger.apply([sign(6, second, b"other")], 0)
-    assert [each.nonce for each in ledger.open_tasks(CHAIN, Lane.URGENT)] == [5, 6]
+    assert [each.nonce for each in ledger.open_tasks(CHAIN, SenderRole.URGENT)] == [5, 6]
 
 
 def test_a_refused_change_takes_the_whole_batch_back() -> None:
     ledger = fresh()
     with pytest.raises(LocalError):
-        ledger.apply([Planned(INTENT), Moved(INTENT.key, TaskState.SENT)], 0)
+        ledger.apply([Planned(INTENT), StateChange(INTENT.key, TaskState.SENT)], 0)
     assert ledger.task(INTENT.key) is None
 
 
@@ -422,18 +424,18 @@ def never() -> bytes:
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
 def test_only_live_reads_keys(mode: Mode) -> None:
-    equipment = modes.equip(mode, {(CHAIN, Lane.URGENT): never})
+    equipment = modes.equip(mode, {(CHAIN, SenderRole.URGENT): never})
     assert not equipment.sends
     assert equipment.accepts == (mode is not Mode.OFF)
     assert equipment.rehearses == (mode is Mode.DRY)
 
 
 def test_live_needs_a_key_per_lane() -> None:
-    keys = {(CHAIN, lane): (lambda n=n: bytes([n]) * 32) for n, lane in enumerate(Lane, 1)}
+    keys = {(CHAIN, lane): (lambda n=n: bytes([n]) * 32) for n, lane in enumerate(SenderRole, 1)}
     assert modes.equip(Mode.LIVE, keys).sends
     with pytest.raises(ConfigError, match="share an account"):
-        modes.equip(Mode.LIVE, {(CHAIN, lane): (lambda: b"\1" * 32) for lane in Lane})
-    twice = {(ChainId(n), Lane.URGENT): (lambda: b"\1" * 32) for n in (1, 2)}
+        modes.equip(Mode.LIVE, {(CHAIN, lane): (lambda: b"\1" * 32) for lane in SenderRole})
+    twice = {(ChainId(n), SenderRole.URGENT): (lambda: b"\1" * 32) for n in (1, 2)}
     assert modes.equip(Mode.LIVE, twice).sends, "the same account on two chains is fine"
     with pytest.raises(ConfigError, match="needs a key"):
         modes.equip(Mode.LIVE, {})
@@ -509,7 +511,7 @@ def test_a_transaction_is_signed_as_others_sign_it(
 
 
 async def test_whoever_may_go_less_far_sends_nothing() -> None:
-    place = (CHAIN, Lane.URGENT)
+    place = (CHAIN, SenderRole.URGENT)
     keys = {place: lambda: b"\x07" * 32}
     own = Executor(TransactionLedger(Store(":memory:")), {CHAIN: cast(Any, None)}, Mode.LIVE, keys)
     lower = own.up_to(Mode.SHADOW)

@@ -11,12 +11,12 @@ from keeper.cli.main import app as every
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.guard.backtest import Case, replay
-from keeper.guard.decision import USD, Way, Wish
+from keeper.guard.decision import USD, GuardSettings, RescueMethod
 from policies.api import MarketView, Price
 from policies.data.sources import prices_in
 from policies.records.format import RecordWriter, Viewed
 
-WISH = Wish(PPM, 1_500_000, 10_000 * USD)
+WISH = GuardSettings(PPM, 1_500_000, 10_000 * USD)
 CASE = Case(1_050_000, 20_000 * USD, 0, (5,), order=False)
 HOUR_S = 3_600
 
@@ -43,11 +43,11 @@ def test_a_guard_without_funds_saves_nobody(here: int, lost: int) -> None:
 
 
 def test_what_may_be_spent_in_a_day_may_be_spent_again_the_next() -> None:
-    little = Wish(PPM, 1_500_000, 200 * USD)
+    little = GuardSettings(PPM, 1_500_000, 200 * USD)
     low = [(0, 2_000 * 10**8), *((HOUR_S * at, 1_930 * 10**8) for at in range(1, 30))]
     for hours, spent in ((20, 200), (30, 400)):
         ended = replay([CASE], little, low[:hours])
-        assert ended.moved[Way.REPAY].amount == spent * USD
+        assert ended.moved[RescueMethod.REPAY].amount == spent * USD
 
 
 def test_a_nodes_record_has_prices_too(tmp_path: Path) -> None:

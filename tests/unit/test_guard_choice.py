@@ -10,27 +10,51 @@ from keeper.chain.port import BlockRef, Call, Simulation
 from keeper.common.abi import calldata, word
 from keeper.common.units import PPM, BlockNumber, ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.decision import USD, Going, Means, Way, begin_of, begins_at, decide
+from keeper.guard.decision import (
+    USD,
+    FundingSource,
+    PendingActions,
+    RescueMethod,
+    begin_of,
+    begins_at,
+    decide,
+)
 from keeper.guard.position import (
     NO_DEBT,
-    Part,
     Position,
+    TokenPosition,
     after_fall,
     after_repaying,
     to_repay,
     to_unwind,
 )
-from keeper.guard.volatility import CRASH_PPM, TIMES, Pace, health_path, pace_of, position_pace
-from keeper.venues.aave_v3.calls import Market as Pool
+from keeper.guard.volatility import (
+    CRASH_PPM,
+    TIMES,
+    Volatility,
+    health_path,
+    pace_of,
+    position_pace,
+)
+from keeper.venues.aave_v3.calls import AaveDeployment
 from tests.support.guard_world import WISH
 
 USDC, WETH, STAKED = b"\x01" * 20, b"\x02" * 20, b"\x07" * 20
 DEBT = 10_000 * USD
-HERE = Means(Way.REPAY, "funds here", USDC, 5_000 * USD, 2, USD)
-THERE = Means(Way.BRING, "funds there", USDC, 50_000 * USD, 20, 2 * USD, 1_000)
-SLOW = Means(Way.BRING, "the slow lane", USDC, 50_000 * USD, 900, USD)
-SELL = Means(
-    Way.UNWIND, "its own WETH", USDC, DEBT, 2, 2 * USD, 3_500, 830_000, 1_050_000, 1_200_000
+HERE = FundingSource(RescueMethod.REPAY, "funds here", USDC, 5_000 * USD, 2, USD)
+THERE = FundingSource(RescueMethod.BRING, "funds there", USDC, 50_000 * USD, 20, 2 * USD, 1_000)
+SLOW = FundingSource(RescueMethod.BRING, "the slow lane", USDC, 50_000 * USD, 900, USD)
+SELL = FundingSource(
+    RescueMethod.UNWIND,
+    "its own WETH",
+    USDC,
+    DEBT,
+    2,
+    2 * USD,
+    3_500,
+    830_000,
+    1_050_000,
+    1_200_000,
 )
 
 
@@ -38,51 +62,94 @@ def at(health_ppm: int) -> Position:
     """Return a position of 10,000 dollars of debt."""
     value = DEBT * health_ppm // 830_000
     return Position(
-        b"\x03" * 20, BlockRef(ChainId(1), BlockNumber(1), b""), health_ppm,
-        (Part(USDC, "USDC", 6, DEBT, 10**8),), (Part(WETH, "WETH", 6, value, 10**8, 830_000),),
-    )  # fmt: skip
+        b"\x03" * 20,
+        BlockRef(ChainId(1), BlockNumber(1), b""),
+        health_ppm,
+        (TokenPosition(USDC, "USDC", 6, DEBT, 10**8),),
+        (TokenPosition(WETH, "WETH", 6, value, 10**8, 830_000),),
+    )
 
 
 @pytest.mark.parametrize(
     ("health", "means", "going", "way", "why"),
     [
-        (1_300_000, [HERE, THERE], Going(), None, "begins at 1.250"),
-        (1_200_000, [HERE, THERE], Going(), Way.REPAY, "funds here repays $2,500"),
-        (1_200_000, [THERE, SLOW], Going(), Way.BRING, "the slow lane"),  # cheaper, and in time
-        (1_050_000, [THERE, SLOW], Going(), Way.BRING, "funds there"),  # the slow one is too slow
-        (1_200_000, [THERE], Going(coming=2_500 * USD), None, "are enough"),
-        (1_150_000, [THERE], Going(coming=1_000 * USD), None, "on their way"),
-        (1_200_000, [HERE], Going(coming=5_000 * USD), None, "are enough"),
-        (1_015_000, [HERE], Going(coming=5_000 * USD), Way.REPAY, "funds here repays $3,656"),
-        (1_200_000, [HERE], Going(acting=True), None, "under way"),
-        (1_200_000, [HERE], Going(spent=WISH.most), None, "may be spent"),
-        (1_200_000, [SELL], Going(), None, "sold only below"),
-        (1_015_000, [THERE, SELL], Going(), Way.UNWIND, "its own WETH"),
-        (1_015_000, [HERE, SELL], Going(), Way.REPAY, "funds here"),
-        (1_020_000, [THERE, SELL], Going(coming=5_000 * USD), Way.UNWIND, "its own WETH"),
-        (1_200_000, [replace(HERE, fixed=600 * USD)], Going(), None, "more than a liquidation"),
-        (1_200_000, [], Going(), None, "no funds"),
-        (NO_DEBT, [HERE], Going(), None, "owes nothing"),
+        (1_300_000, [HERE, THERE], PendingActions(), None, "begins at 1.250"),
+        (
+            1_200_000,
+            [HERE, THERE],
+            PendingActions(),
+            RescueMethod.REPAY,
+            "funds here repays $2,500",
+        ),
+        (
+            1_200_000,
+            [THERE, SLOW],
+            PendingActions(),
+            RescueMethod.BRING,
+            "the slow lane",
+        ),  # cheaper, and in time
+        (
+            1_050_000,
+            [THERE, SLOW],
+            PendingActions(),
+            RescueMethod.BRING,
+            "funds there",
+        ),  # the slow one is too slow
+        (1_200_000, [THERE], PendingActions(coming=2_500 * USD), None, "are enough"),
+        (1_150_000, [THERE], PendingActions(coming=1_000 * USD), None, "on their way"),
+        (1_200_000, [HERE], PendingActions(coming=5_000 * USD), None, "are enough"),
+        (
+            1_015_000,
+            [HERE],
+            PendingActions(coming=5_000 * USD),
+            RescueMethod.REPAY,
+            "funds here repays $3,656",
+        ),
+        (1_200_000, [HERE], PendingActions(acting=True), None, "under way"),
+        (1_200_000, [HERE], PendingActions(spent=WISH.most), None, "may be spent"),
+        (1_200_000, [SELL], PendingActions(), None, "sold only below"),
+        (1_015_000, [THERE, SELL], PendingActions(), RescueMethod.UNWIND, "its own WETH"),
+        (1_015_000, [HERE, SELL], PendingActions(), RescueMethod.REPAY, "funds here"),
+        (
+            1_020_000,
+            [THERE, SELL],
+            PendingActions(coming=5_000 * USD),
+            RescueMethod.UNWIND,
+            "its own WETH",
+        ),
+        (
+            1_200_000,
+            [replace(HERE, fixed=600 * USD)],
+            PendingActions(),
+            None,
+            "more than a liquidation",
+        ),
+        (1_200_000, [], PendingActions(), None, "no funds"),
+        (NO_DEBT, [HERE], PendingActions(), None, "owes nothing"),
     ],
 )
 def test_the_cheapest_means_in_time(
-    health: int, means: list[Means], going: Going, way: Way | None, why: str
+    health: int,
+    means: list[FundingSource],
+    going: PendingActions,
+    way: RescueMethod | None,
+    why: str,
 ) -> None:
-    choice = decide(WISH, at(health), Pace(), means, going)
+    choice = decide(WISH, at(health), Volatility(), means, going)
     assert (choice.means and choice.means.way) == way, choice.why
     assert why in choice.why
 
 
 def test_it_begins_at_what_the_slowest_needed_means_asks_for() -> None:
     free, position = replace(WISH, floor_ppm=PPM), at(2_000_000)
-    quick, slow = (begin_of(free, position, Pace(), [one]) for one in (THERE, SLOW))
+    quick, slow = (begin_of(free, position, Volatility(), [one]) for one in (THERE, SLOW))
     assert 1_030_000 < quick < 1_050_000 < slow < 1_100_000
-    assert begin_of(free, position, Pace(), [HERE, SLOW]) in (quick, slow)
+    assert begin_of(free, position, Volatility(), [HERE, SLOW]) in (quick, slow)
     much = replace(HERE, most=DEBT)
-    assert begin_of(free, position, Pace(), [much, SLOW]) == begins_at(Pace(), 2)
-    assert begin_of(free, position, Pace(), [THERE, replace(SLOW, most=0)]) == quick
+    assert begin_of(free, position, Volatility(), [much, SLOW]) == begins_at(Volatility(), 2)
+    assert begin_of(free, position, Volatility(), [THERE, replace(SLOW, most=0)]) == quick
     low = replace(free, target_ppm=1_010_000)
-    rescue = decide(low, at(slow - 1000), Pace(), [SLOW], Going())
+    rescue = decide(low, at(slow - 1000), Volatility(), [SLOW], PendingActions())
     assert rescue.amount > 0, "a target below where it begins still leads out of danger"
 
 
@@ -99,7 +166,7 @@ def test_repaying_and_unwinding_lead_to_the_target() -> None:
 def test_a_pace_is_learnt_from_the_past() -> None:
     calm = pace_of([(60 * n, 10**9 + 10**4 * (n % 2)) for n in range(1440)])
     wild = pace_of([(60 * n, 10**9 + 10**7 * (n % 5)) for n in range(1440)])
-    unknown = Pace()
+    unknown = Volatility()
     for place, seconds in enumerate(TIMES.bucket_s):
         assert calm.fall(seconds) <= unknown.fall(seconds) <= wild.fall(seconds)
         assert unknown.fall(seconds) > CRASH_PPM[place]
@@ -111,8 +178,8 @@ def test_a_pace_is_learnt_from_the_past() -> None:
 def test_the_past_is_that_of_the_whole_position() -> None:
     """Two forms of ether hardly move against each other, whatever ether costs."""
     prices = [(60 * n, 10**9 + 10**8 * (n % 7)) for n in range(1440)]
-    owed = Part(USDC, "wstETH", 18, 10**18, 10**9)
-    held = Part(WETH, "WETH", 18, 2 * 10**18, 10**9, 900_000)
+    owed = TokenPosition(USDC, "wstETH", 18, 10**18, 10**9)
+    held = TokenPosition(WETH, "WETH", 18, 2 * 10**18, 10**9, 900_000)
     position = replace(at(1_800_000), debts=(owed,), collaterals=(held,))
     both = pace_of(health_path(position, {USDC: prices, WETH: prices}))
     one = pace_of(health_path(position, {WETH: prices}))
@@ -126,8 +193,8 @@ def test_a_part_whose_past_nobody_tells_may_be_lively() -> None:
     position = at(1_100_000)
     quiet = position_pace(position, {USDC: calm, WETH: calm})
     unknown = position_pace(position, {USDC: calm})
-    assert unknown.fall(15) == Pace().fall(15) > 5 * quiet.fall(15)
-    speck = Part(STAKED, "SPECK", 6, USD, 10**8, 800_000)
+    assert unknown.fall(15) == Volatility().fall(15) > 5 * quiet.fall(15)
+    speck = TokenPosition(STAKED, "SPECK", 6, USD, 10**8, 800_000)
     given = replace(position, collaterals=(*position.collaterals, speck))
     assert position_pace(given, {USDC: calm, WETH: calm}).fall(15) == quiet.fall(15)
 
@@ -170,7 +237,7 @@ class Feeds:
 
 async def test_past_prices_are_those_of_the_feed() -> None:
     chain: Any = Feeds()
-    pool = Pool(ChainId(1), b"\x04" * 20, b"\x05" * 20, b"\x06" * 20)
+    pool = AaveDeployment(ChainId(1), b"\x04" * 20, b"\x05" * 20, b"\x06" * 20)
     market = AaveMarket(chain, pool, (), b"WETH")
     past = await market.past([USDC, WETH, STAKED], BlockRef(ChainId(1), BlockNumber(1), b""))
     rounds = (60, 1), (120, 2), (180, 3), (240, 4)

@@ -10,7 +10,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, Market
+from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, AaveDeployment
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1), bytes(32))
@@ -76,7 +76,7 @@ class Chain:
 )
 async def test_a_debt_that_the_pool_takes_nothing_of(bits: int, grace_s: int, shut: str) -> None:
     chain: Any = Chain(bits, grace_s)
-    market = AaveMarket(chain, Market(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
+    market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
     found = await market.position(OWNER, AT, NOW_S)
     assert found.health_ppm == 1_100_000
     (debt,), (held,) = found.debts, found.collaterals

@@ -9,16 +9,18 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.port import BlockRef, Call, Header, Simulation
 from keeper.common.abi import calldata
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.guard.decision import USD, Wish
-from keeper.guard.funding import Costs, GuardPurse
-from keeper.guard.position import Part, Position
-from keeper.guard.rescue import Ward
+from keeper.guard.decision import USD, GuardSettings
+from keeper.guard.funding import GasPrices, GuardFunding
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import GuardedAccount
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1_000), bytes(32))
 POOL, USDC, ME, OWNER = (bytes([one]) * 20 for one in range(1, 5))
-POSITION = Position(OWNER, AT, 1_100_000, (Part(USDC, "USDC", 6, 10_000 * USD, 10**8),), ())
-WARD = Ward(OWNER, "aave", Wish(1_250_000, 1_600_000, 10**12))
+POSITION = Position(
+    OWNER, AT, 1_100_000, (TokenPosition(USDC, "USDC", 6, 10_000 * USD, 10**8),), ()
+)
+WARD = GuardedAccount(OWNER, "aave", GuardSettings(1_250_000, 1_600_000, 10**12))
 
 
 @dataclass
@@ -77,8 +79,8 @@ async def test_an_approval_is_for_all_that_is_about_to_go_there(
     chain: Any = Chain(allowed * USD, old)
     market: Any = Market(chain)
     others = {(CHAIN, USDC): promised * USD} if promised else {}
-    purse = GuardPurse({CHAIN: chain}, (), ME)
-    (ready,) = await purse.means(WARD, POSITION, market, None, b"", Costs({}, {}), others)
+    purse = GuardFunding({CHAIN: chain}, (), ME)
+    (ready,) = await purse.means(WARD, POSITION, market, None, b"", GasPrices({}, {}), others)
     *approvals, last = await ready.sends(100 * USD)
     assert last.data == b"repay"
     assert [int.from_bytes(one.data[-32:], "big") // USD for one in approvals] == steps
@@ -91,8 +93,8 @@ async def test_a_rescue_takes_as_long_as_the_blocks_of_its_chain(
     """On Ethereum a price can fall for two blocks until a repayment works."""
     chain: Any = Chain(0, block_ms=block_ms)
     market: Any = Market(chain)
-    purse = GuardPurse({CHAIN: chain}, (), ME)
-    (ready,) = await purse.means(WARD, POSITION, market, None, b"", Costs({}, {}), {})
+    purse = GuardFunding({CHAIN: chain}, (), ME)
+    (ready,) = await purse.means(WARD, POSITION, market, None, b"", GasPrices({}, {}), {})
     assert ready.means.seconds == seconds
 
 
@@ -101,15 +103,15 @@ async def test_a_debt_that_the_venue_takes_nothing_of_is_left_alone() -> None:
     (debt,) = POSITION.debts
     paused = replace(debt, symbol="USDT", token=POOL, shut="is paused")
     chain: Any = Chain(0)
-    purse, market = GuardPurse({CHAIN: chain}, (), ME), Market(chain)
+    purse, market = GuardFunding({CHAIN: chain}, (), ME), Market(chain)
     both = replace(POSITION, debts=(paused, debt))
-    ready = await purse.means(WARD, both, market, None, b"", Costs({}, {}), {})  # type: ignore[arg-type]  # a small market
+    ready = await purse.means(WARD, both, market, None, b"", GasPrices({}, {}), {})  # type: ignore[arg-type]  # a small market
     assert [one.means.rests for one in ready] == ["USDT is paused at the venue", ""]
 
 
 def test_a_coin_without_a_price_is_the_dearest() -> None:
-    costs = Costs({}, {ChainId(1): 3_000 * 10**8, ChainId(137): 20_000_000, ChainId(5): 0})
+    costs = GasPrices({}, {ChainId(1): 3_000 * 10**8, ChainId(137): 20_000_000, ChainId(5): 0})
     assert costs.wei(ChainId(137), 300 * USD) == 1_500 * 10**18
     assert costs.wei(ChainId(1), 300 * USD) == costs.wei(ChainId(5), 300 * USD) == 10**17
     assert costs.coin(ChainId(5), 10**17) == 300 * USD
-    assert Costs({}, {}).wei(ChainId(1), 300 * USD) == 10**17
+    assert GasPrices({}, {}).wei(ChainId(1), 300 * USD) == 10**17

@@ -7,7 +7,7 @@ import pytest
 from keeper.bridges.port import BridgeCall, Crossing, Stage
 from keeper.chain.port import BlockRef
 from keeper.common.units import BlockNumber, ChainId
-from keeper.guard.decision import USD, Going, Way
+from keeper.guard.decision import USD, PendingActions, RescueMethod
 from keeper.guard.rescue import (
     OpenRescue,
     Rescue,
@@ -20,23 +20,27 @@ from keeper.guard.rescue import (
     took_s,
 )
 from keeper.transactions.ledger import LedgerTask
-from keeper.transactions.request import Intent, Lane, Status, TaskOutcome
+from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome
 from keeper.transactions.request import TaskState as TaskState
 
 HERE, THERE = ChainId(1), ChainId(2)
 USDC = b"\x01" * 20
 REPAY = Rescue(
-    b"r" * 32, b"w", Way.REPAY, 100 * USD, 1_200_000, "", 1000, 2,
+    b"r" * 32, b"w", RescueMethod.REPAY, 100 * USD, 1_200_000, "", 1000, 2,
     (BridgeCall(HERE, USDC, b""), BridgeCall(HERE, USDC, b"")), token=USDC,
 )  # fmt: skip
 LANE = Crossing(THERE, HERE, USDC)
 BRING = replace(
-    REPAY, id=b"b" * 32, way=Way.BRING, sends=(BridgeCall(THERE, USDC, b""),), crossing=LANE
+    REPAY,
+    id=b"b" * 32,
+    way=RescueMethod.BRING,
+    sends=(BridgeCall(THERE, USDC, b""),),
+    crossing=LANE,
 )
 
 
 def task(state: TaskState, *, ok: bool = True, block: int = 5) -> LedgerTask:
-    intent = Intent(b"k", HERE, Lane.URGENT, USDC, b"", BlockNumber(9), 0)  # type: ignore[arg-type]
+    intent = Intent(b"k", HERE, SenderRole.URGENT, USDC, b"", BlockNumber(9), 0)  # type: ignore[arg-type]
     done = state in (TaskState.MINED, TaskState.FINAL) and ok
     status = Status.SUCCEEDED if done else Status.REVERTED
     outcome = TaskOutcome(b"k", status, None, b"t", block, b"in it")
@@ -82,16 +86,20 @@ def test_where_a_rescue_is(
 def test_what_is_under_way_and_what_was_spent() -> None:
     both = [REPAY, BRING]
     moving = {REPAY.id: OpenRescue.SENDING, BRING.id: OpenRescue.COMING}
-    assert going(both, moving, 1001) == Going(True, 100 * USD, 200 * USD)
+    assert going(both, moving, 1001) == PendingActions(True, 100 * USD, 200 * USD)
     there = dict.fromkeys(moving, OpenRescue.THERE)
-    assert going(both, there, 1001) == Going(False, 0, 100 * USD), "counted when it repays"
-    assert going([BRING], moving, 1010) == Going(False, 0, 100 * USD), "late: not reckoned with"
+    assert going(both, there, 1001) == PendingActions(False, 0, 100 * USD), "counted when it repays"
+    assert going([BRING], moving, 1010) == PendingActions(False, 0, 100 * USD), (
+        "late: not reckoned with"
+    )
     assert stuck([BRING], moving, 1010) == {BRING.bridge}
     assert stuck([BRING], moving, 1001) == frozenset()
     assert going(both, there, 1000 + 86_400).spent == 0
     back = {BRING.id: OpenRescue.BACK}
     at_once = replace(BRING, works=True)
-    assert going([BRING], back, 1001) == going([at_once], back, 1001) == Going(), "not spent"
+    assert going([BRING], back, 1001) == going([at_once], back, 1001) == PendingActions(), (
+        "not spent"
+    )
     assert stuck([BRING], back, 1001) == {BRING.bridge}
     assert promised(both, {REPAY.id: OpenRescue.SENDING}, 1299) == {
         (HERE, USDC): 101 * USD, (THERE, USDC): 101 * USD,
@@ -108,7 +116,11 @@ def test_a_lane_takes_what_it_took() -> None:
 
 def test_what_failed_is_tried_ever_more_seldom() -> None:
     failed = replace(REPAY, state=RescueState.FAILED, ended_s=1000)
-    assert "again in 2 s" in resting([failed], Way.REPAY, 1000)
-    assert resting([failed], Way.REPAY, 1002) == resting([failed], Way.UNWIND, 1000) == ""
-    assert "again in 8 s" in resting([failed] * 3, Way.REPAY, 1000)
-    assert resting([failed, replace(REPAY, state=RescueState.DONE)], Way.REPAY, 1000) == ""
+    assert "again in 2 s" in resting([failed], RescueMethod.REPAY, 1000)
+    assert (
+        resting([failed], RescueMethod.REPAY, 1002)
+        == resting([failed], RescueMethod.UNWIND, 1000)
+        == ""
+    )
+    assert "again in 8 s" in resting([failed] * 3, RescueMethod.REPAY, 1000)
+    assert resting([failed, replace(REPAY, state=RescueState.DONE)], RescueMethod.REPAY, 1000) == ""

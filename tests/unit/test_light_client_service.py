@@ -7,7 +7,7 @@ from keeper.chain.finality import Anchored
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.service import LightClientService, UpdateSource
 from keeper.chain.light_client.ssz import Bootstrap, Update
-from keeper.chain.light_client.trust import TrustBook, TrustedState
+from keeper.chain.light_client.trust import TrustedState, TrustStore
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
@@ -26,7 +26,7 @@ def _service(
     store: Store | None = None,
 ) -> LightClientService:
     trusted, spec = root or world.final().root, world.beacon.spec
-    book = TrustBook(store or Store(":memory:"), CHAIN, spec, trusted)
+    book = TrustStore(store or Store(":memory:"), CHAIN, spec, trusted)
     return LightClientService(
         CHAIN, source or world, spec, trusted, lambda: world.now, book, stall_slots=stall_slots
     )
@@ -225,7 +225,7 @@ async def test_a_row_that_somebody_changed_is_no_trust(world: World, column: str
 async def test_only_what_is_worth_it_is_written(world: World) -> None:
     writes = 0
 
-    class Counting(TrustBook):
+    class Counting(TrustStore):
         def keep(self, state: TrustedState) -> None:
             nonlocal writes
             writes += 1

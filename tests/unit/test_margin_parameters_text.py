@@ -16,7 +16,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.settings.parameters import Parameters, VenueParameters
 from keeper.settings.parameters.json_format import differences, parse, plain
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from tests.support.clearing_world import GENESIS_MS, NETWORK, A, B, World, address
 
 BASE = Parameters.devnet([A, B])
@@ -125,9 +125,9 @@ def test_show_tells_what_is_in_force_and_what_is_proposed(net: World) -> None:
 def test_propose_sends_only_what_keepers_would_take(
     net: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sent: list[tuple[int, list[Send]]] = []
+    sent: list[tuple[int, list[BatchCall]]] = []
 
-    def send(settings: Any, chain: int, secret: bytes, sends: list[Send]) -> list[str]:
+    def send(settings: Any, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
         sent.append((chain, sends))
         return ["0x01"]
 

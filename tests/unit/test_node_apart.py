@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from keeper.node.epoch.derivation_thread import HELD, Apart
+from keeper.node.epoch.derivation_thread import HELD, DerivationThread
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.derive import Lacking
@@ -46,7 +46,7 @@ async def with_apart(
     play: Callable[[SnapshotApplication, Callable[[], Awaitable[None]]], Awaitable[None]],
 ) -> set[int]:
     """Run a play with an application and a way to wait until something is derived."""
-    apart, rule = Apart(), Threads()
+    apart, rule = DerivationThread(), Threads()
     made, done = trio.open_memory_channel[None](9)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(apart.run, lambda: made.send(None))
@@ -110,7 +110,7 @@ async def test_a_block_that_is_missing_is_waited_for_without_asking_again_and_ag
 
 
 async def test_the_newest_question_comes_first_and_the_oldest_are_forgotten() -> None:
-    apart, order = Apart(), list[int]()
+    apart, order = DerivationThread(), list[int]()
 
     def work(number: int) -> Lacking:
         order.append(number)

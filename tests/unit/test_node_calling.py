@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from keeper.common.store import Store
-from keeper.node.epoch.next_committee import Calling
+from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.settings.keys import Keys
 from keeper.snapshot.rotation import NAME, Rotation
 from keeper.snapshot.state import EMPTY_BOOK
@@ -25,7 +25,7 @@ MINE = Keys(b"\1" * 32, b"\2" * 32)
 def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, own: bool) -> None:
     """Its ceremony could not begin: the others wait for the node that is named."""
     parts = SimpleNamespace(keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None))
-    calling = Calling(cast(Any, parts), tmp_path, lambda: "", SAFE)
+    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", SAFE)
     named = MINE.peer_id if own else peer_id_of(b"\3" * 32)
     others = [Member(bytes([one]) * 20, peer_id_of(bytes([one]) * 32)) for one in range(4, 7)]
     members = (Member(MINE.address, named), *others)
@@ -44,7 +44,7 @@ def test_who_is_called_is_known_after_a_restart_whatever_peers_their_bonds_name_
     )
     state = Rotation(1, 0, called=tuple(members), begins=9)
     book = replace(EMPTY_BOOK, rules={NAME: state.encode()})
-    calling = Calling(cast(Any, parts), tmp_path, lambda: "", SAFE)
+    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", SAFE)
     calling.on_final(cast(Any, SimpleNamespace(book=book, header=SimpleNamespace(tick=1))))
     called = state.next_committee(SPEC)
     assert Journal(store).committee(called.config) == called

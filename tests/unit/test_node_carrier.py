@@ -14,8 +14,8 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts.calls import bring
 from keeper.node.duties import authorization as warrants
-from keeper.node.duties.authorization import Warrants
-from keeper.node.duties.relayer import AT_ONCE, Carrier
+from keeper.node.duties.authorization import Authorizations
+from keeper.node.duties.relayer import AT_ONCE, DecisionRelayer
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, genesis
@@ -79,9 +79,9 @@ def world(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
     return archive, snapshots
 
 
-def carrier(archive: Archive, chain: Any) -> Carrier:
-    warrants = Warrants(SPEC, archive, MemoryLog(), {}, chain)
-    return Carrier(SPEC, warrants, chain, 0, 1, Metrics(), trio.current_time)
+def carrier(archive: Archive, chain: Any) -> DecisionRelayer:
+    warrants = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
+    return DecisionRelayer(SPEC, warrants, chain, 0, 1, Metrics(), trio.current_time)
 
 
 async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: object) -> None:
@@ -145,8 +145,8 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
 
     chain: Any = Reverting()
     watchers: Any = {CHAIN: SimpleNamespace(index=SimpleNamespace(newest=Mock()))}
-    words = Warrants(spec, archive, MemoryLog(), watchers, chain)
-    mine = Carrier(spec, words, chain, 0, 1, Metrics(), trio.current_time)
+    words = Authorizations(spec, archive, MemoryLog(), watchers, chain)
+    mine = DecisionRelayer(spec, words, chain, 0, 1, Metrics(), trio.current_time)
     mine.on_final(snapshot)
     for revoked, known in (((), 3), ((snapshot.header.epoch,), 8)):  # a root a deadline, 3 brought
         shut.update(revoked)

@@ -33,7 +33,7 @@ async def test_long_steps_are_counted_by_cause_and_told(monkeypatch: pytest.Monk
         labels = {"task": "takes", "cause": cause}
         return metrics.registry.get_sample_value("keeper_loop_held_seconds_count", labels)
 
-    loop = loop_lag.HeldLoop(metrics)
+    loop = loop_lag.LoopLagMonitor(metrics)
     with structlog.testing.capture_logs() as logs, loop:
         async with trio.open_nursery() as nursery:
             for seconds, worked in ((0.01, 0.01), (0.03, 0.03), (0.4, 0.1), (0.5, 0.5)):

@@ -17,7 +17,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node import node, standalone, startup, supervisor
-from keeper.node.log_writer import QUEUE, LogLines
+from keeper.node.log_writer import QUEUE, LogWriter
 from keeper.settings import config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Http, Notify
@@ -112,7 +112,7 @@ def test_a_node_that_could_not_be_composed_lets_go_of_its_database(
     (tmp_path / "keeper.toml").write_text(KEEPER + "".join(chains))
     settings, keys = config.load(tmp_path), Keys(b"\1" * 32, b"\2" * 32)
     with pytest.raises(StoreBlockedError) as kept:  # as `live` keeps it while it waits
-        standalone.Alone(settings, keys) if module is standalone else node.Node(
+        standalone.StandaloneNode(settings, keys) if module is standalone else node.Node(
             settings, network, keys
         )
     with closing(Store(settings.store_file)) as store:
@@ -134,7 +134,7 @@ def test_other_errors_of_a_node_end_it(tmp_path: Path) -> None:
 def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
     reader, writer = os.pipe()
     metrics = Metrics()
-    with LogLines(writer) as lines:
+    with LogWriter(writer) as lines:
         lines.count_in(metrics)
         lines.write("heard\n")
         assert os.read(reader, 100) == b"heard\n"
@@ -147,7 +147,7 @@ def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
 
 def test_a_line_that_is_no_text_ends_no_log(tmp_path: Path) -> None:
     """A file's name may be any bytes; Python keeps those that are no text as lone surrogates."""
-    with (tmp_path / "log").open("wb") as file, LogLines(file.fileno()) as lines:
+    with (tmp_path / "log").open("wb") as file, LogWriter(file.fileno()) as lines:
         lines.write(f"{os.fsdecode(bytes([0xE9]))}\n")
         lines.write("goes on\n")
     assert (tmp_path / "log").read_text() == "\\udce9\ngoes on\n"
@@ -155,7 +155,7 @@ def test_a_line_that_is_no_text_ends_no_log(tmp_path: Path) -> None:
 
 def test_a_log_tells_what_it_lost_once_it_can(tmp_path: Path) -> None:
     with (tmp_path / "log").open("wb") as file:
-        lines = LogLines(file.fileno())
+        lines = LogWriter(file.fileno())
         for number in range(QUEUE + 2):  # its thread has not begun
             lines.write(f"{number}\n")
         with lines:

@@ -9,7 +9,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.policy_runtime.deleverage import TASKS, OwnWork
+from keeper.policy_runtime.deleverage import TASKS, DeleverageRunner
 from keeper.transactions.request import Mode
 from policies.api import Act, PlanStep, Wide
 
@@ -33,7 +33,7 @@ def remembered(mode: Mode, acts: int) -> int:
     async def main() -> int:
         executor = SimpleNamespace(mode=mode)
         snapshot = SimpleNamespace(legs={ACCOUNT: (LEG,)}, margins={}, cut={})
-        work = OwnWork(
+        work = DeleverageRunner(
             cast(Any, NETWORK), b"\x22" * 20, cast(Any, None), cast(Any, executor),
             {CHAIN: cast(Any, Silent())}, cast(Any, None),
         )  # fmt: skip

@@ -11,9 +11,9 @@ from keeper.chain.index.table import EMPTY, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.vault import BALANCE, QUEUED, SUCCESSOR, WITHDRAW_REQUESTED
 from keeper.node.duties import vault_upkeep
-from keeper.node.duties.vault_upkeep import AT_ONCE, LATER, VaultTender
+from keeper.node.duties.vault_upkeep import AT_ONCE, LATER, VaultUpkeep
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.clearing.veto import _CODEC, StopRule
+from keeper.snapshot.clearing.veto import _CODEC, VetoRule
 from keeper.snapshot.decisions import AgreedPrice
 from tests.support.clearing_world import NETWORK, USD, USDC, A, B, address
 
@@ -60,9 +60,9 @@ class Desk:
         }
         parameters = Parameters.devnet([ChainId(A), ChainId(B)])
         executor: Any = self.sent
-        self.tender = VaultTender(NETWORK, parameters, seen, executor, me, 4, lambda: self.now)
+        self.tender = VaultUpkeep(NETWORK, parameters, seen, executor, me, 4, lambda: self.now)
         prices = {USDC: AgreedPrice(USDC, 10**8, False)}
-        made_here = StopRule().initial() if made is None else _CODEC.encode((made,))
+        made_here = VetoRule().initial() if made is None else _CODEC.encode((made,))
         book = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": made_here})
         final: Any = SimpleNamespace(book=book)
         self.tender.on_final(final)

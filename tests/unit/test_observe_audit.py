@@ -8,13 +8,13 @@ import trio
 import trio.testing
 from eth_abi.abi import encode
 
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.index import audit
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.table import EMPTY, IndexedLog, Table
 from keeper.chain.index.watcher import AUDIT_S, Watcher
 from keeper.chain.port import Log as ChainLog
-from keeper.chain.simulated import Frame, SimulatedChain
+from keeper.chain.simulated import CallFrame, SimulatedChain
 from keeper.chain.storage import MAX_SLOTS, vyper_slot
 from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
@@ -49,7 +49,7 @@ STATE = {
 
 
 def chain_with(state: dict[tuple[bytes, int], int]) -> SimulatedChain:
-    chain = SimulatedChain(CHAIN, Depth(1))
+    chain = SimulatedChain(CHAIN, DepthFinality(1))
     chain._blocks[-1].world.storage.update(state)
     chain.mine(2)
     return chain
@@ -121,10 +121,10 @@ class Lying(SimulatedChain):
 
 
 async def test_a_wrong_index_is_silent(autojump_clock: trio.testing.MockClock) -> None:
-    def vault(frame: Frame) -> bytes:
+    def vault(frame: CallFrame) -> bytes:
         return b""
 
-    chain = Lying(CHAIN, Depth(1), contracts={VAULT: vault})
+    chain = Lying(CHAIN, DepthFinality(1), contracts={VAULT: vault})
     ref = chain.mine(2)
     chain.mine()
     made_up = IndexedLog(VAULT, (BALANCE, BOB, word(TOKEN)), encode(["uint256"], [10**12]))

@@ -6,10 +6,10 @@ import pytest
 import trio
 import trio.testing
 
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.index.accounts import AccountIndex
 from keeper.chain.index.observation import SeenHead
-from keeper.chain.index.store import EVERY_BLOCKS, KeptIndex
+from keeper.chain.index.store import EVERY_BLOCKS, IndexStore
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log as ChainLog
@@ -107,7 +107,7 @@ class Chain(SimulatedChain):
 
     def __init__(self) -> None:
         self.asked = 0
-        super().__init__(CHAIN, Depth(0))
+        super().__init__(CHAIN, DepthFinality(0))
 
     async def history(self, addresses, first, last, topics=()) -> tuple[ChainLog, ...]:
         self.asked += max(0, last.number - first + 1)
@@ -119,7 +119,7 @@ class Chain(SimulatedChain):
         )
 
 
-async def started(chain: Chain, kept: KeptIndex) -> Table:
+async def started(chain: Chain, kept: IndexStore) -> Table:
     """Start a watcher, let a state agree on its newest block, and return that table."""
     watcher = Watcher(SPEC, chain, kept=kept)
     async with trio.open_nursery() as nursery:
@@ -136,11 +136,11 @@ async def started(chain: Chain, kept: KeptIndex) -> Table:
 async def test_a_start_reads_only_what_is_new() -> None:
     store, chain = Store(":memory:"), Chain()
     chain.mine(2 * EVERY_BLOCKS)
-    first = await started(chain, KeptIndex(store, SPEC))
+    first = await started(chain, IndexStore(store, SPEC))
     assert chain.asked > 2 * EVERY_BLOCKS
     chain.mine(10)
     chain.asked = 0
-    again = await started(chain, KeptIndex(store, SPEC))
+    again = await started(chain, IndexStore(store, SPEC))
     assert chain.asked == 10
     logs = await chain.history((), 0, (await chain.head()).ref)
     whole = FOLDING.apply(IndexedLog(one.address, one.topics, one.data) for one in logs)
@@ -151,27 +151,27 @@ async def test_a_start_reads_only_what_is_new() -> None:
 async def test_a_copy_of_a_block_that_is_gone_is_not_used() -> None:
     store, chain, other = Store(":memory:"), Chain(), Chain()
     chain.mine(2 * EVERY_BLOCKS)
-    await started(chain, KeptIndex(store, SPEC))
+    await started(chain, IndexStore(store, SPEC))
     other.mine(EVERY_BLOCKS)
     other.reorg(5)
     other.mine(EVERY_BLOCKS + 20)
-    assert (await started(other, KeptIndex(store, SPEC))).complete_after == -1
-    assert KeptIndex(store, replace(SPEC, start_block=3)).until == 2
+    assert (await started(other, IndexStore(store, SPEC))).complete_after == -1
+    assert IndexStore(store, replace(SPEC, start_block=3)).until == 2
 
 
 async def test_a_start_after_quiet_blocks_needs_no_chain() -> None:
-    store, chain = Store(":memory:"), SimulatedChain(CHAIN, Depth(0))
+    store, chain = Store(":memory:"), SimulatedChain(CHAIN, DepthFinality(0))
     chain.mine(5)
-    kept, ref, one = KeptIndex(store, SPEC), (await chain.head()).ref, balance(1, 5)
+    kept, ref, one = IndexStore(store, SPEC), (await chain.head()).ref, balance(1, 5)
     kept.add(2, [ChainLog(replace(ref, number=2), 0, b"", VAULT, one.topics, one.data)])
     kept.add(5, [])
     table = kept.table(5)
     cut = SeenHead(CHAIN, 5, ref.hash, table.root, 0)
-    assert KeptIndex(store, SPEC).until == 2, "quiet blocks are not written"
-    again = Watcher(SPEC, chain, cut, KeptIndex(store, SPEC))
+    assert IndexStore(store, SPEC).until == 2, "quiet blocks are not written"
+    again = Watcher(SPEC, chain, cut, IndexStore(store, SPEC))
     again._resume()
     assert again.index.newest is not None
     assert again.index.newest.number == 5
-    other = Watcher(SPEC, chain, replace(cut, account_root=bytes(32)), KeptIndex(store, SPEC))
+    other = Watcher(SPEC, chain, replace(cut, account_root=bytes(32)), IndexStore(store, SPEC))
     other._resume()
     assert other.index.newest is None

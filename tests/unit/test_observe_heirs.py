@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.chain.finality import Depth
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.finality import DepthFinality
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockNumber, BlockRef, Log
 from keeper.chain.simulated import SimulatedChain
@@ -57,7 +57,7 @@ class Chain(SimulatedChain):
     """A chain on which the story happens."""
 
     def __init__(self) -> None:
-        super().__init__(CHAIN, Depth(1))
+        super().__init__(CHAIN, DepthFinality(1))
 
     def _matching(  # type: ignore[override]
         self, block: object, addresses: Sequence[bytes], topics: Sequence[bytes] = ()
@@ -94,11 +94,11 @@ async def test_every_reader_has_the_same_roots_however_it_reads(step: int, tmp_p
     one_by_one = await roots(live, live.chain, 11, 1)  # type: ignore[arg-type]
     assert set(range(2, 12)) <= one_by_one.keys()
     store = Store(tmp_path / "index.db")
-    late = Watcher(SPEC, Chain(), kept=KeptIndex(store, SPEC))
+    late = Watcher(SPEC, Chain(), kept=IndexStore(store, SPEC))
     seen = await roots(late, late.chain, 11, step)  # type: ignore[arg-type]
     assert seen.items() <= one_by_one.items()
     assert seen[11] == one_by_one[11]
-    again = KeptIndex(store, SPEC)
+    again = IndexStore(store, SPEC)
     assert [again.table(at).root for at in (5, 6, 8, 11)] == [
         one_by_one[at] for at in (5, 6, 8, 11)
     ]

@@ -10,17 +10,17 @@ import pytest
 import trio
 import trio.testing
 
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND, Watcher
 from keeper.chain.port import BlockRef, Call, Header, Log, Simulation
-from keeper.chain.simulated import Frame, Reverted, SimulatedChain
+from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.node.epoch.observer import Observer
+from keeper.node.epoch.observer import ChainObserver
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from p2p.consensus.signing import EcdsaSigner
 from p2p.types import SignedObservation
@@ -40,7 +40,7 @@ class Chain(SimulatedChain):
         self.held: trio.Event | None = None
         self.loud = False
         self.forged: dict[bytes, Header] = {}
-        super().__init__(CHAIN, Depth(2), contracts={FEED.address: self.feed})
+        super().__init__(CHAIN, DepthFinality(2), contracts={FEED.address: self.feed})
         self.mine(4)
 
     def _matching(self, block: Any, *_: object) -> list[Log]:  # type: ignore[override]
@@ -49,7 +49,7 @@ class Chain(SimulatedChain):
         topics = (TOPIC, (ref.number % 5).to_bytes(32, "big"))
         return [Log(ref, 0, bytes(32), VAULT, topics, data)] if self.loud else []
 
-    def feed(self, frame: Frame) -> bytes:
+    def feed(self, frame: CallFrame) -> bytes:
         price, updated = self.answer
         if frame.call.data == DECIMALS and self.decimals >= 0:
             return self.decimals.to_bytes(32, "big")
@@ -215,7 +215,7 @@ async def test_a_restart_needs_no_endpoint_for_what_is_on_disk(tmp_path: Path) -
     store, chain = Store(tmp_path / "keeper.db"), Chain()
     chain.loud = True
     chain.mine(6)
-    first = Watcher(SPEC, chain, kept=KeptIndex(store, SPEC))
+    first = Watcher(SPEC, chain, kept=IndexStore(store, SPEC))
     await indexed(first, 8)
     newest = first.index.newest
     assert newest is not None
@@ -223,14 +223,14 @@ async def test_a_restart_needs_no_endpoint_for_what_is_on_disk(tmp_path: Path) -
     cut = SeenHead(CHAIN, newest.number, newest.hash, newest.table.root, newest.timestamp)
     down = Chain()
     down.broken = RemoteFault("endpoints", Reason.NO_QUORUM, "all are down")
-    again = Watcher(SPEC, down, cut, KeptIndex(store, SPEC))
+    again = Watcher(SPEC, down, cut, IndexStore(store, SPEC))
     again._resume()
     assert again.index.recent() == (cut,)
     assert list(again.index.newest.table.records(VAULT, TOPIC)) == list(
         newest.table.records(VAULT, TOPIC)
     )
     forged = replace(cut, account_root=b"\x05" * 32)
-    doubtful = Watcher(SPEC, down, forged, KeptIndex(store, SPEC))
+    doubtful = Watcher(SPEC, down, forged, IndexStore(store, SPEC))
     doubtful._resume()
     assert doubtful.index.newest is None, "what the agreement does not know is read again"
 
@@ -248,7 +248,7 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
         seen.append(body)
 
     async with watched(chain) as watcher, trio.open_nursery() as nursery:
-        observer = Observer(
+        observer = ChainObserver(
             network,
             committee_of(3),
             EcdsaSigner(seed_of(1)),

@@ -7,8 +7,8 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.dashboard.event_log import Diary
-from keeper.node.dashboard.standalone import AloneOwner
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.dashboard.venues import venue_says
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
@@ -39,9 +39,9 @@ def test_what_would_have_been_earned_is_told(desk: dict[str, Any], said: str) ->
     store = Store(":memory:")
     modes = {"liquidation": "shadow"}
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={}, modes=modes)
-    owner = AloneOwner(
+    owner = StandaloneDashboard(
         config, bytes(20), {ChainId(1): None}, dict, {}, lambda: [{**DESK, **desk}],
-        Diary(store), TransactionLedger(store),
+        EventLog(store), TransactionLedger(store),
     )  # fmt: skip
     assert owner.name().endswith(", live mode, liquidation in shadow mode")
     assert owner.say() == "It follows 1 chain and works on 1 venue." + said
@@ -50,8 +50,8 @@ def test_what_would_have_been_earned_is_told(desk: dict[str, Any], said: str) ->
 def test_what_liquidations_brought_is_booked_and_told() -> None:
     store = Store(":memory:")
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={})
-    diary = Diary(store)
-    owner = AloneOwner(
+    diary = EventLog(store)
+    owner = StandaloneDashboard(
         config, bytes(20), {ChainId(8453): None}, lambda _: {**READ}, {}, list, diary,
         TransactionLedger(store),
     )  # fmt: skip

@@ -12,12 +12,12 @@ from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.node import backup
 from keeper.node.backup import restore, save
-from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.epoch.session import Session
 from keeper.node.monitoring.alerts import Urgency
 from keeper.settings import config
 from keeper.snapshot.archive import Archive
-from keeper.transactions.bitcoin_lock import Claim, CoinLock
+from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.consensus.wal import Final as LoggedFinal
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.signlock import SqliteSignLock
@@ -49,13 +49,13 @@ def home(tmp_path: Path) -> Path:
 
 def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_path: Path) -> None:
     store = Store(home / "keeper.db")
-    Diary(store).tell(Happening("one", Urgency.FINE, "Your keeper liquidated 0x12…34"), 1)
+    EventLog(store).tell(DashboardEvent("one", Urgency.FINE, "Your keeper liquidated 0x12…34"), 1)
     StoreLog(store).write((OpenedLog(b"\1" * 32), LoggedFinal(1, 9, b"\2" * 32)))
     SqliteSignLock(store).next_boot()
     Archive(store)
     store.hold()  # as a running node does
     other = Store(home / "guard.db")
-    Diary(other)
+    EventLog(other)
     file = tmp_path / "keeper.tar.gz"
     save(home, file)
     store.close()
@@ -71,7 +71,7 @@ def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_p
     assert stat.S_IMODE((new / "keys" / "operator.key").stat().st_mode) == 0o600
     assert config.load(new).node.mode == "live"
     again = Store(new / "keeper.db")
-    assert Diary(again).newest(9)[0]["text"] == "Your keeper liquidated 0x12…34"
+    assert EventLog(again).newest(9)[0]["text"] == "Your keeper liquidated 0x12…34"
     found = StoreLog(again).restore(1, b"\1" * 32)
     assert (found.opened, found.final) == (False, None)
     SqliteSignLock(again)
@@ -161,7 +161,7 @@ def test_a_restored_member_signs_for_new_coins_only(home: Path, tmp_path: Path) 
 
     def may(home: Path, coin: bytes) -> bool:
         with closing(Store(home / "keeper.db")) as store:
-            (may,) = CoinLock(store, home / "keys").acquire(
+            (may,) = BitcoinLock(store, home / "keys").acquire(
                 [Claim(b"leaf" + coin, (coin,), b"payout")], [b"old", coin]
             )
         return may

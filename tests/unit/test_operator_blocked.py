@@ -10,9 +10,9 @@ import trio
 
 from keeper.common.errors import StoreBlockedError
 from keeper.common.store import Store
-from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring import network_checks
-from keeper.node.monitoring.storage_outage import Blocked
+from keeper.node.monitoring.storage_outage import StorageOutage
 from tests.unit.test_node_life import Settings
 
 LOCKED = StoreBlockedError("database is locked", remedy="stop the program that writes to it")
@@ -20,7 +20,7 @@ LOCKED = StoreBlockedError("database is locked", remedy="stop the program that w
 
 async def told(settings: Any, store: Store) -> list[str]:
     """Return the messages of half a minute in which nothing can be written."""
-    one, titles = Blocked(settings, "Keeper 0", LOCKED), list[str]()
+    one, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
     one._messenger.tell = lambda _, change: titles.append(change.trouble.means.title)  # type: ignore
     for _ in range(15):
         one.look()
@@ -35,7 +35,7 @@ async def test_it_is_told_once_and_not_again_after_a_restart(
     settings: Any = Settings(tmp_path, 0)
     with closing(Store(settings.store_file)) as store:
         assert await told(settings, store) == ["Nothing can be stored."]
-        assert [one.kind for one in Diary(store).told()] == ["unwritten"]
+        assert [one.kind for one in EventLog(store).told()] == ["unwritten"]
         assert await told(settings, store) == []
         free = namedtuple("Free", "free")(0)
         monkeypatch.setattr(network_checks.shutil, "disk_usage", lambda _: free)

@@ -4,16 +4,16 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from keeper.common.store import Store
-from keeper.guard.decision import Way
+from keeper.guard.decision import RescueMethod
 from keeper.guard.rescue import Rescue, RescueState
-from keeper.node.dashboard.event_log import BOOKED, KEPT, Diary, Happening
-from keeper.node.dashboard.guard import GuardOwner
+from keeper.node.dashboard.event_log import BOOKED, KEPT, DashboardEvent, EventLog
+from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.monitoring.alerts import Urgency
 
 
 def test_what_was_earned_is_known_for_ever_and_kept_singly_for_a_while() -> None:
     store = Store(":memory:")
-    diary = Diary(store)
+    diary = EventLog(store)
     for number in range(BOOKED + 100):
         diary.earn(number.to_bytes(4, "big"), "Fines" if number % 2 else "Work", 3, 7, 10)
     diary.earn((BOOKED + 99).to_bytes(4, "big"), "Fines", 3, 7, 10)  # told again after a start
@@ -33,7 +33,7 @@ def test_what_an_older_release_booked_still_counts() -> None:
         " chain INTEGER NOT NULL, gas_gwei INTEGER NOT NULL) WITHOUT ROWID",
         "INSERT INTO earned VALUES (X'01', 'Work', 5, 7, 1), (X'02', 'Work', 6, 8, 2)",
     )
-    diary = Diary(store)
+    diary = EventLog(store)
     diary.earn(b"\x02", "Work", 6, 8, 2)
     diary.earn(b"\x03", "Work", 1, 8, 3)
     assert diary.earned() == [("Work", 3, 12)]
@@ -41,9 +41,9 @@ def test_what_an_older_release_booked_still_counts() -> None:
 
 
 def test_a_start_tells_no_old_rescue_as_news() -> None:
-    diary = Diary(Store(":memory:"))
+    diary = EventLog(Store(":memory:"))
     old, new = (
-        Rescue(at.to_bytes(32), b"ward", Way.REPAY, 10**6, 10**6, "", at, 2).ended(
+        Rescue(at.to_bytes(32), b"ward", RescueMethod.REPAY, 10**6, 10**6, "", at, 2).ended(
             RescueState.DONE, at, ""
         )
         for at in (100, 300)
@@ -51,7 +51,7 @@ def test_a_start_tells_no_old_rescue_as_news() -> None:
     guard = SimpleNamespace(watched=list, rescues=lambda: [old, new])
 
     def life() -> None:
-        owner = GuardOwner(cast(Any, guard), diary)
+        owner = GuardDashboard(cast(Any, guard), diary)
         owner.look(0.0)
         owner.look(0.0)
 
@@ -59,7 +59,7 @@ def test_a_start_tells_no_old_rescue_as_news() -> None:
     first = diary.newest(9)
     assert len(first) == 4
     for number in range(KEPT):
-        diary.tell(Happening(str(number), Urgency.INFO, "an award"), 200_000)
+        diary.tell(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
     life()
     told = [row["at"] for row in diary.newest(3)]
     assert told == [300_000, 300_000, 200_000], "what was told last year is no news"

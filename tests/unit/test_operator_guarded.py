@@ -9,21 +9,21 @@ import trio.testing
 from keeper.chain.port import BlockRef
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
-from keeper.guard.decision import USD, Means, StepChoice, Way, Wish
-from keeper.guard.position import Part, Position
-from keeper.guard.rescue import Rescue, RescueState, Ward
+from keeper.guard.decision import USD, FundingSource, GuardSettings, RescueMethod, StepChoice
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.service import KnownAccount
-from keeper.guard.store import GuardBook
-from keeper.node.dashboard.event_log import Diary
-from keeper.node.dashboard.guard import GuardOwner
+from keeper.guard.store import GuardStore
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.guard import GuardDashboard
 from tests.support.guard_memory import AWAY, HOME, World, started
 from tests.support.guard_memory import WARD as GUARDED
 
 OWNER = b"\xab" * 20
-WARD = Ward(OWNER, "aave", Wish(1_040_000, 1_090_000, 10_000 * USD))
+WARD = GuardedAccount(OWNER, "aave", GuardSettings(1_040_000, 1_090_000, 10_000 * USD))
 AT = BlockRef(ChainId(8453), BlockNumber(7), b"")
-DEBT = Part(b"u" * 20, "USDC", 6, 1_000 * 10**6, 10**8)
-HELD = Part(b"w" * 20, "WETH", 18, 10**18, 2_000 * 10**8, 800_000)
+DEBT = TokenPosition(b"u" * 20, "USDC", 6, 1_000 * 10**6, 10**8)
+HELD = TokenPosition(b"w" * 20, "WETH", 18, 10**18, 2_000 * 10**8, 800_000)
 
 
 class Scene:
@@ -37,8 +37,8 @@ class Scene:
             watched=lambda: [(WARD, self.seen)],
             rescues=lambda: self.done,
         )
-        self.diary = Diary(Store(":memory:"))
-        self.owner = GuardOwner(cast(Any, guard), self.diary)
+        self.diary = EventLog(Store(":memory:"))
+        self.owner = GuardDashboard(cast(Any, guard), self.diary)
 
     def stands(self, health_ppm: int, why: str) -> dict[str, Any]:
         self.seen.position = Position(OWNER, AT, health_ppm, (DEBT,), (HELD,))
@@ -80,10 +80,10 @@ def test_one_in_danger_without_funds_says_what_to_send_and_where() -> None:
 def test_one_in_danger_that_the_mode_does_not_save_is_told() -> None:
     scene = Scene()
     scene.stands(1_020_000, "it repays")
-    means = Means(Way.REPAY, "funds", b"u" * 20, 100 * USD, 2)
+    means = FundingSource(RescueMethod.REPAY, "funds", b"u" * 20, 100 * USD, 2)
     scene.seen.choice = StepChoice("it repays", 1_050_000, means, 100 * USD)
     assert not list(scene.owner.troubles(0.0)), "it is about to"
-    scene.seen.told = Way.REPAY
+    scene.seen.told = RescueMethod.REPAY
     (trouble,) = scene.owner.troubles(0.0)
     assert (trouble.kind, trouble.why, trouble.todo[0].command) == (
         "floor",
@@ -95,8 +95,8 @@ def test_one_in_danger_that_the_mode_does_not_save_is_told() -> None:
 async def test_funds_that_a_bridge_gives_back_keep_no_owner_from_hearing_what_to_send() -> None:
     world, store = World({HOME: 0, AWAY: 20_000 * USD}, gives_back=True), Store(":memory:")
     guard = started(world, store, lambda: 1_000_000 + world.block)
-    GuardBook(store).guard(GUARDED)
-    owner, kinds = GuardOwner(guard, Diary(Store(":memory:"))), []
+    GuardStore(store).guard(GUARDED)
+    owner, kinds = GuardDashboard(guard, EventLog(Store(":memory:"))), []
     async with trio.open_nursery() as nursery:
         for _ in range(8):
             await guard.round(nursery)
@@ -109,7 +109,7 @@ async def test_funds_that_a_bridge_gives_back_keep_no_owner_from_hearing_what_to
 
 async def test_an_account_that_is_guarded_no_longer_has_no_health_in_prometheus() -> None:
     world, store = World({HOME: 0, AWAY: 0}), Store(":memory:")
-    guard, book = started(world, store, lambda: 1_000_000), GuardBook(store)
+    guard, book = started(world, store, lambda: 1_000_000), GuardStore(store)
     seen = []
     async with trio.open_nursery() as nursery:
         for change in (book.leave, book.guard, book.leave, book.guard):  # never seen, then seen
@@ -123,7 +123,9 @@ async def test_an_account_that_is_guarded_no_longer_has_no_health_in_prometheus(
 
 def test_a_rescue_is_told_when_it_begins_and_when_it_ends_once() -> None:
     scene = Scene()
-    one = Rescue(b"r" * 32, WARD.key, Way.REPAY, 100 * USD, 1_020_000, "it repays", 1_000, 2)
+    one = Rescue(
+        b"r" * 32, WARD.key, RescueMethod.REPAY, 100 * USD, 1_020_000, "it repays", 1_000, 2
+    )
     for state in (RescueState.OPEN, RescueState.OPEN, RescueState.DONE, RescueState.DONE):
         scene.done = [one if state is RescueState.OPEN else one.ended(state, 1_010, "")]
         scene.stands(1_090_000, "")

@@ -7,9 +7,9 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.node.monitoring import notifier
-from keeper.node.monitoring.alert_tracker import Began
-from keeper.node.monitoring.alerts import Trouble
-from keeper.node.monitoring.notifier import TRIES, Messenger
+from keeper.node.monitoring.alert_tracker import AlertRaised
+from keeper.node.monitoring.alerts import Alert
+from keeper.node.monitoring.notifier import TRIES, Notifier
 from keeper.settings.sections import Notify
 
 
@@ -31,11 +31,11 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
     monkeypatch.setattr(notifier, "receivers_of", lambda _: None)
     monkeypatch.setattr(notifier, "send", send)
     metrics = Metrics()
-    messenger = Messenger(Notify(tuple(told)), metrics)
+    messenger = Notifier(Notify(tuple(told)), metrics)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(messenger.run)
         for kind in ("disk", "gas"):
-            messenger.tell("K", Began(Trouble(kind, "", "it is so")))
+            messenger.tell("K", AlertRaised(Alert(kind, "", "it is so")))
         await trio.sleep(1)
         good = ["K: The disk is full", "K: Your keeper lacks gas"]
         assert told["good://"] == good

@@ -8,7 +8,7 @@ import trio
 
 from keeper.chain.port import Fees
 from keeper.common.units import ChainId, Wei
-from keeper.node.monitoring.gas_balance import Purse
+from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 
 BASE = ChainId(8453)
 
@@ -31,7 +31,7 @@ class Chain:
         return (self.wei,) * len(who)
 
 
-async def looked(purse: Purse) -> list[tuple[str, str]]:
+async def looked(purse: GasBalanceMonitor) -> list[tuple[str, str]]:
     with trio.move_on_after(1):
         await purse.run()
     return [(one.kind, one.why) for one in purse.troubles()]
@@ -39,8 +39,8 @@ async def looked(purse: Purse) -> list[tuple[str, str]]:
 
 async def test_a_clock_that_is_behind_is_told_in_every_mode(autojump_clock: object) -> None:
     chains: Any = {BASE: Chain()}
-    assert await looked(Purse(chains, {}, lambda: 99.0)) == []
-    assert await looked(Purse(chains, {}, lambda: 80.0)) == [
+    assert await looked(GasBalanceMonitor(chains, {}, lambda: 99.0)) == []
+    assert await looked(GasBalanceMonitor(chains, {}, lambda: 80.0)) == [
         ("clock", "a new block is 20 s in its future")
     ]
 
@@ -57,5 +57,5 @@ async def test_gas_is_told_in_the_chains_coin(
     wei: int, found: list[tuple[str, str]], autojump_clock: object
 ) -> None:
     chains: Any = {BASE: Chain(wei)}
-    told = await looked(Purse(chains, {"urgent": b"\1" * 20}, lambda: 100.0))
+    told = await looked(GasBalanceMonitor(chains, {"urgent": b"\1" * 20}, lambda: 100.0))
     assert told == [(kind, f"the urgent account has {why}") for kind, why in found]

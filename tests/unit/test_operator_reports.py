@@ -21,8 +21,8 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.startup import until_reached
 from keeper.settings.sections import ChainSection
-from keeper.transactions.batch_sender import Send
-from keeper.transactions.cli_sender import Notes, Owner
+from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.cli_sender import CliSender, Notes
 from keeper.transactions.signer import sender_of
 
 GWEI = 10**9
@@ -150,8 +150,8 @@ class Picky:
 
 async def test_a_tip_is_what_the_chain_usually_gets(tmp_path: Path) -> None:
     chain: Any = Picky()
-    owner = Owner(chain, sender_of(mnemonic_key(0)), Notes(tmp_path / "notes"), lambda _: None)
-    assert len(await owner.send([Send(b"\1" * 20)])) == 1
+    owner = CliSender(chain, sender_of(mnemonic_key(0)), Notes(tmp_path / "notes"), lambda _: None)
+    assert len(await owner.send([BatchCall(b"\1" * 20)])) == 1
     chain.usual = Wei(GWEI)
     with pytest.raises(LocalError, match="underpriced"):
-        await owner.send([Send(b"\2" * 20)])
+        await owner.send([BatchCall(b"\2" * 20)])

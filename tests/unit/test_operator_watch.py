@@ -1,21 +1,27 @@
 """From what is wrong to what is said: once, at once on the page, and never in a flicker."""
 
-from keeper.node.monitoring.alert_tracker import CALM_S, Began, Over, TroubleWatch, judge
-from keeper.node.monitoring.alerts import KINDS, Remedy, Trouble, Urgency
+from keeper.node.monitoring.alert_tracker import (
+    CALM_S,
+    AlertRaised,
+    AlertResolved,
+    AlertTracker,
+    judge,
+)
+from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
 
-CHAIN = Trouble("chain", "1", "chain 1: no answer", (Remedy("Look:", "keeper doctor"),))
-GAS = Trouble("little_gas", "2", "the urgent account has 0.1 coins")
+CHAIN = Alert("chain", "1", "chain 1: no answer", (Remedy("Look:", "keeper doctor"),))
+GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
 
 
-def told(watch: TroubleWatch, times: range, wrong: object) -> list[object]:
+def told(watch: AlertTracker, times: range, wrong: object) -> list[object]:
     """Return every change of a span of seconds in which `wrong(second)` is what is wrong."""
     return [change for now in times for change in watch.step(now, wrong(now))]  # type: ignore
 
 
 def test_a_fault_is_told_once_and_its_end_once() -> None:
-    watch = TroubleWatch()
+    watch = AlertTracker()
     changes = told(watch, range(0, 200, 3), lambda now: [CHAIN] if 30 <= now < 90 else [])
-    assert changes == [Began(CHAIN), Over(CHAIN)]
+    assert changes == [AlertRaised(CHAIN), AlertResolved(CHAIN)]
 
 
 def test_a_fault_is_told_well_within_half_a_minute() -> None:
@@ -24,23 +30,23 @@ def test_a_fault_is_told_well_within_half_a_minute() -> None:
 
 
 def test_a_hiccup_is_not_told() -> None:
-    assert told(TroubleWatch(), range(0, 60, 3), lambda now: [CHAIN] if now == 3 else []) == []
+    assert told(AlertTracker(), range(0, 60, 3), lambda now: [CHAIN] if now == 3 else []) == []
 
 
 def test_what_comes_and_goes_is_told_ever_less() -> None:
-    watch = TroubleWatch()
+    watch = AlertTracker()
     changes = told(watch, range(0, 3600, 3), lambda now: [CHAIN] if now % 60 < 30 else [])
-    assert sum(isinstance(one, Began) for one in changes) <= 3
+    assert sum(isinstance(one, AlertRaised) for one in changes) <= 3
 
 
 def test_a_restart_does_not_tell_it_again_but_tells_its_end() -> None:
-    watch = TroubleWatch([CHAIN], now=100.0)
+    watch = AlertTracker([CHAIN], now=100.0)
     assert told(watch, range(100, 130, 3), lambda _: [CHAIN]) == []
-    assert told(watch, range(130, 200, 3), lambda _: []) == [Over(CHAIN)]
+    assert told(watch, range(130, 200, 3), lambda _: []) == [AlertResolved(CHAIN)]
 
 
 def test_the_verdict_worsens_at_once_and_improves_later() -> None:
-    watch = TroubleWatch()
+    watch = AlertTracker()
     watch.step(0, [CHAIN, GAS])
     worst = judge(watch.standing(0), "fine")
     assert (worst.state, worst.title) == (Urgency.ACT, "A chain is silent.")

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from keeper.common.hashing import keccak
 from p2p.consensus.effects import Broadcast, Effect, Noted, Send
-from p2p.rebroadcast import HOLD_S, Echoes
+from p2p.rebroadcast import HOLD_S, Rebroadcaster
 from p2p.types import NO_DIGEST, Certificate, Kind, Proposal, Vote
 from p2p.wire import digest_of
 from tests.support.agreement_cluster import make_committee
@@ -23,8 +23,8 @@ def certificate(kind: Kind) -> Certificate:
     return Certificate(1, kind, 5, DIGEST, 0b111, (SIGNATURE,) * 3)
 
 
-def echoes(far: Sequence[int] = ()) -> Echoes:
-    return Echoes(COMMITTEE, ME, lambda member: member not in far)
+def echoes(far: Sequence[int] = ()) -> Rebroadcaster:
+    return Rebroadcaster(COMMITTEE, ME, lambda member: member not in far)
 
 
 def told(effects: Sequence[Effect]) -> list[int]:

@@ -16,7 +16,7 @@ from p2p.gater import (
     HURRIED,
     MEMBER_REFUSAL_S,
     Gate,
-    ScoreBook,
+    ScoreStore,
 )
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Limits, Role
@@ -29,7 +29,7 @@ LIMITS = Limits(frames_per_s=10, frames_burst=5, queue_frames=2, followers=1)
 
 
 class Bench:
-    def __init__(self, book: ScoreBook | None = None) -> None:
+    def __init__(self, book: ScoreStore | None = None) -> None:
         self.now = 0.0
         self.cut: list[tuple[bytes, Reason]] = []
         self.metrics = Metrics()

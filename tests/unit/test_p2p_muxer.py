@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from p2p.gater import Gate
-from p2p.port import Limits, Road
+from p2p.port import Limits, StreamProtocol
 from p2p.transport.hardening import guarded
 from p2p.transport.request_response import Answerer, ask
 from p2p.transport.yamux import (
@@ -247,10 +247,10 @@ async def test_half_a_question_holds_its_place_for_a_while_only(autojump_clock: 
     limits = Limits()
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
     answerer, faults = Answerer(gate), list[Reason]()
-    answerer.serve(Road.SYNC, lambda _peer, frame: frame)
+    answerer.serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
 
     async def handle(stream: Any) -> None:
-        await answerer.handle(Road.SYNC, stream)
+        await answerer.handle(StreamProtocol.SYNC, stream)
 
     question = Question()
     began = trio.current_time()
@@ -273,12 +273,12 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
         await trio.sleep_forever()
         raise AssertionError
 
-    answerer.serve(Road.SYNC, never)
+    answerer.serve(StreamProtocol.SYNC, never)
 
     async def ask(peer: bytes) -> None:
         question = Question()
         question.said, question.peer_id = [b"\0\0\0\x01?"], ID(peer)
-        await answerer.handle(Road.SYNC, question)  # type: ignore[arg-type]
+        await answerer.handle(StreamProtocol.SYNC, question)  # type: ignore[arg-type]
 
     async with trio.open_nursery() as nursery:
         for stranger in range(10, 42):

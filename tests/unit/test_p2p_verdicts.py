@@ -13,9 +13,9 @@ from p2p.scoring import (
     REFUSAL_S,
     Ignore,
     PeerStanding,
+    RateLimiter,
     Reject,
     Scores,
-    TokenBucket,
 )
 
 PEER = b"peer"
@@ -120,7 +120,7 @@ def test_strangers_cannot_grow_the_table() -> None:
 
 
 def test_bucket_bursts_then_flows() -> None:
-    bucket = TokenBucket(rate=10.0, burst=5.0)
+    bucket = RateLimiter(rate=10.0, burst=5.0)
     assert [bucket.take(0.0) for _ in range(6)] == [True] * 5 + [False]
     assert bucket.take(0.1)
     assert not bucket.take(0.1)

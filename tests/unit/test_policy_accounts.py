@@ -9,7 +9,7 @@ import pytest
 
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP, Act, legs_of
-from policies.backtest.simulators.market import World
+from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.trial import Settings, opened
 from policies.closer import Closer
 from policies.data import convert
@@ -108,7 +108,9 @@ def test_dollars_beyond_what_a_backtest_counts_are_refused(tmp_path: Path) -> No
 
 
 def test_an_account_of_a_record_waits_for_all_its_prices(tmp_path: Path) -> None:
-    whole = World(book_of(4_000 * PRICE_UNIT, 0, 50, 1)).tick(1, ((ETH, 3_700 * PRICE_UNIT),))
+    whole = MarketSimulator(book_of(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
+        1, ((ETH, 3_700 * PRICE_UNIT),)
+    )
     part = msgspec.structs.replace(
         whole, prices=tuple(one for one in whole.prices if one.market == ETH)
     )
@@ -154,7 +156,7 @@ def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> Non
     (account,) = start.accounts
     assert [leg.size for leg in legs_of(account)] == [10 * COIN * 3 // 2, 15_000 * 10**6]
     assert not notes
-    assert World(start).margin(World(start).holders[0]).worth == 15_000 * 10**6
+    assert MarketSimulator(start).margin(MarketSimulator(start).holders[0]).worth == 15_000 * 10**6
 
     (tmp_path / "me.csv").write_text(text)
     with pytest.raises(ValueError, match="every account holds BTC-USD, of which there are no"):
@@ -164,7 +166,7 @@ def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> Non
 def test_a_loan_of_a_coin_is_closed_when_the_coin_rises(tmp_path: Path) -> None:
     (tmp_path / "it.csv").write_text("asset,kind,amount\nUSDC,deposit,50000\nETH,debt,20\n")
     start, _ = book_with(read_accounts(tmp_path / "it.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
-    world = World(start)
+    world = MarketSimulator(start)
     assert not world.tick(1, ((ETH, 2_050 * PRICE_UNIT),)).tasks
     view = world.tick(2, ((ETH, 2_100 * PRICE_UNIT),))
     (task,), (act,) = view.tasks, Closer().decide(view, b"")[0]
@@ -177,7 +179,9 @@ def test_a_loan_of_a_coin_is_closed_when_the_coin_rises(tmp_path: Path) -> None:
 def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
     tmp_path: Path,
 ) -> None:
-    seen = World(book_of(4_000 * PRICE_UNIT, 0, 50, 1)).tick(1, ((ETH, 3_700 * PRICE_UNIT),))
+    seen = MarketSimulator(book_of(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
+        1, ((ETH, 3_700 * PRICE_UNIT),)
+    )
     with RecordWriter(tmp_path / "node.fkrec", {"keeper": "00"}) as record:
         record.append(Viewed(seen))
         record.append(Viewed(msgspec.structs.replace(seen, view=9, prices=())))
@@ -186,7 +190,7 @@ def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
         assert any("short from the first price on" in note for note in notes_in(made))
         start, market = opened(made, Settings())
         price = next(market).prices[0][1]
-        first = World(start).tick(1, ())
+        first = MarketSimulator(start).tick(1, ())
         now, then = ({x.account: x.health_ppm for x in view.accounts} for view in (first, seen))
         assert now.keys() == then.keys()
         assert all(abs(now[name] - then[name]) < 5 for name in now)

@@ -14,7 +14,7 @@ from keeper.common.plan import Step, StepKind
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.venues import uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.pool_state import MOST, Borrower, PoolBook, most_pressing
+from keeper.venues.aave_v3.pool_state import MOST, Borrower, PoolState, most_pressing
 from keeper.venues.aave_v3.rules import Rules, most_value
 from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.collateral_sales import Sales
@@ -26,17 +26,17 @@ CHAIN = ChainId(10)
 WETH, USDC, ETH = symbol("WETH"), symbol("USDC"), symbol("ETH-USD")
 POOL, DATA, ORACLE, USER = b"\x01" * 20, b"\x02" * 20, b"\x03" * 20, b"\x04" * 20
 TOKEN, DOLLAR, ROUTER, QUOTER = b"\x05" * 20, b"\x06" * 20, b"\x07" * 20, b"\x08" * 20
-AAVE = aave_v3.Market(
+AAVE = aave_v3.AaveDeployment(
     CHAIN,
     POOL,
     DATA,
     ORACLE,
     (
-        aave_v3.Reserve(USDC, DOLLAR, 6, 800_000, 40_000),
-        aave_v3.Reserve(WETH, TOKEN, 18, 825_000, 50_000, 100_000, 3, QUOTER, lends=True),
+        aave_v3.AaveReserve(USDC, DOLLAR, 6, 800_000, 40_000),
+        aave_v3.AaveReserve(WETH, TOKEN, 18, 825_000, 50_000, 100_000, 3, QUOTER, lends=True),
     ),
 )
-PERP = perp_v2.Market(CHAIN, POOL, DATA, ORACLE, TOKEN, ETH)
+PERP = perp_v2.PerpMarket(CHAIN, POOL, DATA, ORACLE, TOKEN, ETH)
 DEX = uniswap_v3.Dex(CHAIN, ROUTER, QUOTER)
 WAY = uniswap_v3.path_of((TOKEN, DOLLAR), (500,))
 AT = BlockRef(CHAIN, BlockNumber(1), b"\0" * 32)
@@ -117,7 +117,7 @@ def test_one_call_repays_what_is_lent_and_no_more() -> None:
     debts = [Leg(CHAIN, POOL, asset, LegKind.DEBT, 10**20) for asset in (USDC, WETH)]
     who = Borrower(USER, user, tuple(debts), {WETH: (825_000, 50_000)})
     lends = replace(AAVE.reserves[1], cash=10**18)
-    book = PoolBook(
+    book = PoolState(
         replace(AAVE, reserves=(AAVE.reserves[0], lends)), {USDC: 10**8, WETH: 2_000 * 10**8},
         Gas(CHAIN, 1, 2_000 * 10**8), {USER: user}, {USDC: 10**12, WETH: 5 * 10**18},
         helper=True, near={USER: who},
@@ -171,7 +171,7 @@ def test_aave_reads_what_was_closed() -> None:
         USER.rjust(32, b"\0"),
     )
     data = encode(["uint256", "uint256", "address", "bool"], [5, 6, USER, False])
-    assert aave_v3.closed(AAVE, [log(POOL, topics, data)]) == aave_v3.Closed(
+    assert aave_v3.closed(AAVE, [log(POOL, topics, data)]) == aave_v3.AaveLiquidation(
         TOKEN, DOLLAR, USER, 5, 6
     )
     assert aave_v3.closed(AAVE, [log(DATA, topics, data)]) is None
@@ -227,7 +227,7 @@ def test_perp_reads_what_was_closed() -> None:
     topics = (perp_v2.POSITION_LIQUIDATED, USER.rjust(32, b"\0"), TOKEN.rjust(32, b"\0"))
     data = encode(["uint256"] * 3 + ["address"], [10**18, 2, 4 * 10**16, USER])
     found = perp_v2.closed(PERP, [log(POOL, topics, data)])
-    assert found == perp_v2.Closed(USER, 10**6, 2, 40_000)
+    assert found == perp_v2.PerpLiquidation(USER, 10**6, 2, 40_000)
     assert found.paid == 20_000
 
 

@@ -15,8 +15,8 @@ from policies.backtest.report import as_json, hints, money, page, plot, rows
 from policies.backtest.rivals import Field, Rival, fit, read_rivals, written
 from policies.backtest.runner import MAX_POINTS, Score, Settings, load
 from policies.backtest.score import CURVES
-from policies.backtest.simulators.deleverage import Care
-from policies.backtest.simulators.market import World
+from policies.backtest.simulators.deleverage import DeleverageSimulator
+from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.trial import Trial
 from policies.closer import Closer
 from policies.data import convert
@@ -42,14 +42,16 @@ def prices_at(dollars: int) -> tuple[tuple[bytes, int], ...]:
     return ((ETH, dollars * PRICE_UNIT), (USDC, PRICE_UNIT))
 
 
-def fall(world: World, start: int = 2_000, ticks: int = 30, step: int = 20) -> list[MarketView]:
+def fall(
+    world: MarketSimulator, start: int = 2_000, ticks: int = 30, step: int = 20
+) -> list[MarketView]:
     return [world.tick(n * 1_000, prices_at(start - step * n)) for n in range(1, ticks + 1)]
 
 
 def test_columns_equal_python_integers_to_the_bit() -> None:
     chance = random.Random(3)
     for seed in range(20):
-        world = World(book_of(chance.randrange(10**8, 10**12), 0, 60, seed))
+        world = MarketSimulator(book_of(chance.randrange(10**8, 10**12), 0, 60, seed))
         world.prices.update({ETH: chance.randrange(1, 10**13)})
         assert world.margins_now() == [world.margin(holder) for holder in world.holders]
 
@@ -61,12 +63,12 @@ def test_extreme_legs_are_exact_too() -> None:
     ]
     start = book_of(1_999 * PRICE_UNIT + 7, 0, 1, 1)
     row = Account(b"a" * 32, 0, 0, 0, 0, 0, pack_legs(legs))
-    world = World(msgspec.structs.replace(start, accounts=(row,)))
+    world = MarketSimulator(msgspec.structs.replace(start, accounts=(row,)))
     assert world.margins_now() == [world.margin(world.holders[0])]
 
 
 def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
-    world = World(book_of(2_000 * PRICE_UNIT, 0, 200, 1))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 200, 1))
     view = fall(world)[-1]
     shown = {row.account for row in view.accounts}
     for holder in world.holders:
@@ -83,7 +85,7 @@ def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
 
 
 def test_a_close_moves_only_what_it_says() -> None:
-    world = World(book_of(2_000 * PRICE_UNIT, 0, 300, 1))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 300, 1))
     view = fall(world)[-1]
     total = world.worth()
     for task in view.tasks:
@@ -105,7 +107,7 @@ def test_a_close_moves_only_what_it_says() -> None:
 
 
 def test_the_insurance_fund_takes_over_what_stays_broken() -> None:
-    world = World(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 60):
         world.tick(n * 1_000, prices_at(700))
     assert world.insured > 0
@@ -121,14 +123,18 @@ def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
             for tick in market[:count]:
                 record.append(tick)
         start, ticks = load(tmp_path / name)
-        world = World(start)
+        world = MarketSimulator(start)
         return [world.tick(one.at_ms, one.prices) for one in ticks]
 
     assert views(39, "whole")[:20] == views(20, "cut")
 
 
 def test_decisions_on_a_seeded_fall_are_the_same_on_every_machine() -> None:
-    world, policy, state = World(book_of(2_000 * PRICE_UNIT, 0, 150, 11)), Liquidation(), b""
+    world, policy, state = (
+        MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 150, 11)),
+        Liquidation(),
+        b"",
+    )
     digest, acts = hashlib.blake2b(digest_size=16), 0
     for view in fall(world):
         decisions, state = policy.decide(view, state)
@@ -252,7 +258,7 @@ def test_nobody_repays_more_than_he_has() -> None:
 
 
 def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
-    world = World(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
     view = world.tick(1_000, prices_at(1_200))
     before = [holder.broken_ticks for holder in world.holders]
     assert set(before) == {0, 1}
@@ -261,7 +267,7 @@ def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
 
 
 def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
-    care = Care("it", book_of(2_000 * PRICE_UNIT, 0, 100, 1), 2)
+    care = DeleverageSimulator("it", book_of(2_000 * PRICE_UNIT, 0, 100, 1), 2)
     for n in range(1, 60):
         care.view(n * 1_000, prices_at(2_000 - 4 * min(n, 40)))
     score = care.finish()
@@ -270,7 +276,7 @@ def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
 
 def test_what_is_closed_whole_is_no_task_any_more() -> None:
     """Its account may owe more than it has, but nobody can close anything of it."""
-    world = World(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 20):
         for task in world.tick(n * 1_000, prices_at(1_000)).tasks:
             world.settle(task, int(task.max_size))

@@ -18,14 +18,13 @@ from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.policy_runtime.auction.market_view import wishes_of
 from keeper.policy_runtime.reload import fixed_changes
 from keeper.policy_runtime.venue import runner
-from keeper.policy_runtime.venue.borrowers import FRESH, MAX_NEAR, SLICE, Roster
-from keeper.policy_runtime.venue.execution import Done
+from keeper.policy_runtime.venue.borrowers import FRESH, MAX_NEAR, SLICE, BorrowerSet
+from keeper.policy_runtime.venue.execution import ActResult
 from keeper.policy_runtime.venue.limits import MAX_LOSS_PPM, act_fault, judged, most_profit
-from keeper.policy_runtime.venue.runner import Desk, Tools
+from keeper.policy_runtime.venue.runner import RunnerServices, VenueRunner
 from keeper.settings import config as configs
 from keeper.settings import template
-from keeper.snapshot.competition.task import Target
-from keeper.snapshot.competition.task import Task as OpenTask
+from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.perpetual_v2.section import PerpSpec
@@ -138,7 +137,7 @@ def test_acts_of_one_view_are_one_a_task_and_together_within_the_funds() -> None
 
 def test_a_bid_is_for_a_task_there_is_and_from_nothing_to_the_agreed_bonus() -> None:
     target = Target(ChainId(CHAIN), OWNER, VENUE, USDC)
-    task = OpenTask(b"i" * 32, target, 1, 10, 1_000, 50, 5, 7)
+    task = LiquidationTask(b"i" * 32, target, 1, 10, 1_000, 50, 5, 7)
     tasks = {b"t" * 32: task, b"s" * 32: task}
 
     def bid(price: int, name: bytes = b"t" * 32) -> Act:
@@ -179,7 +178,7 @@ def people(count: int) -> list[bytes]:
 
 def test_everybody_is_looked_at_in_turn_and_the_near_always() -> None:
     store = Store(":memory:")
-    roster = Roster(store, "aave", 10)
+    roster = BorrowerSet(store, "aave", 10)
     assert (roster.scanned, roster.look()) == (9, [])
     everybody = people(2 * SLICE + 10)
     roster.add(everybody, 50)
@@ -196,14 +195,14 @@ def test_everybody_is_looked_at_in_turn_and_the_near_always() -> None:
     late = b"\xff" * 20
     roster.add([late], None)
     assert late in roster.look(), "whoever is new is looked at at once"
-    again = Roster(store, "aave", 10)
+    again = BorrowerSet(store, "aave", 10)
     assert (again.scanned, len(again)) == (50, len(everybody) + 1)
-    assert len(Roster(store, "perp", 0)) == 0
+    assert len(BorrowerSet(store, "perp", 0)) == 0
 
 
 def test_forgotten_dust_crowds_nobody_out() -> None:
     """2,000 are below one and owe cents: whoever else falls is seen at once."""
-    roster = Roster(Store(":memory:"), "aave", 0)
+    roster = BorrowerSet(Store(":memory:"), "aave", 0)
     everybody = people(10_000)
     roster.add(everybody, 1)
     dust, borrower = everybody[:MAX_NEAR], everybody[-1]
@@ -322,10 +321,10 @@ async def test_what_kept_a_desk_from_an_act_is_over_with_the_next_block(
     async def decide(_: MarketView) -> Any:
         return SimpleNamespace(decisions=[change(ACT, task=task.task) for task in shown.tasks])
 
-    async def execute(*_: object) -> Done:
+    async def execute(*_: object) -> ActResult:
         if (fault := next(answers)) is not None:
             raise fault
-        return Done(TASK.task, (TaskOutcome(b"", Status.REHEARSED),), (), 5, 0)
+        return ActResult(TASK.task, (TaskOutcome(b"", Status.REHEARSED),), (), 5, 0)
 
     monkeypatch.setattr(runner, "execute", execute)
     monkeypatch.setattr(runner, "coin_price_of", lambda _: 1)
@@ -334,9 +333,11 @@ async def test_what_kept_a_desk_from_an_act_is_over_with_the_next_block(
     )
     store, executor = Store(":memory:"), SimpleNamespace(mode=Mode.SHADOW)
     turns = {int(chain): trio.Lock()}
-    tools = Tools(tmp_path, store, cast(Any, executor), b"", lambda _: None, Metrics(), turns)
+    tools = RunnerServices(
+        tmp_path, store, cast(Any, executor), b"", lambda _: None, Metrics(), turns
+    )
     policy = PolicySpec("x", "policies.liquidation:Liquidation", {})
-    desk = Desk("one", cast(Any, venue), 0, policy, tools)
+    desk = VenueRunner("one", cast(Any, venue), 0, policy, tools)
     desk.seat = cast(Any, SimpleNamespace(decide=decide, host=desk.seat.host))
     shown = VIEW
     await desk._look()

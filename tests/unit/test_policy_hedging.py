@@ -24,7 +24,7 @@ from policies.api import (
     pack_legs,
     plan_of,
 )
-from policies.backtest.simulators.hedging import BAND, Scales
+from policies.backtest.simulators.hedging import BAND, HedgingSimulator
 from policies.data.initial_state import ETH as MARKET
 from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.hedging import Hedging, HedgingConfig
@@ -179,12 +179,12 @@ def test_orders_that_wait_are_not_placed_again() -> None:
     assert trades(view(venues=(place(1, waiting=Wide(-5 * UNIT)), place(2)), inventory=held)) == []
 
 
-def played(hedged: bool) -> Scales:
+def played(hedged: bool) -> HedgingSimulator:
     """Six hours of a still price."""
     start = MarketView(
         0, NOW, 1, prices=(Price(MARKET, 2_000 * PRICE_UNIT, 18, 0), Price(USDC, 10**8, 6, 0))
     )
-    world, policy = Scales("hedging", start, 1), Hedging()
+    world, policy = HedgingSimulator("hedging", start, 1), Hedging()
     for step in range(1, 6 * 360):
         seen = world.view(NOW + 10_000 * step, ((MARKET, 2_000 * PRICE_UNIT),))
         world.award(seen, tuple(policy.decide(seen, b"")[0]) if hedged else ())

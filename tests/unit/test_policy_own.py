@@ -7,7 +7,7 @@ from typing import Any, cast
 from keeper.common.legs import Leg, LegKind
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.policy_runtime.deleverage import OwnWork, Wanted
+from keeper.policy_runtime.deleverage import DeleverageRunner, DeleverageStep
 from keeper.transactions.ledger import Planned, TransactionLedger
 from keeper.transactions.request import Intent, Mode, Status, TaskOutcome
 from policies.api import Act, Wide
@@ -39,9 +39,9 @@ async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> Non
         async def wait(self, key: bytes, *, settled: bool) -> TaskOutcome:
             return TaskOutcome(key, Status.SUCCEEDED, block=7)
 
-    def own() -> OwnWork:
+    def own() -> DeleverageRunner:
         chains = cast(Any, {B: Chain()})
-        return OwnWork(
+        return DeleverageRunner(
             NETWORK, b"\1" * 20, cast(Any, None), cast(Any, Executor()), chains, cast(Any, None)
         )
 
@@ -49,5 +49,5 @@ async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> Non
     first = Leg(ChainId(B), venue, ETH, LegKind.PERP, 1_000, -2_000_000, 5)
     grown = Leg(ChainId(B), venue, ETH, LegKind.PERP, 1_000, -2_100_000, 9)
     for leg, sent in ((first, 1), (first, 1), (grown, 2)):
-        await own()._reduce(act, Wanted(0, leg, 100))  # a new life each time
+        await own()._reduce(act, DeleverageStep(0, leg, 100))  # a new life each time
         assert len(ledger.recent()) == sent

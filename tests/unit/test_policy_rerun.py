@@ -11,7 +11,7 @@ from keeper.cli.policy import records
 from keeper.cli.policy.app import app
 from policies.api import Act, MarketView
 from policies.backtest.recorded import is_recorded, length_of, rerun_policy
-from policies.backtest.simulators.market import World
+from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.sweep import sweep
 from policies.data.initial_state import ETH, PRICE_UNIT, book_of
 from policies.liquidation import Liquidation
@@ -245,7 +245,9 @@ def test_a_record_is_followed_while_files_come_and_go(
 
 
 async def test_on_a_venue_too_nobody_repays_more_than_he_has(tmp_path: Path) -> None:
-    seen = World(book_of(2_000 * PRICE_UNIT, 0, 100, 1)).tick(1, ((ETH, 1_500 * PRICE_UNIT),))
+    seen = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1)).tick(
+        1, ((ETH, 1_500 * PRICE_UNIT),)
+    )
     poor = msgspec.structs.replace(seen, inventory=())
     path = written(tmp_path / "a.fkrec", Viewed(seen, "rich"), Viewed(poor, "poor"))
     spec = PolicySpec("Honest", plugin("Honest"))

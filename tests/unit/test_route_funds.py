@@ -4,9 +4,9 @@ from dataclasses import replace
 
 from msgspec.structs import replace as replace_struct
 
-from keeper.bridges.limits import Price, Quoted
+from keeper.bridges.limits import AssetPrice, Quoted
 from keeper.bridges.port import Crossing, LaneTerms
-from keeper.bridges.shipments import Stock
+from keeper.bridges.shipments import PlaceInventory
 from keeper.bridges.statistics import lane_now, seen_of
 from keeper.common.units import ChainId
 from keeper.margin.breaker import chain_scope, class_scope
@@ -68,20 +68,20 @@ def test_a_breaker_stops_everywhere_an_end_or_a_bridge() -> None:
 
 
 def test_what_a_transfer_costs_in_coin_is_in_the_assets_unit_rounded_up() -> None:
-    gas, price = api.Gas(HOME, 10**9, 2_000 * 10**8), Price(10**8, 6)
+    gas, price = api.Gas(HOME, 10**9, 2_000 * 10**8), AssetPrice(10**8, 6)
     assert inventory.coin_cost(gas, price, 0) == 600_000
     assert inventory.coin_cost(gas, price, 1) == 600_001
     assert inventory.coin_cost(None, price, 1) is inventory.coin_cost(gas, None, 1) is None
-    assert inventory.coin_cost(gas, Price(0, 6), 1) is None
+    assert inventory.coin_cost(gas, AssetPrice(0, 6), 1) is None
 
 
 def test_what_is_shown_fits_into_a_frame() -> None:
     huge = 10**60
     row = inventory.quote_row(replace(LANE, coin_cost=huge), huge)
     assert (row.fee_fixed, row.fee_ppm, row.coin_cost) == (3, 40, (1 << 63) - 1)
-    place = inventory.holding((HOME, USDC), Stock(huge, huge, huge), -huge)
+    place = inventory.holding((HOME, USDC), PlaceInventory(huge, huge, huge), -huge)
     view = api.MarketView(
-        1, 1, 1, inventory=(place, inventory.holding((HOME, USDC), Stock(1), None))
+        1, 1, 1, inventory=(place, inventory.holding((HOME, USDC), PlaceInventory(1), None))
     )
     view = replace_struct(view, bridges=(row,))
     again = api.decoder(api.MarketView)(api.encoder().encode(view))

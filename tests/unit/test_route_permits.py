@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from keeper.bridges.limits import MOST_DECIDED, Board, Permit, Price, Quoted, permit, room
+from keeper.bridges.limits import MOST_DECIDED, AssetPrice, Board, Permit, Quoted, permit, room
 from keeper.bridges.port import Crossing, LaneTerms
 from keeper.bridges.shipments import REST_MS, Shipment, ShipmentState
 from keeper.bridges.statistics import lane_now, seen_of
@@ -45,7 +45,7 @@ def shipment(number: int = 1, value: int = 500 * USD, **changes: Any) -> Shipmen
 def board(**changes: Any) -> Board:
     made = Board(
         LIMITS, ME, NOW, {(HOME, USDC): 5_000 * USD, (AWAY, USDC): 0}, {(VENUE, OUT): quoted()},
-        {USDC: Price(10**8, 6)}, (), (), lambda _: False, {HOME: 3, AWAY: 4},
+        {USDC: AssetPrice(10**8, 6)}, (), (), lambda _: False, {HOME: 3, AWAY: 4},
     )  # fmt: skip
     return replace(made, **changes)
 
@@ -107,7 +107,7 @@ def test_what_is_within_all_limits_is_sent() -> None:
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(value=8))}), (), "asks 8 wei, over 7"),
         (board(prices={}), (), "no price"),
         (
-            board(prices={USDC: Price(10**8 * 10 // 9 + 1, 6)}),
+            board(prices={USDC: AssetPrice(10**8 * 10 // 9 + 1, 6)}),
             (),
             "are left of 1000 USD a transfer",
         ),
@@ -137,7 +137,7 @@ def test_every_limit_bites(given: Board, steps: tuple[Step, ...], why: str) -> N
 
 
 def test_what_is_shown_of_a_lane_is_what_may_go_over_it() -> None:
-    dear = Price(3 * 10**8 + 1, 6)
+    dear = AssetPrice(3 * 10**8 + 1, 6)
     for given in (
         board(),
         board(prices={USDC: dear}),

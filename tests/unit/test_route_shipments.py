@@ -8,13 +8,13 @@ import pytest
 from keeper.bridges.hyperlane.lane import DISPATCH
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.port import BACK_S, Crossing, LaneTerms, Stage, Transfer
-from keeper.bridges.shipment_store import KEPT, ShipmentBook
+from keeper.bridges.shipment_store import KEPT, ShipmentStore
 from keeper.bridges.shipments import (
     MAX_PAYLOAD,
+    PlaceInventory,
     Shipment,
     ShipmentFacts,
     ShipmentState,
-    Stock,
     advance,
     effects,
     resting_until,
@@ -89,7 +89,9 @@ def test_every_arrow(
     assert effects(after, facts)[1] == (99 if there else 0)
 
 
-def _places(one: Shipment, facts: ShipmentFacts, home: int, away: int) -> tuple[Stock, Stock]:
+def _places(
+    one: Shipment, facts: ShipmentFacts, home: int, away: int
+) -> tuple[PlaceInventory, PlaceInventory]:
     found = stocks({one.origin: home, one.destination: away}, [one], {one.id: facts}, {})
     return found[one.origin], found[one.destination]
 
@@ -105,7 +107,7 @@ def _places(one: Shipment, facts: ShipmentFacts, home: int, away: int) -> tuple[
 def test_nothing_is_in_two_places_while_it_travels(
     one: Shipment, facts: ShipmentFacts, home: int, away: int
 ) -> None:
-    assert _places(one, facts, home, away) == (Stock(900), Stock(0, 99))
+    assert _places(one, facts, home, away) == (PlaceInventory(900), PlaceInventory(0, 99))
 
 
 def test_what_is_written_off_took_what_had_left() -> None:
@@ -139,13 +141,20 @@ def test_stocks_and_effects_tell_the_same_story(reorg: bool) -> None:
 
 
 def test_what_arrived_or_came_back_is_counted_once() -> None:
-    assert _places(FLYING, ShipmentFacts(newest=Stage.ARRIVED), 900, 99) == (Stock(900), Stock(99))
+    assert _places(FLYING, ShipmentFacts(newest=Stage.ARRIVED), 900, 99) == (
+        PlaceInventory(900),
+        PlaceInventory(99),
+    )
     back = ShipmentFacts(newest=Stage.RETURNED)
-    assert _places(FLYING, back, 1_000, 0) == (Stock(900), Stock(0, 99)), "until that is final"
+    assert _places(FLYING, back, 1_000, 0) == (PlaceInventory(900), PlaceInventory(0, 99)), (
+        "until that is final"
+    )
     done = replace(FLYING, state=ShipmentState.RETURNED)
-    assert _places(done, ShipmentFacts(), 1_000, 0) == (Stock(1_000), Stock(0))
+    assert _places(done, ShipmentFacts(), 1_000, 0) == (PlaceInventory(1_000), PlaceInventory(0))
     only = stocks({FLYING.destination: 5}, [FLYING], {}, {FLYING.destination: 3})
-    assert only == {FLYING.destination: Stock(5, 99, 3)}, "a chain that is away hides no other"
+    assert only == {FLYING.destination: PlaceInventory(5, 99, 3)}, (
+        "a chain that is away hides no other"
+    )
 
 
 def _receipt(*bodies: tuple[bytes, int, bytes], good: bool = True) -> Receipt:
@@ -200,7 +209,7 @@ def test_a_lane_rests_after_what_came_to_nothing() -> None:
 
 
 def test_a_shipment_on_disk_is_what_was_written() -> None:
-    book = ShipmentBook(Store(":memory:"))
+    book = ShipmentStore(Store(":memory:"))
     long = replace(FLYING, amount=BIG, transfer=replace(SENT, amount=BIG), timed=True, told=True)
     book.put(WANTED, shipment(2, state=ShipmentState.DROPPED, ended_ms=7))
     book.put(replace(long, id=WANTED.id))
@@ -211,7 +220,7 @@ def test_a_shipment_on_disk_is_what_was_written() -> None:
 
 
 def test_what_is_kept_on_disk_is_bounded() -> None:
-    book = ShipmentBook(Store(":memory:"))
+    book = ShipmentStore(Store(":memory:"))
     ended = [shipment(at, state=ShipmentState.ARRIVED, decided_ms=at) for at in range(KEPT + 50)]
     open_ = shipment(10**6, decided_ms=0)
     book.put(open_, *ended)

@@ -4,7 +4,7 @@ from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
 from keeper.common.units import ChainId
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.snapshot.cut import choose_cut
-from keeper.snapshot.decisions import AgreedPrice, CutBlock, Observed
+from keeper.snapshot.decisions import AgreedPrice, AttachedObservation, CutBlock
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 
 CHAIN = ChainId(1)
@@ -16,14 +16,14 @@ def head(number: int, salt: int = 0) -> SeenHead:
     return SeenHead(CHAIN, number, bytes([number, salt]) * 16, bytes(32), number)
 
 
-def seen(*rows: list[SeenHead]) -> list[Observed]:
+def seen(*rows: list[SeenHead]) -> list[AttachedObservation]:
     return [
-        Observed(member, bytes([member]) * 20, ObservationBody(1, tuple(heads)))
+        AttachedObservation(member, bytes([member]) * 20, ObservationBody(1, tuple(heads)))
         for member, heads in enumerate(rows)
     ]
 
 
-def cut(observed: list[Observed], parent: int | None = None) -> int | None:
+def cut(observed: list[AttachedObservation], parent: int | None = None) -> int | None:
     before = {}
     if parent is not None:
         one = head(parent)
@@ -58,7 +58,7 @@ def prices(
     answers: list[int], ages_s: list[int], parent: int | None = None, heartbeat_s: int = 0
 ) -> AgreedPrice | None:
     observed = [
-        Observed(
+        AttachedObservation(
             member,
             bytes(20),
             ObservationBody(1, (), (SeenPrice(MARKET, answer, 1_000 - age),)),

@@ -14,7 +14,7 @@ from py_ecc.secp256k1 import secp256k1 as curve
 
 from keeper.common.hashing import keccak
 from keeper.common.merkle import joint_proof, joint_root, merkle_root
-from keeper.flows.standing.file import Standing, fault, file_text, opened, prove, read_file
+from keeper.flows.standing.file import AccountStatement, fault, file_text, opened, prove, read_file
 from keeper.flows.standing.margin_table import SheetOwner, read_sheet, sheet_text
 from keeper.flows.standing.statement import Statement, typed_data
 from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
@@ -31,7 +31,7 @@ def signature(number: int, claim: Statement = CLAIM) -> bytes:
     return bytes(Account.sign_message(message, trader(number).secret).signature)
 
 
-def written(number: int, seed: int = 1) -> Standing:
+def written(number: int, seed: int = 1) -> AccountStatement:
     return prove(SHEET, CLAIM, signature(number), random.Random(seed).randrange)
 
 
@@ -82,13 +82,13 @@ def test_another_implementation_agrees() -> None:
     assert running == start
 
 
-def _candidate(change: Callable[[Any], Any], at: int = 5) -> Standing:
+def _candidate(change: Callable[[Any], Any], at: int = 5) -> AccountStatement:
     found = list(FILE.candidates)
     found[at] = change(found[at])
     return replace(FILE, candidates=tuple(found))
 
 
-def _row(**changes: int) -> Standing:
+def _row(**changes: int) -> AccountStatement:
     return _candidate(lambda each: replace(each, row=replace(each.row, **changes)))
 
 
@@ -116,7 +116,7 @@ def _row(**changes: int) -> Standing:
         (replace(FILE, sealed=replace(FILE.sealed, tree="state")), "not about margins"),
     ],
 )
-def test_every_change_is_refused(changed: Standing, says: str) -> None:
+def test_every_change_is_refused(changed: AccountStatement, says: str) -> None:
     found = fault(changed, GROUP_KEY)
     assert found is not None
     assert says in found

@@ -1,6 +1,6 @@
 """Whose turn it is: the first at once, others later, ever more seldom what cannot arrive."""
 
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 
 
 def test_each_member_has_one_turn_of_a_round() -> None:
@@ -10,7 +10,7 @@ def test_each_member_has_one_turn_of_a_round() -> None:
 
 
 def test_the_first_brings_at_once_and_each_next_one_a_patience_later() -> None:
-    turns = Turns[bytes](4, 5.0)
+    turns = RoundRobin[bytes](4, 5.0)
     turns.keep([b"m"], 100.0)
     turns.keep([b"m", b"n"], 103.0)
     assert [turns.at(b"m", turn) for turn in range(4)] == [100.0, 105.0, 110.0, 115.0]
@@ -18,7 +18,7 @@ def test_the_first_brings_at_once_and_each_next_one_a_patience_later() -> None:
 
 
 def test_after_a_try_all_others_have_their_turns() -> None:
-    turns = Turns[bytes](4, 5.0)
+    turns = RoundRobin[bytes](4, 5.0)
     turns.keep([b"m"], 0.0)
     for now in (10.0, 30.0, 50.0):
         turns.tried(b"m", now)
@@ -26,7 +26,7 @@ def test_after_a_try_all_others_have_their_turns() -> None:
 
 
 def test_what_may_never_arrive_is_tried_ever_more_seldom_up_to_a_bound() -> None:
-    turns, now = Turns[bytes](4, 5.0, doublings=3), 0.0
+    turns, now = RoundRobin[bytes](4, 5.0, doublings=3), 0.0
     turns.keep([b"m"], now)
     waits = []
     for _ in range(6):
@@ -37,7 +37,7 @@ def test_what_may_never_arrive_is_tried_ever_more_seldom_up_to_a_bound() -> None
 
 
 def test_what_is_ready_no_more_is_forgotten() -> None:
-    turns = Turns[bytes](4, 5.0)
+    turns = RoundRobin[bytes](4, 5.0)
     turns.keep([b"m", b"n"], 0.0)
     turns.tried(b"m", 0.0)
     turns.keep([b"n"], 1.0)

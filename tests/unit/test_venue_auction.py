@@ -16,7 +16,7 @@ from keeper.policy_runtime.venue.oracle_auction import bidder_of
 from keeper.transactions.bundles import BidStore, BundleBid, bundle, relay_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signer import Signer
 from keeper.venues.price_auction import MAX_CALL, parse, update_of
 from tests.support.mev_share import MevShare, mev_share, update
@@ -151,7 +151,7 @@ def test_the_section_is_read_and_a_wrong_one_says_what_is_wrong() -> None:
 
 
 def test_who_bids_sends_nothing_else_and_has_a_key_in_live_mode_only() -> None:
-    place, key = (ChainId(1), Lane.URGENT), b"\x07" * 32
+    place, key = (ChainId(1), SenderRole.URGENT), b"\x07" * 32
 
     def executor(mode: Mode) -> Executor:
         return Executor(

@@ -4,7 +4,7 @@ import random
 
 from keeper.common.units import PPM
 from keeper.venues.aave_v3.calls import Used, UserStanding
-from keeper.venues.aave_v3.health_bounds import Falls
+from keeper.venues.aave_v3.health_bounds import HealthBounds
 from tests.support.crowd import Crowd, user_of
 
 PLACES = [0, 3, 7, 11]
@@ -35,7 +35,7 @@ class Person:
 def test_whoever_falls_by_prices_is_asked_for() -> None:
     chance = random.Random(5)
     everybody = {number.to_bytes(20, "big"): Person(chance) for number in range(3_000)}
-    falls = Falls(PLACES)
+    falls = HealthBounds(PLACES)
     for first in range(0, 3_000, 500):  # seen at different times and prices
         prices = {place: int(one * chance.uniform(0.97, 1.03)) for place, one in PRICES.items()}
         part = dict(list(everybody.items())[first : first + 500])
@@ -59,7 +59,7 @@ def test_whoever_falls_by_prices_is_asked_for() -> None:
 
 
 def test_forgotten_dust_is_not_asked_for_again() -> None:
-    falls, dust = Falls([0, 3]), [number.to_bytes(20, "big") for number in range(2_000)]
+    falls, dust = HealthBounds([0, 3]), [number.to_bytes(20, "big") for number in range(2_000)]
     used, now = Used(1 << 3, 1), {0: 2_000, 3: 1}
     falls.note(dict.fromkeys(dust, UserStanding(10, 10, 830_000)), dict.fromkeys(dust, used), now)
     assert falls.fallen({0: 1_000, 3: 1}, 10) == []

@@ -14,7 +14,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
-from keeper.policy_runtime.venue.runner import LATELY, Desk, Tools
+from keeper.policy_runtime.venue.runner import LATELY, RunnerServices, VenueRunner
 from keeper.transactions.request import Mode
 from policies.sandbox.host import PolicySpec
 
@@ -43,21 +43,21 @@ class History:
         return min(first + SPAN - 1, last.number), (first // SPAN,)
 
 
-def desk_of(chain: History, store: Store) -> Desk:
+def desk_of(chain: History, store: Store) -> VenueRunner:
     """Return the desk of a venue that has only people."""
     venue: Any = SimpleNamespace(
         chain=chain, addresses=(), topics=(), shadow=False,
         people=lambda logs: frozenset(number.to_bytes(20, "big") for number in logs),
     )  # fmt: skip
     executor: Any = SimpleNamespace(mode=Mode.SHADOW)
-    tools = Tools(
+    tools = RunnerServices(
         Path("/nowhere"), store, executor, bytes(20), lambda _: None, Metrics(), {1: trio.Lock()}
     )
     spec = PolicySpec("x", "policies.liquidation:Liquidation", {})
-    return Desk("here", venue, 1, spec, tools)
+    return VenueRunner("here", venue, 1, spec, tools)
 
 
-async def search(desk: Desk) -> int:
+async def search(desk: VenueRunner) -> int:
     """Scan until it is done; return how often it was refused."""
     for refused in range(1_000):
         try:

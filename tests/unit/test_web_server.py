@@ -10,7 +10,7 @@ import trio
 
 from keeper.devnet.chains import free_port
 from keeper.web import server
-from keeper.web.server import Response, Send, Server, Stream
+from keeper.web.server import Response, Send, Server, StreamingResponse
 
 
 @asynccontextmanager
@@ -66,7 +66,9 @@ async def test_a_reader_that_went_away_or_stalls_ends_its_stream(
         finally:
             ended.set()
 
-    async with running(Server("127.0.0.1", free_port(), {"/": lambda _: Stream(feed)})) as port:
+    async with running(
+        Server("127.0.0.1", free_port(), {"/": lambda _: StreamingResponse(feed)})
+    ) as port:
         for leaves in (True, False):
             ended = trio.Event()
             stream = await trio.open_tcp_stream("127.0.0.1", port)

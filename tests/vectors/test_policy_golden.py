@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from policies.api import Act, Skip
-from policies.backtest.simulators.market import World
+from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of
 from policies.liquidation import Liquidation, LiquidationConfig
 from policies.records.format import Decided, RecordReader, RecordWriter, Viewed, state_hash
@@ -24,7 +24,7 @@ CONFIG = {"max_volume": 40_000_000_000, "window_ms": 4_000}
 
 def fall(path: Path) -> bytes:
     """Return the record of the built-in policy in a falling market."""
-    world = World(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7))
+    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7))
     policy, state = Liquidation(LiquidationConfig(**CONFIG)), b""
     with RecordWriter(path, {"keeper": "01" * 20}) as record:
         for n in range(1, 9):

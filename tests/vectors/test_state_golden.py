@@ -18,13 +18,13 @@ from keeper.snapshot.competition import state
 from keeper.snapshot.competition.missed_turns import Missed
 from keeper.snapshot.competition.payout import Payout
 from keeper.snapshot.competition.state import AwardState, Charge, Flying, OpenAward, Round
-from keeper.snapshot.competition.task import Target, Task
+from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
 from keeper.snapshot.governance import Governed
 from keeper.snapshot.header import DECISIONS, HEADER, PAYLOAD, SnapshotHeader, Totals
 from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
-from keeper.snapshot.state import Book, Registered, book_from_bytes
+from keeper.snapshot.state import Registered, SnapshotState, book_from_bytes
 from p2p.types import Member
 from tests.support.shared import shared_path
 
@@ -42,7 +42,7 @@ def address(number: int) -> bytes:
 
 
 TASKS = [
-    Task(word(at), Target(CHAIN, word(2), address(3), word(4)), at, BIG, 2, 3, -BIG, 5)
+    LiquidationTask(word(at), Target(CHAIN, word(2), address(3), word(4)), at, BIG, 2, 3, -BIG, 5)
     for at in (1, 2)
 ]
 CHARGE = Charge(word(1), address(1), BIG, address(2))
@@ -81,7 +81,7 @@ DECIDED = (
     ),
     Decision("Stop", CHAIN, address(1), b"key", word(2), (word(3),)),
 )
-BOOK = Book(
+BOOK = SnapshotState(
     {word(at): AgreedPrice(word(at), at, at == 2) for at in (2, 1)},
     {word(3): Registered(0, 1, word(4)), word(1): Registered(1, 9, word(5))},
     {"b": b"1", "a": b""},
@@ -111,7 +111,7 @@ HEAD = SnapshotHeader(
             FlowState((FlowRow(word(1), 1), FlowRow(word(2), 2, 5)), ((CHAIN, word(1), 3, 4),)),
         ),
         ("payout", Payout.encode, None, Payout(1, (2, 3), 4, 5, ((address(1), BIG),))),
-        ("book", Book.encode, book_from_bytes, BOOK),
+        ("book", SnapshotState.encode, book_from_bytes, BOOK),
         ("payload", PAYLOAD.encode, PAYLOAD.decode, (HEAD, DECIDED, (b"one", b"two"))),
     ],
 )

@@ -18,11 +18,11 @@ from eth_abi.abi import encode
 from keeper.bridges.deployments import Ends
 from keeper.bridges.port import (
     BridgeCall,
+    BridgeRead,
     Crossing,
     Delivery,
     LaneTerms,
     LaneTiming,
-    Read,
     Stage,
     Transfer,
     brings,
@@ -106,13 +106,13 @@ class Across(Ends[AcrossEnd]):
         """Return the token that is deposited and the one that arrives."""
         return self._ends[crossing.origin].token, self._ends[crossing.destination].token
 
-    def quote_reads(self, crossing: Crossing) -> tuple[Read, ...]:
+    def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return whether deposits here or fills there are stopped, and the longest deadline."""
         here, there = self._pair(crossing)
         return (
-            Read(here.chain, Call(here.pool, calldata("pausedDeposits()"))),
-            Read(here.chain, Call(here.pool, calldata("fillDeadlineBuffer()"))),
-            Read(there.chain, Call(there.pool, calldata("pausedFills()"))),
+            BridgeRead(here.chain, Call(here.pool, calldata("pausedDeposits()"))),
+            BridgeRead(here.chain, Call(here.pool, calldata("fillDeadlineBuffer()"))),
+            BridgeRead(there.chain, Call(there.pool, calldata("pausedFills()"))),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
@@ -195,12 +195,14 @@ class Across(Ends[AcrossEnd]):
             found.append(Transfer(keccak(payload), crossing, to[12:], out, payload))
         return tuple(found)
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether the deposit is filled, and the pool's clock."""
         there = self._ends[transfer.crossing.destination]
         return (
-            Read(there.chain, Call(there.pool, calldata("fillStatuses(bytes32)", transfer.id))),
-            Read(there.chain, Call(there.pool, calldata("getCurrentTime()"))),
+            BridgeRead(
+                there.chain, Call(there.pool, calldata("fillStatuses(bytes32)", transfer.id))
+            ),
+            BridgeRead(there.chain, Call(there.pool, calldata("getCurrentTime()"))),
         )
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:

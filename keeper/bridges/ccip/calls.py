@@ -12,7 +12,7 @@ business of `lane.py`. Contracts: npm @chainlink/contracts-ccip 2.0.0, unmodifie
 from collections.abc import Mapping, Sequence
 
 from keeper.bridges.message import EVM2ANY
-from keeper.bridges.port import BridgeCall, Read, Stage
+from keeper.bridges.port import BridgeCall, BridgeRead, Stage
 from keeper.chain.port import Call, Log
 from keeper.common.abi import answers, calldata
 from keeper.common.ecdsa import ORDER
@@ -35,9 +35,9 @@ Message = tuple[bytes, bytes, Sequence[tuple[bytes, int]], bytes, bytes]
 """EVM2AnyMessage: receiver, data, (token, amount)s, fee token, extraArgs."""
 
 
-def fee_read(chain: ChainId, router: bytes, selector: int, message: Message) -> Read:
+def fee_read(chain: ChainId, router: bytes, selector: int, message: Message) -> BridgeRead:
     """Return the read of what a message costs in its fee token."""
-    return Read(chain, Call(router, calldata(_FEE, selector, message)))
+    return BridgeRead(chain, Call(router, calldata(_FEE, selector, message)))
 
 
 def send(chain: ChainId, router: bytes, selector: int, message: Message, fee: int) -> BridgeCall:
@@ -92,9 +92,9 @@ def execute(
     return BridgeCall(chain, off_ramp, calldata(name, message, list(verifiers), list(proofs), 0))
 
 
-def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> Read:
+def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> BridgeRead:
     """Return the read of how far a message id is."""
-    return Read(chain, Call(off_ramp, calldata("getExecutionState(bytes32)", message)))
+    return BridgeRead(chain, Call(off_ramp, calldata("getExecutionState(bytes32)", message)))
 
 
 def stage_of(answer: bytes) -> Stage:
@@ -106,10 +106,10 @@ def stage_of(answer: bytes) -> Stage:
     return Stage.ARRIVED if done else Stage.SENT
 
 
-def cursed_read(chain: ChainId, rmn: bytes, selector: int) -> Read:
+def cursed_read(chain: ChainId, rmn: bytes, selector: int) -> BridgeRead:
     """Return the read of whether the lane with a chain is cursed."""
     subject = selector.to_bytes(16, "big")
-    return Read(chain, Call(rmn, calldata("isCursed(bytes16)", subject)))
+    return BridgeRead(chain, Call(rmn, calldata("isCursed(bytes16)", subject)))
 
 
 def is_cursed(answer: bytes) -> bool:

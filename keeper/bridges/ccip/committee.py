@@ -15,7 +15,7 @@ from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING
 from keeper.bridges.message import decode_ccip
-from keeper.bridges.origin import OriginWatch, Ready, SignedMessage
+from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, Transfer
 from keeper.chain.port import Log
 from keeper.common.ecdsa import sign, signer_of
@@ -118,7 +118,7 @@ class MessageSigner:
         self._early[signer] = [*early, (name, signature)][-MAX_EARLY:]
         return None
 
-    def ready(self) -> tuple[Ready, ...]:
+    def ready(self) -> tuple[ReadyDelivery, ...]:
         """Return what has enough signatures, oldest first."""
         least = self._committee.threshold
         return tuple(
@@ -145,8 +145,8 @@ class MessageSigner:
     def _frame(self, waiting: _Waiting) -> bytes:
         return self.watch.head + waiting.transfer.id + waiting.signatures[self._me]
 
-    def _delivery(self, name: bytes, waiting: _Waiting) -> Ready:
+    def _delivery(self, name: bytes, waiting: _Waiting) -> ReadyDelivery:
         chosen = sorted(waiting.signatures)[: self._committee.threshold]
         signatures = {signer: waiting.signatures[signer] for signer in chosen}
         turn = (self._order.index(self._me) - waiting.number) % len(self._order)
-        return Ready(name, turn, waiting.token.deliver(waiting.transfer, signatures))
+        return ReadyDelivery(name, turn, waiting.token.deliver(waiting.transfer, signatures))

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from keeper.bridges.ccip.calls import cursed_read
-from keeper.bridges.port import Read
+from keeper.bridges.port import BridgeRead
 from keeper.chain.port import Call
 from keeper.common.abi import address, answers, calldata, word
 from keeper.common.units import ChainId
@@ -86,7 +86,7 @@ class Attesters:
 class Fact:
     """One read, and why the lane must not be used if the answer is not right."""
 
-    read: Read
+    read: BridgeRead
     kinds: tuple[str, ...]
     right: Callable[[tuple[Any, ...]], bool]
     fault: str
@@ -122,8 +122,8 @@ def _uncursed(at: CcipEnd, far: CcipEnd) -> Fact:
     return Fact(read, ("bool",), lambda told: told == (False,), f"cursed on chain {at.chain}")
 
 
-def _asks(at: CcipEnd, to: bytes, signature: str, *values: Any) -> Read:
-    return Read(at.chain, Call(to, calldata(signature, *values)))
+def _asks(at: CcipEnd, to: bytes, signature: str, *values: Any) -> BridgeRead:
+    return BridgeRead(at.chain, Call(to, calldata(signature, *values)))
 
 
 def _is(wanted: bytes) -> Callable[[tuple[Any, ...]], bool]:

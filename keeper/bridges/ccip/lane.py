@@ -32,11 +32,11 @@ from keeper.bridges.message import CcipTokens, ccip_extra_args, decode_ccip, dec
 from keeper.bridges.port import (
     UNBOUNDED,
     BridgeCall,
+    BridgeRead,
     Crossing,
     Delivery,
     LaneTerms,
     LaneTiming,
-    Read,
     Stage,
     Transfer,
 )
@@ -84,7 +84,7 @@ class Ccip(Ends[CcipEnd]):
         here, there = self._pair(crossing)
         return here.token, there.token
 
-    def quote_reads(self, crossing: Crossing) -> tuple[Read, ...]:
+    def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return the facts' reads; then fees, both buckets, the payout in rehearsal, the funds."""
         here, there = self._pair(crossing)
         held = facts(here, there, self.committee, self.decimals)
@@ -95,14 +95,16 @@ class Ccip(Ends[CcipEnd]):
         )  # fmt: skip
         reads = [
             fee_read(here.chain, here.router, there.selector, _sending(here, 1, here.router)),
-            Read(here.chain, Call(here.pool, pool_fee)),
-            Read(here.chain, Call(here.pool, calldata(buckets, there.selector, False))),
-            Read(there.chain, Call(there.pool, calldata(buckets, here.selector, False))),
-            Read(there.chain, Call(there.pool, self._pay_out(here, there), sender=there.off_ramp)),
+            BridgeRead(here.chain, Call(here.pool, pool_fee)),
+            BridgeRead(here.chain, Call(here.pool, calldata(buckets, there.selector, False))),
+            BridgeRead(there.chain, Call(there.pool, calldata(buckets, here.selector, False))),
+            BridgeRead(
+                there.chain, Call(there.pool, self._pay_out(here, there), sender=there.off_ramp)
+            ),
         ]
         if there.lock_box:
             data = balance_of(there.lock_box)
-            reads.append(Read(there.chain, Call(there.token, data)))
+            reads.append(BridgeRead(there.chain, Call(there.token, data)))
         return (*(fact.read for fact in held), *reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
@@ -181,7 +183,7 @@ class Ccip(Ends[CcipEnd]):
         crossing = Crossing(here.chain, there.chain, self.asset)
         return Transfer(message.id, crossing, tokens.receiver, tokens.amount, raw)
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether the destination's off-ramp has executed the message."""
         there = self._ends[transfer.crossing.destination]
         return (state_read(there.chain, there.off_ramp, transfer.id),)

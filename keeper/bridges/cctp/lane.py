@@ -18,11 +18,11 @@ from keeper.bridges.cctp.message import BODY, FAST, HEAD, attests, decode
 from keeper.bridges.deployments import Ends
 from keeper.bridges.port import (
     BridgeCall,
+    BridgeRead,
     Crossing,
     Delivery,
     LaneTerms,
     LaneTiming,
-    Read,
     Stage,
     Transfer,
     brings,
@@ -90,16 +90,16 @@ class Cctp(Ends[CctpEnd]):
         """Return the token on both chains."""
         return self._ends[crossing.origin].token, self._ends[crossing.destination].token
 
-    def quote_reads(self, crossing: Crossing) -> tuple[Read, ...]:
+    def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return whom both messengers trust, and whether messages are stopped."""
         here, there = self._pair(crossing)
         remote = "remoteTokenMessengers(uint32)"
         return (
-            Read(here.chain, Call(here.messenger, calldata(remote, there.domain))),
-            Read(there.chain, Call(there.messenger, calldata(remote, here.domain))),
-            Read(there.chain, Call(there.messenger, calldata("localMessageTransmitter()"))),
-            Read(here.chain, Call(here.transmitter, calldata("paused()"))),
-            Read(there.chain, Call(there.transmitter, calldata("paused()"))),
+            BridgeRead(here.chain, Call(here.messenger, calldata(remote, there.domain))),
+            BridgeRead(there.chain, Call(there.messenger, calldata(remote, here.domain))),
+            BridgeRead(there.chain, Call(there.messenger, calldata("localMessageTransmitter()"))),
+            BridgeRead(here.chain, Call(here.transmitter, calldata("paused()"))),
+            BridgeRead(there.chain, Call(there.transmitter, calldata("paused()"))),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
@@ -209,13 +209,17 @@ class Cctp(Ends[CctpEnd]):
         nonce = decode(transfer.payload[32:]).nonce
         return f"{self._service}/v2/reattest/0x{nonce.hex()}" if _RUN_OUT in refusal else ""
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether a proven transfer's nonce was used; before, it has none."""
         there = self._ends[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         if not any(nonce):
             return ()
-        return (Read(there.chain, Call(there.transmitter, calldata("usedNonces(bytes32)", nonce))),)
+        return (
+            BridgeRead(
+                there.chain, Call(there.transmitter, calldata("usedNonces(bytes32)", nonce))
+            ),
+        )
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return READY once it is proven, ARRIVED once it was minted."""

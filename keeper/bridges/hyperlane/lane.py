@@ -20,11 +20,11 @@ from keeper.bridges.message import decode_hyperlane
 from keeper.bridges.port import (
     UNBOUNDED,
     BridgeCall,
+    BridgeRead,
     Crossing,
     Delivery,
     LaneTerms,
     LaneTiming,
-    Read,
     Stage,
     Transfer,
     brings,
@@ -95,25 +95,31 @@ class Hyperlane(Ends[End]):
         here, there = self._pair(crossing)
         return here.token or here.router, there.token or there.router
 
-    def quote_reads(self, crossing: Crossing) -> tuple[Read, ...]:
+    def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return fee, remote ends, who checks on arrival, the collateral, and the tokens held."""
         here, there = self._pair(crossing)
         reads = [
-            Read(here.chain, Call(here.router, calldata("quoteGasPayment(uint32)", there.domain))),
-            Read(here.chain, Call(here.router, calldata("routers(uint32)", there.domain))),
-            Read(there.chain, Call(there.router, calldata("routers(uint32)", here.domain))),
-            Read(there.chain, Call(there.mailbox, calldata("recipientIsm(address)", there.router))),
-            Read(there.chain, Call(there.ism, calldata("validatorsAndThreshold(bytes)", b"")))
+            BridgeRead(
+                here.chain, Call(here.router, calldata("quoteGasPayment(uint32)", there.domain))
+            ),
+            BridgeRead(here.chain, Call(here.router, calldata("routers(uint32)", there.domain))),
+            BridgeRead(there.chain, Call(there.router, calldata("routers(uint32)", here.domain))),
+            BridgeRead(
+                there.chain, Call(there.mailbox, calldata("recipientIsm(address)", there.router))
+            ),
+            BridgeRead(there.chain, Call(there.ism, calldata("validatorsAndThreshold(bytes)", b"")))
             if self.validators
-            else Read(
+            else BridgeRead(
                 here.chain, Call(here.router, calldata(_QUOTE, there.domain, bytes(32), _PROBE))
             ),
         ]
         if there.token:
             data = balance_of(there.router)
-            reads.append(Read(there.chain, Call(there.token, data)))
+            reads.append(BridgeRead(there.chain, Call(there.token, data)))
         holds = calldata("wrappedToken()")
-        reads += [Read(end.chain, Call(end.router, holds)) for end in (here, there) if end.token]
+        reads += [
+            BridgeRead(end.chain, Call(end.router, holds)) for end in (here, there) if end.token
+        ]
         return tuple(reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
@@ -195,11 +201,11 @@ class Hyperlane(Ends[End]):
         amount = int.from_bytes(message.body[32:64], "big")
         return Transfer(message.id, crossing, message.body[12:32], amount, raw)
 
-    def arrival_reads(self, transfer: Transfer) -> tuple[Read, ...]:
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether the destination's mailbox has the message."""
         there = self._ends[transfer.crossing.destination]
         call = Call(there.mailbox, calldata("delivered(bytes32)", transfer.id))
-        return (Read(there.chain, call),)
+        return (BridgeRead(there.chain, call),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return ARRIVED once the mailbox says so."""

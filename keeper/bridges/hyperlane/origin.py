@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, Hyperlane, process
 from keeper.bridges.hyperlane.multisig import FRAME, Bring, Validator
-from keeper.bridges.origin import OriginWatch, Ready, SignedMessage
+from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, Transfer
 from keeper.chain.port import Call, Log
 from keeper.common.abi import answers as decoded
@@ -77,10 +77,11 @@ class WarpOrigin:
         """Take a peer's frame; return why it is not accepted, if it is not."""
         return self._validator.receive(frame)
 
-    def ready(self) -> tuple[Ready, ...]:
+    def ready(self) -> tuple[ReadyDelivery, ...]:
         """Return what has enough signatures, oldest first."""
         return tuple(
-            Ready(bring.id, bring.turn, self._delivery(bring)) for bring in self._validator.ready()
+            ReadyDelivery(bring.id, bring.turn, self._delivery(bring))
+            for bring in self._validator.ready()
         )
 
     def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:

@@ -17,12 +17,12 @@ import trio
 from keeper.chain.bitcoin.blocks import CoinBlock
 from keeper.chain.bitcoin.daemons import Daemons, trusted_headers
 from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
-from keeper.chain.bitcoin.hub_events import HubWords
+from keeper.chain.bitcoin.hub_events import HubEvents
 from keeper.chain.bitcoin.ledger import CoinLedger, Record
 from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork, sha256d
 from keeper.chain.bitcoin.scan import Scan
 from keeper.chain.bitcoin.transactions import Outpoint
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.follower import ChainFollower
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.chain.port import (
@@ -119,11 +119,16 @@ class CoinChain:
         self.scan = Scan(store, spec.id, partial(new_ledger, spec))
         resume = self.scan.hub
         first = hub_spec.start_block if resume is None else resume
-        self._words = HubWords(hub, hub_spec, self.token, first)
+        self._words = HubEvents(hub, hub_spec, self.token, first)
         self._reading = trio.Lock()
         stall_s = 20.0 * self.network.spacing_s
         self._follower = ChainFollower(
-            spec.id, self, Depth(depth), window=max(256, 4 * depth), poll_s=POLL_S, stall_s=stall_s
+            spec.id,
+            self,
+            DepthFinality(depth),
+            window=max(256, 4 * depth),
+            poll_s=POLL_S,
+            stall_s=stall_s,
         )
 
     @property
@@ -237,7 +242,7 @@ class CoinChain:
             hub = self.scan.hub
             words = self._words
             first = words.spec.start_block if hub is None else hub
-            self._words = HubWords(words.hub, words.spec, words.token, first)
+            self._words = HubEvents(words.hub, words.spec, words.token, first)
 
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]

@@ -28,7 +28,7 @@ MAX_COINS: Final = 500
 
 
 @dataclass(frozen=True, slots=True)
-class WayOut:
+class ExitPath:
     """What an owner's line says."""
 
     inner: bytes
@@ -41,7 +41,7 @@ class WayOut:
         return pay_to_taproot(self.output[1:])
 
 
-def read_line(text: str) -> WayOut:
+def read_line(text: str) -> ExitPath:
     """Return what an owner's line says.
 
     Raises:
@@ -53,11 +53,11 @@ def read_line(text: str) -> WayOut:
     inner, owner = bytes.fromhex(found[1]), bytes.fromhex(found[2])
     tweak = tap_tweak(inner, leaf_hash(exit_script(owner)))
     output = tweaked_key(TR, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,))
-    return WayOut(inner, owner, output.raw)
+    return ExitPath(inner, owner, output.raw)
 
 
 def leave(
-    way: WayOut, coins: Sequence[tuple[Outpoint, int]], secret: bytes, to: bytes, rate: int
+    way: ExitPath, coins: Sequence[tuple[Outpoint, int]], secret: bytes, to: bytes, rate: int
 ) -> Transaction:
     """Return the signed transaction that takes coins out.
 

@@ -15,7 +15,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from keeper.chain.bitcoin.ledger import Asked, NewKey, NewOwner, Wish
+from keeper.chain.bitcoin.ledger import Asked, NewKey, NewOwner, WithdrawalRequest
 from keeper.chain.port import Chain, Level, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -30,7 +30,7 @@ EXIT_KEY_TOKEN: Final = keccak(b"flowkeeper/exit-key")[12:]
 
 
 @dataclass(slots=True)
-class HubWords:
+class HubEvents:
     """Reads the hub's final blocks, each once.
 
     Args:
@@ -89,5 +89,7 @@ class HubWords:
         if token == EXIT_KEY_TOKEN:
             return NewOwner(account, amount.to_bytes(32, "big"))
         if token == self.token:
-            return Wish(account, amount, address_at(log.data, 1), unsigned(log.data, 2))
+            return WithdrawalRequest(
+                account, amount, address_at(log.data, 1), unsigned(log.data, 2)
+            )
         return None

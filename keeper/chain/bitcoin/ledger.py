@@ -104,7 +104,7 @@ class NewOwner:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class WithdrawalRequest:
     """An account asks for coins, to be paid to a key hash; an amount of 0 takes the wish back."""
 
     account: bytes
@@ -113,7 +113,7 @@ class Wish:
     nonce: int
 
 
-Asked = NewKey | NewOwner | Wish
+Asked = NewKey | NewOwner | WithdrawalRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +180,7 @@ class CoinLedger:
     """Block → sum of its deposits, while they do not count in full."""
     _depositors: dict[int, set[bytes]] = field(default_factory=dict)
     """Block → who made them."""
-    _wishes: dict[bytes, Wish] = field(default_factory=dict)
+    _wishes: dict[bytes, WithdrawalRequest] = field(default_factory=dict)
     _balances: dict[bytes, int] = field(default_factory=dict)
     _rates: list[int] = field(default_factory=list)
 
@@ -242,7 +242,7 @@ class CoinLedger:
                     for committee in self.keys:
                         self._watch(committee, account)
                     yield b"", (EXIT_KEY, account), key
-            case Wish(account, amount, to, nonce):
+            case WithdrawalRequest(account, amount, to, nonce):
                 self._wishes[account] = asked
                 data = amount.to_bytes(32, "big") + word(to) + nonce.to_bytes(32, "big")
                 yield b"", (WITHDRAW_REQUESTED, account, word(self.token)), data

@@ -15,13 +15,20 @@ import msgpack
 from keeper.chain.bitcoin.blocks import CoinBlock
 from keeper.chain.bitcoin.encoding import Reader
 from keeper.chain.bitcoin.headers import BitcoinHeader
-from keeper.chain.bitcoin.ledger import Asked, CoinLedger, NewKey, NewOwner, Record, Wish
+from keeper.chain.bitcoin.ledger import (
+    Asked,
+    CoinLedger,
+    NewKey,
+    NewOwner,
+    Record,
+    WithdrawalRequest,
+)
 from keeper.chain.bitcoin.transactions import Transaction, read_transaction
 from keeper.common.store import Store
 
 RECENT = 64
 """Blocks whose records are held ready: more than are asked for at once."""
-_WORDS = (NewKey, NewOwner, Wish)
+_WORDS = (NewKey, NewOwner, WithdrawalRequest)
 
 Told = tuple[int, list[Record], int]
 """(height, records, all coins of the vault after it)."""

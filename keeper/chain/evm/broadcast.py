@@ -29,7 +29,7 @@ _KNOWN = (
 )
 
 
-class Broadcast:
+class Broadcaster:
     """Hands over transactions, and knows which ones are on their way.
 
     Args:

@@ -17,12 +17,12 @@ import trio
 
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, fees, mpt
-from keeper.chain.evm.broadcast import Broadcast
+from keeper.chain.evm.broadcast import Broadcaster
 from keeper.chain.evm.decoding import absent, decoded, raised
-from keeper.chain.evm.headers import Headers
+from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.evm.logs import Logs
 from keeper.chain.evm.sender_recovery import signer_key
-from keeper.chain.finality import Anchored, Depth, FinalityRule, Tag
+from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
 from keeper.chain.follower import ChainFollower
 from keeper.chain.http import HttpRpc
 from keeper.chain.port import (
@@ -39,7 +39,7 @@ from keeper.chain.port import (
 )
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError
-from keeper.chain.socket_rpc import MuxRpc, is_mux
+from keeper.chain.socket_rpc import SocketRpc, is_mux
 from keeper.chain.tracker import WINDOW
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -67,7 +67,7 @@ class _Asked:
 
 def connect(url: str) -> Rpc:
     """Return the transport for an address: http(s), ws(s), or a socket path."""
-    return MuxRpc(url) if is_mux(url) else HttpRpc(url)
+    return SocketRpc(url) if is_mux(url) else HttpRpc(url)
 
 
 def _connected(endpoints: Sequence[str | Rpc]) -> list[Rpc]:
@@ -108,8 +108,8 @@ class EvmChain:
         self.id = chain
         self.endpoints = Endpoints(_connected(endpoints), quorum=quorum, attempt_s=attempt_s)
         relays = Endpoints(_connected(send), quorum=1, attempt_s=attempt_s) if send else None
-        self._broadcast = Broadcast(self.endpoints, relays)
-        self._headers = Headers(chain, self.endpoints)
+        self._broadcast = Broadcaster(self.endpoints, relays)
+        self._headers = HeaderCache(chain, self.endpoints)
         self._logs = Logs(chain, self.endpoints, self._headers, prove_logs)
         self.finality: FinalityRule = finality or Tag()
         self._follower = ChainFollower(
@@ -129,7 +129,7 @@ class EvmChain:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.endpoints.run)
                 for endpoint in self.endpoints.health:
-                    if isinstance(endpoint.rpc.inner, MuxRpc):
+                    if isinstance(endpoint.rpc.inner, SocketRpc):
                         nursery.start_soon(endpoint.rpc.inner.follow_heads, self.poke)
                 await self._follower.run(emit)
                 nursery.cancel_scope.cancel()
@@ -181,7 +181,7 @@ class EvmChain:
     async def _ruled_final(self) -> Header:
         """Return the final block of a rule that is not the endpoints' own."""
         match self.finality:
-            case Depth(blocks):
+            case DepthFinality(blocks):
                 head = await self.head()
                 return (await self.by_number([max(head.ref.number - blocks, 0)]))[0]
             case Anchored(anchor):

@@ -27,7 +27,7 @@ _BATCH, _FEW = 100, 10
 """Headers asked for at once; more than a few may take long, for each names all its transactions."""
 
 
-class Headers:
+class HeaderCache:
     """Headers that were proven by their hash.
 
     Args:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.decoding import absent, decoded, raised
-from keeper.chain.evm.headers import Headers
+from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.port import BlockRef, Header, Log
 from keeper.chain.provider_limits import PASSING, SMALLER, EndpointRefusal
 from keeper.chain.rpc import Request, Rpc
@@ -36,7 +36,9 @@ class Logs:
         prove: believe receipts under a header's root instead of a quorum.
     """
 
-    def __init__(self, chain: ChainId, endpoints: Endpoints, headers: Headers, prove: bool) -> None:
+    def __init__(
+        self, chain: ChainId, endpoints: Endpoints, headers: HeaderCache, prove: bool
+    ) -> None:
         self._chain, self._endpoints, self._headers, self._prove = chain, endpoints, headers, prove
         self._span, self._widest = FIRST_SPAN, WIDEST_SPAN
 

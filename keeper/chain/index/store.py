@@ -26,7 +26,7 @@ a start that there were none."""
 _WORD, _ADDRESS = 32, 20
 
 
-class KeptIndex:
+class IndexStore:
     """The rows of one chain.
 
     Invariants: every event of the contracts from their first block to `until` is here, but for

@@ -21,11 +21,11 @@ from contextlib import suppress
 import structlog
 import trio
 
-from keeper.chain.health import RETRY_S, Pulse
+from keeper.chain.health import RETRY_S, ChainHealth
 from keeper.chain.index.accounts import PINNED, WINDOW, AccountIndex, Indexed
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.observation import SeenHead, SeenPrice
-from keeper.chain.index.store import KeptIndex
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import take_up
 from keeper.chain.index.table import IndexedLog, Table
 from keeper.chain.port import (
@@ -74,17 +74,17 @@ class Watcher:
         spec: ChainSpec,
         chain: Chain,
         cut: SeenHead | None = None,
-        kept: KeptIndex | None = None,
+        kept: IndexStore | None = None,
     ) -> None:
         self.spec, self.chain, self._cut = spec, chain, cut
-        self._kept = kept or KeptIndex(Store(":memory:"), spec)
+        self._kept = kept or IndexStore(Store(":memory:"), spec)
         self._to_fold, self._due = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         self.prices: tuple[SeenPrice, ...] = ()
         self._wanted, self._read = trio.Event(), trio.Event()
         self._auditor = Auditor(spec, chain)
-        self._pulse = Pulse(chain, self._heard)
+        self._pulse = ChainHealth(chain, self._heard)
         self._finalized = trio.Event()
         self._priced: BlockRef | None = None
         self._wrong, self._broken, self.unproven = "", "", ""

@@ -20,7 +20,7 @@ from keeper.chain.light_client.beacon import LightClient
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, UpdateVerdict
 from keeper.chain.light_client.ssz import BadEncoding, Bootstrap, Update
-from keeper.chain.light_client.trust import TrustBook, TrustedState, from_bootstrap
+from keeper.chain.light_client.trust import TrustedState, TrustStore, from_bootstrap
 from keeper.chain.port import BlockRef, Header
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -93,7 +93,7 @@ def configured(
         spec,
         settings.trusted_root,
         lambda: (int(clock()) - settings.genesis_time) // settings.seconds_per_slot,
-        TrustBook(store, chain, spec, settings.trusted_root),
+        TrustStore(store, chain, spec, settings.trusted_root),
         poll_s=settings.seconds_per_slot / 2,
         stall_slots=STALL_EPOCHS * settings.slots_per_epoch,
     )
@@ -120,7 +120,7 @@ class LightClientService:
         spec: BeaconSpec,
         trusted_root: bytes,
         now_slot: Callable[[], int],
-        book: TrustBook,
+        book: TrustStore,
         *,
         poll_s: float = 6.0,
         stall_slots: int = 160,

@@ -84,7 +84,7 @@ _TABLE = """CREATE TABLE light_client (
     next BLOB NOT NULL, first BLOB NOT NULL, second BLOB NOT NULL)"""
 
 
-class TrustBook:
+class TrustStore:
     """Where one chain's trusted state is kept.
 
     Args:

@@ -19,7 +19,7 @@ from keeper.common.units import PRICE_DECIMALS, ChainId, symbol, symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.calls import step_call
 from keeper.settings import config, network
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.signer import Signer
 
 Chain = Annotated[int, typer.Option(help="Chain of the venue.")]
@@ -87,7 +87,7 @@ def order(
     step = Step("trade", where, kind, venue, (*args, ("size", -units if short else units)))
     at_once = _at_once(settings, where, venue)
     call = step_call(step, at_once=at_once)
-    (sent,) = send(settings, where, read_secret(key), [Send(call.to, call.data)])
+    (sent,) = send(settings, where, read_secret(key), [BatchCall(call.to, call.data)])
     _show({"transaction": sent, "state": "traded" if at_once else "to be filled"}, as_json)
 
 
@@ -100,7 +100,7 @@ def fill(
     venue, secret = _venue(spec, chain), read_secret(key)
     account = spec.account(Signer(secret).address, index)
     data = encode_call("Perps", "fill", account, account)
-    (sent,) = send(settings, ChainId(chain), secret, [Send(venue, data)])
+    (sent,) = send(settings, ChainId(chain), secret, [BatchCall(venue, data)])
     _show({"transaction": sent, "state": "filled"}, as_json)
 
 

@@ -18,8 +18,8 @@ from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.settings import config, keys
-from keeper.transactions.batch_sender import Send
-from keeper.transactions.cli_sender import Notes, Owner
+from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.cli_sender import CliSender, Notes
 from keeper.transactions.signer import Sender, sender_of
 from keeper.transactions.web3signer import NotSigned
 
@@ -46,24 +46,24 @@ async def _as_owner(
     settings: config.Config,
     chain: ChainId,
     key: bytes | Sender,
-    work: Callable[[Owner], Awaitable[T]],
+    work: Callable[[CliSender], Awaitable[T]],
 ) -> T:
     notes = notes_of(settings)
     say = partial(typer.echo, err=True)
     return await over(
         settings.endpoints[chain],
         chain,
-        lambda port: work(Owner(port, sender_of(key), notes, say)),
+        lambda port: work(CliSender(port, sender_of(key), notes, say)),
     )
 
 
 def send(
-    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[Send]
+    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
 ) -> list[str]:
     """Send transactions on one chain, wait until they are mined, return their hashes.
 
     Each hash is told on stderr as soon as there is one. Whoever repeats a verb whose transactions
-    are still under way goes on waiting for those; see `Owner`.
+    are still under way goes on waiting for those; see `CliSender`.
 
     Raises:
         LocalError: one was refused, reverted, or is not mined yet.
@@ -76,7 +76,7 @@ def send(
 
 
 def resumes(
-    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[Send]
+    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
 ) -> bool:
     """Return whether `send` would go on with what an earlier try of these calls has left.
 

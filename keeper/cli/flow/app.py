@@ -45,7 +45,7 @@ from keeper.settings import config, network
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.settlement.flow import FlowState
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Atomic flows: all legs on all chains, or none.")
 
@@ -147,10 +147,10 @@ def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) ->
             continue
         due = (leg.due if wanted == LOCKED else 0) + (0 if stage else leg.deposit)
         enter = encode_call("Escrow", function, *flow.entry(index))
-        calls = [Send(leg.escrow, enter, gas=GAS)]
+        calls = [BatchCall(leg.escrow, enter, gas=GAS)]
         if due:
             approve = encode_call("DevToken", "approve", leg.escrow, due)
-            calls.insert(0, Send(leg.token, approve, gas=200_000))
+            calls.insert(0, BatchCall(leg.token, approve, gas=200_000))
         sent += send(settings, leg.chain, secret, calls)
     if not mine:
         raise ConfigError(
@@ -312,7 +312,7 @@ def pay(
     sent, refused = list[str](), list[tuple[ChainId, str]]()
     for call in payments(state.spec, state.tables, flow["flow"]):
         try:
-            sent += send(settings, call.chain, secret, [Send(call.to, call.data, gas=GAS)])
+            sent += send(settings, call.chain, secret, [BatchCall(call.to, call.data, gas=GAS)])
         except LocalError as error:  # one that nobody can be paid keeps nobody else waiting
             refused.append((call.chain, str(error)))
     if as_json:
@@ -345,5 +345,5 @@ def escape(
     for leg in flow.legs:
         if leg.payer == payer and _stage(settings, flow, leg.index) in HELD:
             data = encode_call("Escrow", "escape", flow.id, leg.struct)
-            sent += send(settings, leg.chain, secret, [Send(leg.escrow, data, gas=GAS)])
+            sent += send(settings, leg.chain, secret, [BatchCall(leg.escrow, data, gas=GAS)])
     _print_flow(flow, sent, as_json)

@@ -26,15 +26,15 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.guard.backtest import backtest
-from keeper.cli.guard.context import Desk
+from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import FLOOR, MOST, TARGET, Floor, Most, Target, number_of, wish_of
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, symbol, symbol_text
 from keeper.guard.decision import dollars, ratio
 from keeper.guard.position import NO_DEBT
-from keeper.guard.rescue import Ward
+from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Explained
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import (
     SignedOrder,
     UnwindOrder,
@@ -45,7 +45,7 @@ from keeper.guard.unwind_order import (
 )
 from keeper.settings import keys
 from keeper.transactions.accounts import sender_of_lane
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from keeper.venues.close_contract import DEPLOYER
 
 app = typer.Typer(no_args_is_help=True, help="Keep borrowing positions from liquidation.")
@@ -89,11 +89,13 @@ def add(
     as_json: JsonFlag = False,
 ) -> None:
     """Put an account under guard, or change what is asked for it. A running keeper takes it up."""
-    desk = Desk(home)
+    desk = GuardContext(home)
     venue = desk.section(venue)
     desk.venue(venue)
     wish = wish_of(floor, target, most)
-    ward = Ward(address_of(address, "ADDRESS"), venue, wish, tuple(map(place_of, sources or ())))
+    ward = GuardedAccount(
+        address_of(address, "ADDRESS"), venue, wish, tuple(map(place_of, sources or ()))
+    )
     desk.check_sources(ward.sources)
     found = desk.explained(ward)
     health = found.position.health_ppm
@@ -117,7 +119,7 @@ def add(
 @app.command(name="list")
 def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the accounts under guard."""
-    with Desk(home).book() as book:
+    with GuardContext(home).book() as book:
         rows = [_plain(ward, book.order(ward) is not None) for ward in book.wards()]
     if as_json:
         print_json(rows)
@@ -127,7 +129,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         console().print("nobody is under guard; `keeper guard add` begins")
 
 
-def _plain(ward: Ward, order: bool) -> dict[str, Any]:
+def _plain(ward: GuardedAccount, order: bool) -> dict[str, Any]:
     return {
         "account": to_checksum_address(ward.owner),
         "venue": ward.venue,
@@ -141,7 +143,9 @@ def _plain(ward: Ward, order: bool) -> dict[str, Any]:
 
 
 @contextmanager
-def _ward(desk: Desk, address: str, venue: str) -> Iterator[tuple[GuardBook, Ward]]:
+def _ward(
+    desk: GuardContext, address: str, venue: str
+) -> Iterator[tuple[GuardStore, GuardedAccount]]:
     """Yield an account under guard.
 
     Raises:
@@ -168,13 +172,13 @@ def explain(
     address: Account, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
 ) -> None:
     """Say what the guard would do now and at lower prices, by which means, and why not."""
-    desk = Desk(home)
+    desk = GuardContext(home)
     with _ward(desk, address, venue) as (_, ward):
         pass
     _print(ward, desk.explained(ward), as_json)
 
 
-def _print(ward: Ward, found: Explained, as_json: bool) -> None:
+def _print(ward: GuardedAccount, found: Explained, as_json: bool) -> None:
     position, holds = found.position, found.pace.holds_s(found.position.health_ppm)
     rows: list[tuple[str, object]] = [
         ("account", f"{to_checksum_address(ward.owner)} at {ward.venue}"),
@@ -216,7 +220,7 @@ def _span(seconds: int) -> str:
 @app.command()
 def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List what the guard did, or would have done, the newest first."""
-    with Desk(home).book() as book:
+    with GuardContext(home).book() as book:
         names = {ward.key: to_checksum_address(ward.owner) for ward in book.wards()}
         found = list(reversed(book.rescues()))
     rows = [
@@ -242,7 +246,7 @@ def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
 @app.command()
 def remove(address: Account, venue: OneVenue = "", home: Home = Path()) -> None:
     """Guard an account no longer. What is on its way to it still comes to its end."""
-    with _ward(Desk(home), address, venue) as (book, ward):
+    with _ward(GuardContext(home), address, venue) as (book, ward):
         book.leave(ward)
     console().print(f"{to_checksum_address(ward.owner)} is no longer under guard")
 
@@ -274,7 +278,7 @@ def order(
     Without signatures it prints what his wallet is to sign (eth_signTypedData_v4); the same command
     with the printed --until and both signatures takes the order in.
     """
-    desk = Desk(home)
+    desk = GuardContext(home)
     with _ward(desk, address, venue) as (_, ward):
         pass
     facts = desk.signing(ward, collateral, debt)
@@ -315,15 +319,15 @@ def _hex(text: str, where: str) -> bytes:
 @app.command()
 def deploy_helper(venue: VenueName, home: Home = Path()) -> None:
     """Deploy `Unwind` for a venue's pool, once for everybody; this keeper pays the gas."""
-    desk = Desk(home)
+    desk = GuardContext(home)
     section = desk.section(venue)
     row, pool = desk.venue(section), desk.pool(section)
-    payer = sender_of_lane(keys.of(desk.settings), Lane.URGENT)
-    from keeper.transactions.batch_sender import Send
+    payer = sender_of_lane(keys.of(desk.settings), SenderRole.URGENT)
+    from keeper.transactions.batch_sender import BatchCall
 
     sent = send(
         desk.settings, ChainId(int(row["chain"])), payer,
-        [Send(DEPLOYER, helper_data(pool), gas=DEPLOY_GAS)],
+        [BatchCall(DEPLOYER, helper_data(pool), gas=DEPLOY_GAS)],
     )  # fmt: skip
     print_rows(
         "Unwind is deployed",

@@ -19,9 +19,9 @@ from keeper.cli.policy.options import (
 )
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.guard.backtest import THRESHOLD_PPM, Case, Found, draw, earliest, replay
+from keeper.guard.backtest import THRESHOLD_PPM, BacktestOutcomes, Case, draw, earliest, replay
 from keeper.guard.decision import dollars, ratio
-from keeper.guard.volatility import Pace
+from keeper.guard.volatility import Volatility
 from policies.api import COLLATERAL, DEBT, MarketView, legs_of
 from policies.backtest.trial import load
 from policies.data.holdings import market_of
@@ -65,7 +65,7 @@ def backtest(
 ) -> None:
     """Run the guard over past prices, beside the same positions without a guard."""
     wish = wish_of(floor, target, most)
-    acts = earliest(wish, Pace())
+    acts = earliest(wish, Volatility())
     least = number_of(health, "--health", "1.01", "10") if health else acts + MARGIN_PPM
     if least < wish.floor_ppm:
         raise ConfigError(
@@ -131,7 +131,7 @@ def loans_of(start: MarketView, market: str, chance: random.Random) -> list[Case
     return found
 
 
-def _plain(ended: Found) -> dict[str, Any]:
+def _plain(ended: BacktestOutcomes) -> dict[str, Any]:
     return {
         "positions": ended.positions,
         "liquidated_without_guard": ended.unguarded_lost,

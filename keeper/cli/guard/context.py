@@ -15,16 +15,16 @@ from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol_text
-from keeper.guard.rescue import Ward
+from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Explained, Guard
-from keeper.guard.store import GuardBook
+from keeper.guard.store import GuardStore
 from keeper.guard.unwind_signing import Signing, signing_of
 from keeper.guard.wiring import book_of, guard_of
 from keeper.settings import config, keys
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.deployments import section_name
 
 MORPHO = "morpho_blue"
@@ -32,7 +32,7 @@ GUARDED = ("aave_v3", MORPHO)
 IS_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
-class Desk:
+class GuardContext:
     """The guard of a home as a command uses it: it reads chains and sends nothing."""
 
     def __init__(self, home: Path) -> None:
@@ -132,12 +132,12 @@ class Desk:
                 )
 
     @contextmanager
-    def book(self) -> Iterator[GuardBook]:
+    def book(self) -> Iterator[GuardStore]:
         """Open what the guard keeps on disk."""
         with closing(book_of(self.settings)) as found:
             yield found
 
-    def explained(self, ward: Ward) -> Explained:
+    def explained(self, ward: GuardedAccount) -> Explained:
         """Return what is known of an account now.
 
         Raises:
@@ -151,7 +151,7 @@ class Desk:
         found: Explained = self._with_guard(look, f"mend [venues.{ward.venue.partition('/')[0]}]")
         return found
 
-    def signing(self, ward: Ward, collateral: str, debt: str) -> Signing:
+    def signing(self, ward: GuardedAccount, collateral: str, debt: str) -> Signing:
         """Return what an owner's order needs to know of his position."""
         pool = self.pool(ward.venue)
 
@@ -165,7 +165,7 @@ class Desk:
         return found
 
     def _with_guard(self, work: Any, remedy: str) -> Any:
-        funds = account_of(keys.of(self.settings), Lane.SETTLEMENT)
+        funds = account_of(keys.of(self.settings), SenderRole.SETTLEMENT)
 
         async def ask(chains: dict[ChainId, EvmChain]) -> Any:
             executor = Executor(TransactionLedger(Store(":memory:")), chains, Mode.SHADOW, {})

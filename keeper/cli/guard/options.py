@@ -8,7 +8,7 @@ import typer
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.guard.decision import USD, Wish, ratio
+from keeper.guard.decision import USD, GuardSettings, ratio
 
 Floor = Annotated[
     str, typer.Option(help="Health below which the guard acts; 1: as late as is safe.")
@@ -42,13 +42,13 @@ def number_of(text: str, where: str, least: str, most: str) -> int:
     return int(value * PPM)
 
 
-def wish_of(floor: str, target: str, most: str) -> Wish:
+def wish_of(floor: str, target: str, most: str) -> GuardSettings:
     """Return what is asked of the guard.
 
     Raises:
         ConfigError: a number is none or out of range, or the target is not above the floor.
     """
-    wish = Wish(
+    wish = GuardSettings(
         number_of(floor, "--floor", "1", "10"),
         number_of(target, "--target", "1.01", "20"),
         number_of(most, "--max", "1", "1000000000") * USD // PPM,

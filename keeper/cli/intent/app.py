@@ -31,7 +31,7 @@ from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.terms import read_token
 from keeper.settings import config, network
 from keeper.settings.keys import address_of
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="ERC-7683 orders, settled by the keepers' seal.")
 
@@ -85,14 +85,14 @@ def _opening(asked: OnchainOrder) -> bytes:
     return encode_call("Intents", "open", struct)
 
 
-def _calls(settler: bytes, order: Order, asked: OnchainOrder) -> list[Send]:
+def _calls(settler: bytes, order: Order, asked: OnchainOrder) -> list[BatchCall]:
     return [
-        Send(
+        BatchCall(
             order.input_token,
             encode_call("DevToken", "approve", settler, order.input_amount),
             gas=200_000,
         ),
-        Send(settler, _opening(asked), gas=800_000),
+        BatchCall(settler, _opening(asked), gas=800_000),
     ]
 
 
@@ -151,7 +151,9 @@ def escape(
             f"{len(found)} orders begin with {name!r}", where="ORDER", remedy="keeper intent status"
         )
     origin = state.spec.chain(found[0]["origin"])
-    call = Send(settler_of(origin), encode_call("Intents", "escape", found[0]["order"]), gas=GAS)
+    call = BatchCall(
+        settler_of(origin), encode_call("Intents", "escape", found[0]["order"]), gas=GAS
+    )
     _sent(send(config.load(home.resolve()), origin.id, read_secret(key), [call]), as_json)
 
 
@@ -180,7 +182,7 @@ def collect(
         return
     if not owed:
         raise ConfigError("nothing is owed", where=f"chain {chain}")
-    call = Send(settler, encode_call("Intents", "collect", owner, asset), gas=GAS)
+    call = BatchCall(settler, encode_call("Intents", "collect", owner, asset), gas=GAS)
     _sent(send(settings, spec.id, read_secret(key), [call]), as_json)
 
 

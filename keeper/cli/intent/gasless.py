@@ -24,7 +24,7 @@ from keeper.contracts.order import GaslessOrder, OnchainOrder, ResolvedOrder, de
 from keeper.settings import config, network
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 
 GAS = 800_000
 _NUMBERS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
@@ -121,7 +121,9 @@ def open_for(
             remedy="the user approves the settler once",
         )
     data = encode_call("Intents", "openFor", _struct(order), signature, b"")
-    sent = send(settings, origin.id, read_secret(key), [Send(order.origin_settler, data, gas=GAS)])
+    sent = send(
+        settings, origin.id, read_secret(key), [BatchCall(order.origin_settler, data, gas=GAS)]
+    )
     print_order(_resolved(spec, order), sent, as_json)
 
 

@@ -19,7 +19,7 @@ from policies.sandbox.host import PolicyFault
 T = TypeVar("T")
 
 
-class Step(Protocol):
+class ProgressCallback(Protocol):
     """Told how far something is, and of how much where that is known."""
 
     def __call__(self, label: str, done: int, all_of: int | None = None, /) -> None:
@@ -82,7 +82,7 @@ def read_config(path: Path | None) -> dict[str, Any]:
     return {} if path is None else read_settings(path)
 
 
-def with_progress(total: int | None, as_json: bool, work: Callable[[Step], T]) -> T:
+def with_progress(total: int | None, as_json: bool, work: Callable[[ProgressCallback], T]) -> T:
     """Run `work`, showing progress and time left on stderr unless a machine reads.
 
     `total` is how far it goes where a step does not say so itself.

@@ -26,8 +26,8 @@ from keeper.cli.policy.options import (
     DecimalOption,
     MarketOption,
     PolicyName,
+    ProgressCallback,
     SkipBad,
-    Step,
     plain_errors,
     read_config,
     reading,
@@ -48,7 +48,7 @@ from policies.sandbox import discovery
 from policies.sandbox.host import PolicySpec
 
 
-def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[Step], Drill]:
+def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[ProgressCallback], Drill]:
     """Return the drill of a node's network."""
     from keeper.devnet.drill import network as drills
 
@@ -70,7 +70,7 @@ def drill_pool(
     from_block: int,
     spec: PolicySpec,
     cache: Path,
-) -> Callable[[Step], Drill]:
+) -> Callable[[ProgressCallback], Drill]:
     """Return the drill of an Aave v3 pool."""
     from keeper.devnet.drill import aave as drills
 

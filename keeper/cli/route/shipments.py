@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.bridges.shipment_store import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.cli.status import fetch
@@ -82,7 +82,7 @@ def forget(
         )
     after = replace(one, state=ShipmentState.FORGOTTEN, why=f"{one.why}; written off")
     with closing(Store(settings.store_file)) as store:
-        ShipmentBook(store).put(after)
+        ShipmentStore(store).put(after)
     print_json(_plain(after)) if as_json else print_rows("written off", list(_plain(after).items()))
 
 
@@ -90,7 +90,7 @@ def _read(home: Path) -> list[Shipment]:
     settings = config.load(home.resolve())
     try:
         with closing(Store(settings.store_file, read_only=True)) as store:
-            return ShipmentBook(store).all()
+            return ShipmentStore(store).all()
     except StoreError as error:
         raise ConfigError(
             "no transfers are kept here",

@@ -30,7 +30,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.seals import SealedView, voted_view
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from p2p.consensus.wal import StoreLog
 
 GAS = 1_500_000
@@ -74,7 +74,7 @@ def bring(
             remedy="wait for it: keeper status",
         )
     call = call_of(spec, decision, view)
-    sent = send(settings, call.chain, read_secret(key), [Send(call.to, call.data, gas=GAS)])
+    sent = send(settings, call.chain, read_secret(key), [BatchCall(call.to, call.data, gas=GAS)])
     if as_json:
         print_json({"leaf": decision.leaf, "transactions": sent})
         return

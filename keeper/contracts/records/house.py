@@ -27,7 +27,7 @@ LEAST_PART = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class PoolRequest:
     """What somebody asked of a house at a second: to lend µUSD, or to give back a part, ppm."""
 
     at: int
@@ -37,11 +37,11 @@ class Wish:
     part: int
 
 
-def wishes(spec: ChainSpec, records: Records) -> Iterator[Wish]:
+def wishes(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
     """Yield the last wishes of every account, answered ones included."""
     for (account, place), data in rows(records, spec.contract("House"), WISHED, 2, 3):
         numbers = (unsigned(data, 0), unsigned(data, 1), unsigned(data, 2))
-        yield Wish(numbers[0], account, int.from_bytes(place, "big"), *numbers[1:])
+        yield PoolRequest(numbers[0], account, int.from_bytes(place, "big"), *numbers[1:])
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Lender:
 
 
 @dataclass(frozen=True, slots=True)
-class Shares:
+class PoolShares:
     """Who lends to one house.
 
     Args:
@@ -74,7 +74,7 @@ class Shares:
         """All shares."""
         return self.own + sum(lender.shares for lender in self.lenders.values())
 
-    def joined(self, account: bytes, amount: int, worth: int) -> "Shares":
+    def joined(self, account: bytes, amount: int, worth: int) -> "PoolShares":
         """Return the house once an account has lent it an amount.
 
         Args:
@@ -89,7 +89,7 @@ class Shares:
         held = replace(held, shares=held.shares + amount * total // worth)
         return replace(self, own=own, lenders={**self.lenders, account: held})
 
-    def asked(self, account: bytes, part: int) -> "Shares":
+    def asked(self, account: bytes, part: int) -> "PoolShares":
         """Return the house with a part, ppm, of what an account has left of it in line."""
         held = self.lenders.get(account)
         if held is None:
@@ -107,7 +107,7 @@ class Shares:
             if one.leaving
         }
 
-    def paid(self, worth: int, free: int) -> tuple["Shares", dict[bytes, int]]:
+    def paid(self, worth: int, free: int) -> tuple["PoolShares", dict[bytes, int]]:
         """Return the house once those in line are paid, all in the same part, and µUSD for each.
 
         Args:

@@ -21,7 +21,7 @@ from keeper.common.codec import Codec, Later, Spread, Wide
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used
-from keeper.contracts.records.house import Shares
+from keeper.contracts.records.house import PoolShares
 from keeper.contracts.records.vault import FINISHED, STOPPED, queued_leaves
 
 Key = tuple[ChainId, bytes, bytes]
@@ -57,7 +57,7 @@ class LossLedger:
     queued: tuple[PendingTransfer, ...] = ()
     nonce: int = 0
     window: int = 0
-    houses: Later[Mapping[ChainId, Shares]] = field(default_factory=dict)
+    houses: Later[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
 
     def in_flight(self) -> dict[Key, int]:
         """Return what pending transfers will add to `settled`."""

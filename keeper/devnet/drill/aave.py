@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.port import BlockRef
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.store import Store
@@ -25,7 +25,7 @@ from keeper.devnet.drill.forks import constant_code
 from keeper.devnet.drill.report import Drill, Line, Progress, silent
 from keeper.policy_runtime.venue.execution import (
     ActStore,
-    Begun,
+    StartedAct,
     coin_price_of,
     execute,
     fee_cap_of,
@@ -33,7 +33,7 @@ from keeper.policy_runtime.venue.execution import (
 from keeper.policy_runtime.venue.limits import act_fault, most_profit
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signer import Signer
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
@@ -70,7 +70,7 @@ class DrillTarget:
 
     url: str
     chain: ChainId
-    market: aave_v3.Market
+    market: aave_v3.AaveDeployment
     tokens: tuple[tuple[bytes, bytes], ...]
     collateral: bytes
     first_block: int = 0
@@ -95,7 +95,7 @@ def target_of(
     return DrillTarget(
         url,
         ChainId(chain),
-        aave_v3.Market(ChainId(chain), pool, data, oracle),
+        aave_v3.AaveDeployment(ChainId(chain), pool, data, oracle),
         tuple((symbol(name), address_of(text)) for name, text in tokens.items()),
         symbol(falls),
         first_block,
@@ -140,7 +140,7 @@ class _Floor:
                         remedy="the token keeps balances in an unusual place; leave it out",
                     ) from fault
 
-    async def _fund(self, reserve: aave_v3.Reserve) -> None:
+    async def _fund(self, reserve: aave_v3.AaveReserve) -> None:
         """Give the keeper a balance, wherever the token keeps it, and the pool an allowance."""
         me, token = "0x" + self.keeper.hex(), "0x" + reserve.token.hex()
         amount = hex(FUNDS * 10**reserve.decimals)
@@ -213,7 +213,7 @@ class _Session:
             if why:
                 break
             cap = fee_cap_of(most_profit(view, acts[0]), coin_price_of(self.venue))
-            begun = Begun(acts[0], view.view, cap)
+            begun = StartedAct(acts[0], view.view, cap)
             done = await execute(self.executor, self.venue, begun, self.floor.keeper, self.acts)
             self.venue.acted(begun.act.task)
             if not done.succeeded:
@@ -247,7 +247,7 @@ async def drill(
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     copy = AnvilSpec(target.chain, block_time_s=None, extra=("--fork-url", target.url))
     async with run_anvil(binary, copy) as anvil:
-        chain = EvmChain(target.chain, [anvil.url], Depth(1), attempt_s=20)
+        chain = EvmChain(target.chain, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
             floor = _Floor(anvil, chain, target)
             await floor.prepare()
@@ -269,7 +269,7 @@ async def _fall(
 ) -> list[Line]:
     """Lower the price step by step until every account was closed."""
     store, host = Store(":memory:"), PolicyHost(spec)
-    keys = {(floor.market.chain, Lane.URGENT): lambda: key}
+    keys = {(floor.market.chain, SenderRole.URGENT): lambda: key}
     chains = {floor.market.chain: floor.chain}
     executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=0.02)
     done: dict[bytes, Line] = {}

@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.finality import Depth
+from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import SeenPrice
 from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import LocalError
@@ -23,7 +23,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.request import FIRST_TIME, passed
 
 FUNDS_WEI = 10**26
@@ -52,7 +52,7 @@ def feed_code(price_e8: int) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class ChainFork:
     """One copied chain."""
 
     spec: ChainSpec
@@ -100,11 +100,11 @@ class Copy:
 
 
 @dataclass(frozen=True, slots=True)
-class Copies:
+class ChainForks:
     """All chains of one network."""
 
     network: NetworkSpec
-    by_chain: Mapping[ChainId, Copy]
+    by_chain: Mapping[ChainId, ChainFork]
 
     async def indexed(self) -> None:
         """Let every chain's watcher catch up with every chain."""
@@ -131,14 +131,14 @@ class Copies:
         From then on blocks are mined by hand, so that all awards of a view fit into one.
         """
         for copy in self.by_chain.values():
-            wallet = Wallet(copy.anvil.rpc, copy.spec.id, secret)
+            wallet = BatchSender(copy.anvil.rpc, copy.spec.id, secret)
             where = "0x" + wallet.address.hex()
             await copy.anvil.rpc.call("anvil_setBalance", [where, hex(FUNDS_WEI)])
             await copy.anvil.mine()
         hub = self.by_chain[self.network.hub]
-        wallet = Wallet(hub.anvil.rpc, hub.spec.id, secret)
+        wallet = BatchSender(hub.anvil.rpc, hub.spec.id, secret)
         data = encode_call("Bonds", "join", b"\x01" * 20, b"drill")
-        await wallet.send(Send(hub.spec.contract("Bonds"), data, BOND_WEI, gas=1_000_000))
+        await wallet.send(BatchCall(hub.spec.contract("Bonds"), data, BOND_WEI, gas=1_000_000))
         for copy in self.by_chain.values():
             await copy.anvil.rpc.call("evm_setAutomine", [False])
 
@@ -146,25 +146,25 @@ class Copies:
 @asynccontextmanager
 async def copies_of(
     network: NetworkSpec, endpoints: Mapping[ChainId, str], cache: Path
-) -> AsyncIterator[Copies]:
+) -> AsyncIterator[ChainForks]:
     """Fork every chain of a network for the length of the block, its committee replaced."""
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
-    made: dict[ChainId, Copy] = {}
+    made: dict[ChainId, ChainFork] = {}
     async with AsyncExitStack() as stack:
         for spec in network.chains:
             fork = ("--fork-url", endpoints[spec.id], "--no-rate-limit")
             anvil = await stack.enter_async_context(
                 run_anvil(binary, AnvilSpec(spec.id, block_time_s=None, extra=fork))
             )
-            depth = Depth(spec.finality_depth)
+            depth = DepthFinality(spec.finality_depth)
             chain = EvmChain(spec.id, [anvil.url], depth, poll_s=0.05, attempt_s=20)
             stack.push_async_callback(chain.aclose)
-            copy = made[spec.id] = Copy(spec, anvil, chain, Watcher(spec, chain))
+            copy = made[spec.id] = ChainFork(spec, anvil, chain, Watcher(spec, chain))
             committee = spec.contract("Committee")
             assert committee is not None, f"chain {spec.id} has no committee"
             await copy.set_code(committee, constant_code(1))
         async with trio.open_nursery() as nursery:
             for copy in made.values():
                 nursery.start_soon(copy.watcher.run)
-            yield Copies(network, made)
+            yield ChainForks(network, made)
             nursery.cancel_scope.cancel()

@@ -22,10 +22,10 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId, Wei, symbol
 from keeper.contracts.calls import execute
 from keeper.contracts.records.positions import system_accounts
-from keeper.devnet.drill.forks import BOND_WEI, Copy, copies_of
+from keeper.devnet.drill.forks import BOND_WEI, ChainFork, copies_of
 from keeper.devnet.drill.report import Drill, Line, Progress, silent
-from keeper.devnet.drill.solo_committee import Council
-from keeper.policy_runtime.auction.bidder import Bidder, Reserve
+from keeper.devnet.drill.solo_committee import SoloCommittee
+from keeper.policy_runtime.auction.bidder import Bidder, Reservation
 from keeper.policy_runtime.auction.market_view import Place, bonuses_of, market_view, wishes_of
 from keeper.policy_runtime.recorder import earned
 from keeper.settings.network import NetworkSpec
@@ -41,7 +41,7 @@ from keeper.snapshot.derive import Setting, Snapshot, genesis
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from keeper.transactions.request import Intent, Lane, Mode, TaskState
+from keeper.transactions.request import Intent, Mode, SenderRole, TaskState
 from keeper.venues.port import gas_of
 from p2p.consensus.signing import EcdsaSigner
 from policies import api
@@ -77,7 +77,7 @@ class DrillSession:
 
     def __init__(
         self,
-        council: Council,
+        council: SoloCommittee,
         host: PolicyHost,
         executor: Executor,
         ledger: TransactionLedger,
@@ -168,7 +168,7 @@ class DrillSession:
         commit = self.bidder.commit(
             state.collecting,
             wishes_of(outcome.decisions, values),
-            Reserve(BOND_WEI, 0),
+            Reservation(BOND_WEI, 0),
             keccak(b"salt" + state.collecting.to_bytes(8, "big")),
             self._signer.sign,
         )
@@ -205,24 +205,24 @@ class DrillSession:
                         senders.start_soon(self._carry_out, copy, award, leaves[award.leaf])
                 done.set()
 
-    async def _mine(self, copy: Copy, done: trio.Event) -> None:
+    async def _mine(self, copy: ChainFork, done: trio.Event) -> None:
         """Mine a block whenever everything that can be sent has been, until all is done."""
         while not done.is_set():
             await trio.sleep(PAUSE_S)
-            open_tasks = self._ledger.open_tasks(copy.spec.id, Lane.URGENT)
+            open_tasks = self._ledger.open_tasks(copy.spec.id, SenderRole.URGENT)
             sent = [task for task in open_tasks if task.state is TaskState.SENT]
             if sent and len(sent) >= min(len(open_tasks), MAX_IN_FLIGHT):
                 await copy.anvil.mine()
                 self.executor.poke(copy.spec.id)
 
-    async def _carry_out(self, copy: Copy, award: OpenAward, decision: Decision) -> None:
+    async def _carry_out(self, copy: ChainFork, award: OpenAward, decision: Decision) -> None:
         seal, proof = self.council.certified(decision)
         purse = self.network.account(self._signer.address)
         call = execute(decision, seal, proof, award.task.size, purse)
         intent = Intent(
             key=award.task.id,
             chain=call.chain,
-            lane=Lane.URGENT,
+            lane=SenderRole.URGENT,
             to=call.to,
             data=call.data,
             deadline=award.start + award.exclusive,
@@ -314,10 +314,10 @@ async def drill(
     )
     async with copies_of(network, endpoints, cache) as copies, trio.open_nursery() as nursery:
         await copies.hire(secret)
-        council = Council(copies, setting, _begin(setting, parent))
+        council = SoloCommittee(copies, setting, _begin(setting, parent))
         store, host = Store(":memory:"), PolicyHost(spec)
         chains = {chain: copy.chain for chain, copy in copies.by_chain.items()}
-        keys = {(chain, Lane.URGENT): lambda: secret for chain in chains}
+        keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
         ledger = TransactionLedger(store)
         executor = Executor(ledger, chains, Mode.LIVE, keys, poll_s=PAUSE_S)
         nursery.start_soon(executor.run)

@@ -11,10 +11,10 @@ from keeper.chain.index.table import Table
 from keeper.common.errors import LocalError
 from keeper.common.merkle import merkle_proof
 from keeper.contracts.calls import SealTuple
-from keeper.devnet.drill.forks import Copies
+from keeper.devnet.drill.forks import ChainForks
 from keeper.snapshot.competition.bids import Commit
 from keeper.snapshot.competition.state import AwardState, decode
-from keeper.snapshot.decisions import CutBlock, Decision, Observed
+from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive
 
 SIGNATURE = (1, 1, 1)
@@ -22,13 +22,13 @@ SIGNATURE = (1, 1, 1)
 
 
 @dataclass(slots=True)
-class Council:
+class SoloCommittee:
     """A committee of one: observes the copies, derives views, and remembers what it heard.
 
     Invariants: views and ticks grow by at least one; the book is handed on from view to view.
     """
 
-    copies: Copies
+    copies: ChainForks
     setting: Setting
     snapshot: Snapshot
     commits: list[Commit] = field(default_factory=list)
@@ -70,7 +70,7 @@ class Council:
             ),
             tuple(sorted(self.bodies)),
         )
-        observed = (Observed(0, self.setting.members[0], body),)
+        observed = (AttachedObservation(0, self.setting.members[0], body),)
         found = derive(
             self.setting, self, self.snapshot, header.view + 1, tick, observed, self.bodies
         )

@@ -42,10 +42,10 @@ from keeper.devnet.scenarios.liquidation import (
     until,
 )
 from keeper.devnet.scenarios.report import conserved
-from keeper.devnet.traders import Trader, TradersDesk, make_trader, venue_chain
+from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chain
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_of
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 Say = Callable[[str], None]
 
@@ -58,7 +58,7 @@ BLOCK_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Moved:
+class VaultMovements:
     """What the daemon's blocks say of the vault's coins, in units."""
 
     paid_in: int
@@ -100,7 +100,7 @@ class _Play:
         cluster, say = self.cluster, self.say
         await cluster.wait("a sealed view", all_sealed, 90)
         self.begin = await self.daemon.ask("getblockcount")
-        desk = TradersDesk(cluster, [self.trader])
+        desk = TraderActions(cluster, [self.trader])
         await desk.fund()
         await self._ask(EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner)
         say("the owner's key is named on the hub; waiting for the address")
@@ -141,7 +141,7 @@ class _Play:
 
         await self.cluster.wait("everything cleared", idle, 240, self.members)
 
-    async def _close(self, desk: TradersDesk) -> None:
+    async def _close(self, desk: TraderActions) -> None:
         """Close what keepers left of the position."""
         table = (await self._state()).tables[desk.venue.id]
         perps, market = desk.venue.contract("Perps") or b"", symbol(MARKET)
@@ -156,7 +156,7 @@ class _Play:
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
         vault, rpc = hub.contract("Vault"), self.cluster.hub.rpc
         data = encode_call("Vault", "request_withdraw", 0, token, amount, to)
-        await Wallet(rpc, hub.id, self.trader.secret).send(Send(vault, data))
+        await BatchSender(rpc, hub.id, self.trader.secret).send(BatchCall(vault, data))
 
     async def _state(self) -> CertifiedState:
         """Return what the first keeper holds as certified, as `keeper account` reads it."""
@@ -282,7 +282,7 @@ class _Play:
     def _key(self, state: CertifiedState) -> bytes:
         return state.tables[self.spec.id].get(self.vault, VAULT_KEY) or bytes(64)
 
-    async def _moved(self, state: CertifiedState) -> Moved:
+    async def _moved(self, state: CertifiedState) -> VaultMovements:
         """Follow every coin of the vault through the second daemon's blocks."""
         daemon, table = self.cluster.coins[-1], state.tables[self.spec.id]
         epochs = [
@@ -320,8 +320,8 @@ class _Play:
                     paid_out, fees = paid_out + total - kept, fees + spent - total
                 else:
                     paid_in += kept
-        return Moved(paid_in, paid_out, fees, sum(ours.values()))
+        return VaultMovements(paid_in, paid_out, fees, sum(ours.values()))
 
 
-async def _credited(desk: TradersDesk) -> bool:
+async def _credited(desk: TraderActions) -> bool:
     return await desk.credited() == len(desk.traders)

@@ -24,13 +24,13 @@ from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, telling
-from keeper.devnet.flow_actors import GAS, Floor, Party
+from keeper.devnet.flow_actors import GAS, FlowActors, Party
 from keeper.devnet.results import ChainFacts, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import FlowStory, Ordered, Played, make_report
-from keeper.devnet.scenarios.hedge import Hedge, Reduced
+from keeper.devnet.scenarios.hedge import HedgedOwner, Reduced
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, cut_passed, quiet, until
 from keeper.devnet.scenarios.report import AGES_S, unhealthy
-from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TradersDesk, make_trader
+from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions, make_trader
 from keeper.flows.deadline import MarginNeed, make_order
 from keeper.flows.health import seconds_above
 from keeper.flows.lane_statistics import deliveries, passages
@@ -43,9 +43,9 @@ from keeper.margin.marks import Marks
 from keeper.route.graph import Place
 from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from keeper.transactions.batch_sender import Send
+from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 
 COLLATERAL, RESERVE, INVENTORY = 10_000 * USD, 40_000 * USD, 30_000 * USD
 LEVERAGE_PPM = 6 * PPM
@@ -93,9 +93,9 @@ class _Stage:
         )
         self.makers = (self.near, self.over, self.on, self.far)
         self.hub, self.venue, self.third = sorted(cluster.chains)[:3]
-        self.hedge = Hedge(cluster, 2 + len(names), price, (self.venue, self.third))
+        self.hedge = HedgedOwner(cluster, 2 + len(names), price, (self.venue, self.third))
         traders = (Party("owner", self.owner.secret), Party("twin", self.twin.secret))
-        self.floor = Floor(cluster, (*self.makers, self.griefer, *traders, self.hedge.party))
+        self.floor = FlowActors(cluster, (*self.makers, self.griefer, *traders, self.hedge.party))
         near, over, on, far = (maker.address for maker in self.makers)
         self.offers = (
             MakerOffer(near, self.hub, self.venue, ASSET, 300, 10_000, 20_000),
@@ -148,7 +148,7 @@ class _Stage:
 
     async def _open_positions(self) -> None:
         self.say("positions are opened, one pair of them hedged; makers hold funds on three chains")
-        desk = TradersDesk(self.cluster, [self.owner, self.twin])
+        desk = TraderActions(self.cluster, [self.owner, self.twin])
         await desk.fund()
         await desk.deposit_and_ask()
         await self.hedge.ask()
@@ -177,19 +177,19 @@ class _Stage:
         """Give every keeper's settlement account something to deliver from."""
         token, wallet = self.floor.token(self.venue), self.cluster.wallets[self.venue]
         self.fillers = [
-            lane_address(keeper.keys.operator, Lane.SETTLEMENT)
+            lane_address(keeper.keys.operator, SenderRole.SETTLEMENT)
             for keeper in self.cluster.keepers
             if keeper.keys is not None
         ]
         mints = [encode_call("DevToken", "mint", filler, 2 * ASKED) for filler in self.fillers]
-        await wallet.send(*(Send(token, data, gas=GAS) for data in mints))
+        await wallet.send(*(BatchCall(token, data, gas=GAS) for data in mints))
 
     async def _put_reserve(self) -> None:
         """Put the owner's reserve into another margin account of the same owner."""
         vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
         sends = [
-            Send(token, encode_call("DevToken", "approve", vault, RESERVE), gas=GAS),
-            Send(vault, encode_call("Vault", "deposit", 1, token, RESERVE), gas=GAS),
+            BatchCall(token, encode_call("DevToken", "approve", vault, RESERVE), gas=GAS),
+            BatchCall(vault, encode_call("Vault", "deposit", 1, token, RESERVE), gas=GAS),
         ]
         await self.floor.send({self.hub: {self.owner.owner: sends}})
 
@@ -210,7 +210,7 @@ class _Stage:
         vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
         owner = self.owner.owner
         data = encode_call("Vault", "request_withdraw", 1, token, RESERVE, owner)
-        await self.floor.send({self.hub: {owner: [Send(vault, data, gas=GAS)]}})
+        await self.floor.send({self.hub: {owner: [BatchCall(vault, data, gas=GAS)]}})
 
         async def came() -> bool:
             return await self.floor.held(self.hub, owner) >= RESERVE
@@ -349,7 +349,7 @@ class _Stage:
         scope = maker.address.ljust(32, b"\0")
         breaker = self.floor.contract(self.third, "Breaker")
         data = encode_call("Breaker", "pause", scope)
-        await self.cluster.wallets[self.third].send(Send(breaker, data, gas=GAS))
+        await self.cluster.wallets[self.third].send(BatchCall(breaker, data, gas=GAS))
         self.say(f"the breaker of chain {self.third} stops the maker of the second route")
 
     async def _order(self) -> Ordered:
@@ -370,8 +370,8 @@ class _Stage:
         resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=asked)
         struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
         sends = [
-            Send(token, encode_call("DevToken", "approve", settler, GIVEN), gas=GAS),
-            Send(settler, encode_call("Intents", "open", struct), gas=2 * GAS),
+            BatchCall(token, encode_call("DevToken", "approve", settler, GIVEN), gas=GAS),
+            BatchCall(settler, encode_call("Intents", "open", struct), gas=2 * GAS),
         ]
         self.say(f"an order asks for {ASKED} at the venue within {seconds} s")
         await self.floor.send({self.hub: {owner: sends}})

@@ -16,7 +16,7 @@ from keeper.contracts import topic
 from keeper.contracts.records.escrow import PAID, PREPARED, SETTLED, Flow
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.intents import CLOSED, FILLED
-from keeper.devnet.flow_actors import Floor
+from keeper.devnet.flow_actors import FlowActors
 from keeper.devnet.results import (
     ChainFacts,
     ChainLog,
@@ -104,7 +104,7 @@ Facts = Mapping[ChainId, ChainFacts]
 
 
 async def make_report(
-    floor: Floor, facts: Facts, stores: Sequence[StoreFacts], story: FlowStory
+    floor: FlowActors, facts: Facts, stores: Sequence[StoreFacts], story: FlowStory
 ) -> dict[str, Any]:
     """Return the report; `ok` holds only if every assertion does."""
     best = max(stores, key=lambda store: len(store.views))
@@ -292,7 +292,7 @@ def _reduced(facts: Facts, story: FlowStory) -> dict[str, Any]:
     }
 
 
-def _off_by(floor: Floor, story: FlowStory) -> dict[str, int]:
+def _off_by(floor: FlowActors, story: FlowStory) -> dict[str, int]:
     """Return who holds more or less than the flows say, on which chain and by how much."""
     due: dict[tuple[ChainId, bytes], int] = defaultdict(int, story.minted)
     for run in story.committed:
@@ -313,7 +313,7 @@ def _off_by(floor: Floor, story: FlowStory) -> dict[str, int]:
 
 
 def times(
-    floor: Floor, facts: Facts, store: StoreFacts, flows: Sequence[Flow]
+    floor: FlowActors, facts: Facts, store: StoreFacts, flows: Sequence[Flow]
 ) -> dict[str, list[float]]:
     """Return how long each committed flow took, by what is measured.
 

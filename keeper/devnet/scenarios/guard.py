@@ -24,10 +24,10 @@ from keeper.bridges.cctp.lane import RECEIVED, SENT
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.aave import Aave, deploy_aave
-from keeper.devnet.cctp_attester import Issuer
+from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import KeeperProcess, keeper_command, patient
-from keeper.devnet.contract_harness import Contract, Workshop, mining_at_once
+from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import provided
 from keeper.devnet.launch import PASSWORD
@@ -36,7 +36,7 @@ from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import lane_address
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 from p2p.frost.keyfile import QUICK
 
@@ -60,11 +60,11 @@ Say = Callable[[str], None]
 
 
 @dataclass
-class Town:
+class GuardStage:
     """One chain: a lending market, a swap pool, and the issuer's contract."""
 
     domain: int
-    shop: Workshop
+    shop: ContractHarness
     aave: Aave
     dex: Uniswap
     weth: Contract
@@ -99,9 +99,9 @@ sales = "all"
 """
 
 
-async def town_of(anvil: Anvil, domain: int, cache: Path) -> Town:
+async def town_of(anvil: Anvil, domain: int, cache: Path) -> GuardStage:
     """Return a chain with a lending market whose borrowers stand at the first price."""
-    shop = Workshop(anvil)
+    shop = ContractHarness(anvil)
     async with mining_at_once(anvil):
         weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)
         aave = await deploy_aave(shop, cache)
@@ -117,10 +117,10 @@ async def town_of(anvil: Anvil, domain: int, cache: Path) -> Town:
         for who, owed in people:
             user = shop.people[who]
             await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
-    return Town(domain, shop, aave, dex, weth, usdc, feed, cctp)
+    return GuardStage(domain, shop, aave, dex, weth, usdc, feed, cctp)
 
 
-async def _join(towns: Sequence[Town]) -> None:
+async def _join(towns: Sequence[GuardStage]) -> None:
     """Let the issuer's contracts know each other."""
     for town in towns:
         for other in towns:
@@ -129,7 +129,7 @@ async def _join(towns: Sequence[Town]) -> None:
                 await town.cctp.tx("addRemoteTokenMessenger", other.domain, there)
 
 
-def _bridge(towns: Sequence[Town], port: int) -> str:
+def _bridge(towns: Sequence[GuardStage], port: int) -> str:
     ends = "".join(
         f"""
 [bridges.usdc.chains.{town.anvil.chain}]
@@ -166,7 +166,7 @@ async def command(home: Path, *words: str) -> str:
     return (done.stdout or b"").decode()
 
 
-async def _order(home: Path, town: Town) -> None:
+async def _order(home: Path, town: GuardStage) -> None:
     """Let the guarded account's owner order that it may be unwound at the last."""
     owner = town.shop.people[GUARDED]
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
@@ -184,7 +184,7 @@ async def _order(home: Path, town: Town) -> None:
 
 @asynccontextmanager
 async def _keeper(
-    folder: Path, towns: Sequence[Town], urls: Sequence[str], port: int, guard: Any
+    folder: Path, towns: Sequence[GuardStage], urls: Sequence[str], port: int, guard: Any
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
     """Run one keeper, alone, with its funds on the second chain."""
     home, (here, there) = folder / "keeper-0", towns
@@ -201,7 +201,7 @@ async def _keeper(
         file.write("".join(town.sections() for town in towns) + _bridge(towns, port))
     account, purse = (
         to_checksum_address(lane_address(made.operator, lane))
-        for lane in (Lane.URGENT, Lane.SETTLEMENT)
+        for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
     )
     for town in towns:
         for who in (account, purse):
@@ -249,7 +249,7 @@ async def run(
         urls = [anvil.url for anvil in anvils]
         for at, sky in enumerate(weather):
             urls[at] = await stack.enter_async_context(provided(sky, anvils[at].rpc))
-        issuer = Issuer(anvils[0].key(ATTESTER), {town.domain: town.cctp for town in towns})
+        issuer = CctpAttester(anvils[0].key(ATTESTER), {town.domain: town.cctp for town in towns})
         async with trio.open_nursery() as nursery:
             port = free_port()
             nursery.start_soon(issuer.run, port)
@@ -260,7 +260,9 @@ async def run(
     return report
 
 
-async def _play(towns: Sequence[Town], one: KeeperProcess, keys: Keys, say: Say) -> dict[str, Any]:
+async def _play(
+    towns: Sequence[GuardStage], one: KeeperProcess, keys: Keys, say: Say
+) -> dict[str, Any]:
     await _ready(one)
     for dollars in STEPS:
         say(f"ether falls to {dollars} dollars")
@@ -291,12 +293,12 @@ async def _logs(contract: Contract, topic: bytes) -> list[dict[str, Any]]:
     return found
 
 
-async def _time(town: Town, log: dict[str, Any]) -> int:
+async def _time(town: GuardStage, log: dict[str, Any]) -> int:
     block = await town.anvil.rpc.call("eth_getBlockByNumber", [log["blockNumber"], False])
     return int(block["timestamp"], 16)
 
 
-async def _report(towns: Sequence[Town], keys: Keys, predicted: int) -> dict[str, Any]:
+async def _report(towns: Sequence[GuardStage], keys: Keys, predicted: int) -> dict[str, Any]:
     """Return what the chains show."""
     here = towns[0]
     guarded = here.shop.people[GUARDED].lower()
@@ -337,7 +339,7 @@ async def _report(towns: Sequence[Town], keys: Keys, predicted: int) -> dict[str
     return value | {"ok": not failed, "failed": failed}
 
 
-async def _unwound(town: Town) -> list[dict[str, Any]]:
+async def _unwound(town: GuardStage) -> list[dict[str, Any]]:
     from keeper.contracts import topic
     from keeper.guard.unwind_order import helper_of
 
@@ -345,7 +347,7 @@ async def _unwound(town: Town) -> list[dict[str, Any]]:
     return await _logs(helper, topic("Unwind", "Unwound"))
 
 
-async def _earned(town: Town, account: str) -> int:
+async def _earned(town: GuardStage, account: str) -> int:
     """Return µUSD that liquidations brought on a chain: what is held now against the start."""
     held = await town.usdc.call("balanceOf", account)
     coin = int(await town.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI

@@ -15,7 +15,7 @@ from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import FEE_PPM
 from keeper.devnet.flow_actors import Party
 from keeper.devnet.results import ChainFacts
-from keeper.devnet.traders import USD, TradersDesk, make_trader
+from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.flows.deleverage import Reduction, legs_of, plan, reducible
 from keeper.margin.engine import Engine
 
@@ -32,7 +32,7 @@ class Reduced:
     plan: Reduction
 
 
-class Hedge:
+class HedgedOwner:
     """One owner of a long at one venue and a short of the same size at another."""
 
     def __init__(
@@ -45,7 +45,7 @@ class Hedge:
         self.party = Party("hedger", long.secret)
         chains = [cluster.spec.chain(chain) for chain in venues]
         self._desks = [
-            TradersDesk(cluster, [one], chain)
+            TraderActions(cluster, [one], chain)
             for one, chain in zip((long, short), chains, strict=True)
         ]
 

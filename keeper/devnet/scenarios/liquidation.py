@@ -17,7 +17,7 @@ from keeper.devnet.cluster import Cluster, patient
 from keeper.devnet.feeds import Feeds, telling
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.report import RunStory, make_report, unhealthy
-from keeper.devnet.traders import Trader, TradersDesk, make_traders
+from keeper.devnet.traders import Trader, TraderActions, make_traders
 
 MARKET = "ETH-USD"
 LEAVING = 5
@@ -63,18 +63,18 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     await cluster.wait("a sealed view", all_sealed, 60)
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
-    desk = TradersDesk(cluster, traders)
+    desk = TraderActions(cluster, traders)
     await take_positions(cluster, desk, desk, options, say)
     return await fall_and_clear(cluster, desk, feeds, options, say)
 
 
 async def take_positions(
-    cluster: Cluster, desk: TradersDesk, everybody: TradersDesk, options: Options, say: Say
+    cluster: Cluster, desk: TraderActions, everybody: TraderActions, options: Options, say: Say
 ) -> None:
     """Let everybody deposit, and the traders of a desk open their positions with credit."""
     if len(desk.traders) > AT_ONCE:
         for at in range(0, len(desk.traders), AT_ONCE):
-            part = TradersDesk(cluster, desk.traders[at : at + AT_ONCE], desk.venue)
+            part = TraderActions(cluster, desk.traders[at : at + AT_ONCE], desk.venue)
             await take_positions(
                 cluster, part, part, replace(options, traders=len(part.traders)), say
             )
@@ -93,7 +93,7 @@ async def take_positions(
 
 
 async def fall_and_clear(
-    cluster: Cluster, desk: TradersDesk, feeds: Feeds, options: Options, say: Say
+    cluster: Cluster, desk: TraderActions, feeds: Feeds, options: Options, say: Say
 ) -> dict[str, Any]:
     """Move the price, wait until all that follows is done, let some leave, and report."""
     story = await _shock(cluster, feeds, options, say)
@@ -120,7 +120,7 @@ def cut_passed(chain: int, block: int) -> Callable[[Seen], bool]:
     )
 
 
-async def _credited(desk: TradersDesk) -> bool:
+async def _credited(desk: TraderActions) -> bool:
     return await desk.credited() == len(desk.traders)
 
 
@@ -210,7 +210,7 @@ def _leaving(traders: Sequence[Trader], story: RunStory, options: Options) -> li
 
 async def _leave(
     cluster: Cluster,
-    desk: TradersDesk,
+    desk: TraderActions,
     leaving: list[Trader],
     story: RunStory,
     options: Options,

@@ -16,9 +16,9 @@ from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, telling
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
-from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TradersDesk
+from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import Send, Wallet
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 COLLATERAL, CREDIT = 11_000 * USD, 3_000 * USD
 BASIS, STEP, STEPS = 8_000, 3_000, 12
@@ -92,7 +92,7 @@ def _people(cluster: Cluster) -> list[Trader]:
     assert keys is not None, "a keeper of the cluster has keys"
     found = []
     for secret in (keys.operator, cluster.hub.key(FIRST_ACCOUNT)):
-        owner = Wallet.account(secret)
+        owner = BatchSender.account(secret)
         account = cluster.spec.account(owner)
         found.append(Trader(secret, owner, account, COLLATERAL, 0, 0, CREDIT))
     return found
@@ -103,9 +103,9 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say, nursery: trio.Nursery)
     people, (first, second) = _people(cluster), cluster.contracts[1:3]
     unit = 10**16 // feeds.prices[MARKET]
 
-    def desk(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TradersDesk:
+    def desk(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TraderActions:
         sized = [replace(one, size=dollars * unit, on_hub=on_hub) for one in people]
-        return TradersDesk(cluster, sized, venue)
+        return TraderActions(cluster, sized, venue)
 
     long, short = desk(first, BASIS, COLLATERAL), desk(second, -BASIS)
     say("a keeper and its twin deposit, and ask for credit at two venues")
@@ -172,7 +172,7 @@ async def _view(cluster: Cluster) -> int:
     return int((await cluster.keepers[0].status() or {}).get("final_view", 0))
 
 
-async def _open(desk: TradersDesk, feeds: Feeds) -> None:
+async def _open(desk: TraderActions, feeds: Feeds) -> None:
     """Open what a desk's traders want, while the feed tells its price every other second."""
     async with trio.open_nursery() as nursery:
 
@@ -191,8 +191,8 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
     for venue in venues:
         perps = venue.contract("Perps")
         assert perps is not None, "a venue of the cluster"
-        wallet = Wallet(cluster.chains[venue.id].rpc, venue.id, twin.secret)
-        await wallet.send(Send(perps, encode_call("Perps", "request_credit", 0, CREDIT)))
+        wallet = BatchSender(cluster.chains[venue.id].rpc, venue.id, twin.secret)
+        await wallet.send(BatchCall(perps, encode_call("Perps", "request_credit", 0, CREDIT)))
 
 
 async def _disturb(cluster: Cluster, chain: ChainId, watch: Watch, say: Say) -> None:

@@ -28,9 +28,9 @@ from keeper.devnet.feeds import Feeds, telling
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.liquidation import MARKET, Options, Say, until
-from keeper.devnet.traders import USD, Trader, TradersDesk, make_trader, make_traders
+from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import Send, Wallet, broadcast
+from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 from p2p.consensus.quorum import quorum
 
 HOURLY = 300_000 * USD
@@ -71,7 +71,7 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
-    desk, everybody = TradersDesk(cluster, traders), TradersDesk(cluster, [*traders, saver])
+    desk, everybody = TraderActions(cluster, traders), TraderActions(cluster, [*traders, saver])
     await liquidation.take_positions(cluster, desk, everybody, options, say)
     say("a big withdrawal begins to wait, and one that positions need is refused")
     await everybody.ask_back([saver], ASKED_PPM)
@@ -89,7 +89,7 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     say("the old vaults are empty; the market falls")
     chains = [spec.with_vault(new.get(spec.id, b"")) for spec in cluster.spec.chains]
     later = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
-    desk, options = TradersDesk(later, traders), replace(options, kill=False, close=False)
+    desk, options = TraderActions(later, traders), replace(options, kill=False, close=False)
     report = await liquidation.fall_and_clear(later, desk, feeds, options, say)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
     equities = {
@@ -165,13 +165,13 @@ async def _elsewhere(cluster: Cluster, spec: ChainSpec, voters: Sequence[KeeperP
     """Do on another chain what `keeper vault` does, and return the new vault."""
     rpc, token, delays = cluster.chains[spec.id].rpc, spec.tokens[0].address, Delays()
     breaker, times = spec.contract("Breaker") or b"", (delays.big, delays.exit, delays.hand_over_s)
-    wallet = Wallet(rpc, spec.id, cluster.chains[spec.id].key(DEPLOYER))
+    wallet = BatchSender(rpc, spec.id, cluster.chains[spec.id].key(DEPLOYER))
     made = await deploy_vault(wallet, spec, VaultRules(*times, {token: HOURLY}, breaker))
     raws = []
     for voter in voters:
         assert voter.keys is not None
-        vote = Send(spec.vault, encode_call("Vault", "hand_over", made), gas=500_000)
-        raws += await Wallet(rpc, spec.id, voter.keys.operator).sign([vote])
+        vote = BatchCall(spec.vault, encode_call("Vault", "hand_over", made), gas=500_000)
+        raws += await BatchSender(rpc, spec.id, voter.keys.operator).sign([vote])
     await broadcast(rpc, raws)
     return made
 

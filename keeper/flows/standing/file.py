@@ -39,7 +39,7 @@ WORD = 32
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class RingCandidate:
     """One account that it could be, and where its margin stands in the tree."""
 
     place: int
@@ -48,7 +48,7 @@ class Candidate:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class AccountStatement:
     """All that a reader needs besides the group key.
 
     Args:
@@ -61,7 +61,7 @@ class Standing:
     statement: Statement
     sealed: SealedFact
     accounts: int
-    candidates: tuple[Candidate, ...]
+    candidates: tuple[RingCandidate, ...]
     nodes: tuple[bytes, ...]
     ring: Ring
 
@@ -73,7 +73,7 @@ class Standing:
 
 def prove(
     sheet: Sheet, statement: Statement, signature: bytes, below: Callable[[int], int]
-) -> Standing:
+) -> AccountStatement:
     """Return the file that shows a statement without naming who signed it.
 
     Args:
@@ -91,7 +91,7 @@ def prove(
     places = candidates(sheet, statement, signer.format())
     rows = [sheet.rows[place] for place in places]
     chosen = tuple(
-        Candidate(place, row, sheet.owners[row.account])
+        RingCandidate(place, row, sheet.owners[row.account])
         for place, row in zip(places, rows, strict=True)
     )
     if any(
@@ -99,7 +99,7 @@ def prove(
     ):
         raise ValueError("the node names keys that do not own their accounts: ask another one")
     keys = [candidate.owner.key for candidate in chosen]
-    return Standing(
+    return AccountStatement(
         statement,
         sheet.sealed,
         len(sheet.leaves),
@@ -109,7 +109,7 @@ def prove(
     )
 
 
-def fault(file: Standing, group_key: int) -> str | None:
+def fault(file: AccountStatement, group_key: int) -> str | None:
     """Return what is wrong with a file, in words, or None if it proves its statement."""
     try:
         return _fault(file, group_key)
@@ -117,7 +117,7 @@ def fault(file: Standing, group_key: int) -> str | None:
         return f"the file is malformed: {error}"
 
 
-def _fault(file: Standing, group_key: int) -> str | None:
+def _fault(file: AccountStatement, group_key: int) -> str | None:
     sealed, claim, found = file.sealed, file.statement, file.candidates
     wrong = header_fault(sealed)
     if wrong is not None:
@@ -145,7 +145,7 @@ def _fault(file: Standing, group_key: int) -> str | None:
     return None
 
 
-def opened(file: Standing, signature: bytes) -> Candidate | None:
+def opened(file: AccountStatement, signature: bytes) -> RingCandidate | None:
     """Return whose file it is, for an auditor to whom the owner also shows the signature."""
     if ring.nonce_point(signature) != file.ring.point:
         return None
@@ -153,7 +153,7 @@ def opened(file: Standing, signature: bytes) -> Candidate | None:
     return None if at is None else file.candidates[at]
 
 
-def file_text(file: Standing) -> str:
+def file_text(file: AccountStatement) -> str:
     """Return the file: JSON, its long runs of bytes in base64."""
     claim = asdict(file.statement)
     body = {
@@ -176,7 +176,7 @@ def file_text(file: Standing) -> str:
     return json.dumps(body, separators=(",", ":"), ensure_ascii=False) + "\n"
 
 
-def read_file(text: str) -> Standing:
+def read_file(text: str) -> AccountStatement:
     """Return what a file says, whether it is true or not.
 
     Raises:
@@ -192,7 +192,7 @@ def read_file(text: str) -> Standing:
         if not 0 < body["accounts"] <= MOST_ACCOUNTS:
             raise ValueError("no view has so many accounts")
         claim = body["statement"]
-        return Standing(
+        return AccountStatement(
             Statement(
                 bytes.fromhex(claim["network"]),
                 claim["view"],
@@ -215,11 +215,11 @@ def read_file(text: str) -> Standing:
         raise ValueError(f"not a statement of account: {error}") from error
 
 
-def _candidate(row: list[Any], key: bytes) -> Candidate:
+def _candidate(row: list[Any], key: bytes) -> RingCandidate:
     place, *values, index = row
     if type(place) is not int or type(index) is not int:
         raise TypeError("a place is a whole number")
-    return Candidate(place, row_of(values), SheetOwner(key, index))
+    return RingCandidate(place, row_of(values), SheetOwner(key, index))
 
 
 def _packed(parts: "list[bytes] | tuple[bytes, ...]") -> str:

@@ -14,7 +14,7 @@ from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import answers, calldata
 from keeper.common.legs import LegKind
 from keeper.common.units import symbol_text
-from keeper.guard.position import Part, Position
+from keeper.guard.position import Position, TokenPosition
 from keeper.guard.volatility import Series
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
@@ -31,7 +31,7 @@ of, and of a dollar whose price is capped (PriceCapAdapterBase and PriceCapAdapt
 _ROUND = ("uint80", "int256", "uint256", "uint256", "uint80")
 
 
-class PriceHistory(Protocol):
+class GuardedMarket(Protocol):
     """What the guard asks of a place where somebody borrows."""
 
     @property
@@ -73,7 +73,7 @@ class AaveMarket:
     def __init__(
         self,
         chain: Chain,
-        market: aave_v3.Market,
+        market: aave_v3.AaveDeployment,
         tokens: Sequence[tuple[bytes, bytes]],
         coin: bytes,
     ) -> None:
@@ -126,14 +126,14 @@ class AaveMarket:
         market = aave_v3.state_of(within, found[len(more) : cut], now_s)
         legs = aave_v3.legs_of(market, found[cut:])
         terms = aave_v3.terms_of(market, legs, category)
-        parts: dict[LegKind, list[tuple[Part, int]]] = {kind: [] for kind in LegKind}
+        parts: dict[LegKind, list[tuple[TokenPosition, int]]] = {kind: [] for kind in LegKind}
         for leg in legs:
             one, (threshold, bonus) = market.reserve(leg.market), terms.get(leg.market, (0, 0))
             if leg.kind is LegKind.DEBT:
                 threshold = 0
             name, price = symbol_text(one.asset), prices[one.asset]
             shut = "" if one.shut == aave_v3.GRACE else one.shut
-            part = Part(one.token, name, one.decimals, leg.size, price, threshold, shut)
+            part = TokenPosition(one.token, name, one.decimals, leg.size, price, threshold, shut)
             parts[leg.kind].append((part, bonus))
         for rows in parts.values():
             rows.sort(key=lambda row: -row[0].value)

@@ -13,7 +13,7 @@ from keeper.chain.port import BlockRef, Chain
 from keeper.common.abi import calldata
 from keeper.common.units import PPM
 from keeper.guard.adapters.aave_v3 import past_of
-from keeper.guard.position import NO_DEBT, Part, Position
+from keeper.guard.position import NO_DEBT, Position, TokenPosition
 from keeper.guard.volatility import Series
 from keeper.venues.morpho_blue import calls
 from keeper.venues.morpho_blue.section import MorphoSpec
@@ -35,11 +35,11 @@ class MorphoMarket:
     def __init__(self, chain: Chain, what: MorphoSpec, market: bytes) -> None:
         self.chain, self._what, self._id = chain, what, market
         self._names = Names(chain)
-        self._market: calls.Market | None = None
+        self._market: calls.MorphoMarketParams | None = None
         self._owed: dict[bytes, tuple[int, int]] = {}
         """Owner ─▶ what he owed when he was last looked at, and its shares."""
 
-    async def _known(self, at: BlockRef) -> calls.Market:
+    async def _known(self, at: BlockRef) -> calls.MorphoMarketParams:
         if self._market is None:
             (found,) = await outputs(self.chain, [calls.params_read(self._what.blue, self._id)], at)
             made = calls.market_of(self._id, found) if found else None
@@ -53,7 +53,7 @@ class MorphoMarket:
 
     async def _read(
         self, owners: Sequence[bytes], at: BlockRef
-    ) -> tuple[calls.Market, calls.Pool, list[calls.Position]]:
+    ) -> tuple[calls.MorphoMarketParams, calls.Pool, list[calls.MorphoPosition]]:
         market = await self._known(at)
         reads = [
             *calls.state_reads(self._what.blue, market),
@@ -95,10 +95,10 @@ class MorphoMarket:
         self._owed[owner] = owed, one.shares
         units = self._names.decimals(market.loan), self._names.decimals(market.collateral)
         price = pool.price * 10 ** units[1] * dollars // (calls.PRICE_SCALE * 10 ** units[0])
-        debt = Part(market.loan, self._names.text(market.loan), units[0], owed, dollars)
+        debt = TokenPosition(market.loan, self._names.text(market.loan), units[0], owed, dollars)
         threshold = market.lltv * PPM // calls.WAD
         name = self._names.text(market.collateral)
-        held = Part(market.collateral, name, units[1], one.collateral, price, threshold)
+        held = TokenPosition(market.collateral, name, units[1], one.collateral, price, threshold)
         return Position(
             owner, at, min(NO_DEBT, one.health_ppm(market, pool)), (debt,) if owed else (),
             (held,) if one.collateral else (), market.bonus_ppm,

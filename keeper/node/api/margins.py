@@ -7,12 +7,12 @@ once a view, and only when somebody asks.
 from collections.abc import Callable
 
 from keeper.flows.standing.margin_table import sheet_text
-from keeper.node.api.owner_keys import OwnerBook
-from keeper.node.api.snapshots import Shown
+from keeper.node.api.owner_keys import OwnerKeyStore
+from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.web.server import Response
 
 
-class Margins:
+class MarginsRoute:
     """The route.
 
     Args:
@@ -20,7 +20,7 @@ class Margins:
         shown: the certified snapshots; None while there is no committee.
     """
 
-    def __init__(self, owners: OwnerBook, shown: Callable[[], Shown | None]) -> None:
+    def __init__(self, owners: OwnerKeyStore, shown: Callable[[], SnapshotRoutes | None]) -> None:
         self._owners, self._shown = owners, shown
         self._made: tuple[object, Response] | None = None
 

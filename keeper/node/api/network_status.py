@@ -9,13 +9,13 @@ from keeper.chain.light_client.service import LightClientService
 from keeper.common import hashing
 from keeper.common.units import ChainId
 from keeper.node.api import status
-from keeper.node.components import Parts
-from keeper.node.epoch.manager import Epochs
+from keeper.node.components import NodeComponents
+from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
-from keeper.snapshot.competition.cooldown import Rest, rest_of
+from keeper.snapshot.competition.cooldown import Cooldown, rest_of
 from keeper.transactions.accounts import account_of
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from p2p.identity import peer_id_text
 from p2p.port import PeerView
 from p2p.transport.host import Libp2pNetwork
@@ -35,9 +35,9 @@ class NetworkStatus:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: NodeComponents,
         p2p: Libp2pNetwork,
-        epochs: Epochs,
+        epochs: EpochManager,
         light_clients: Mapping[ChainId, LightClientService],
         desks: Callable[[], Any],
         equivocations: Callable[[], int],
@@ -70,7 +70,7 @@ class NetworkStatus:
         }
         return replace(health, notes=tuple((code, text) for code, text in notes.items() if text))
 
-    def rest(self) -> Rest | None:
+    def rest(self) -> Cooldown | None:
         """Return what holds this keeper back from competing now, or None."""
         newest = None if self._epochs.shown is None else self._epochs.shown.newest
         if newest is None:
@@ -97,7 +97,7 @@ class NetworkStatus:
             "next_committee": epochs.calling.status(),
             "finals": finals,
             "seals": seals,
-            "lanes": {lane.value: account_of(parts.keys, lane) for lane in Lane},
+            "lanes": {lane.value: account_of(parts.keys, lane) for lane in SenderRole},
             "chains": {str(chain): self._chain(chain) for chain in parts.watchers},
             "desks": self.desks(),
             "evidence": self._proven(),

@@ -30,7 +30,7 @@ BATCH = 20
 """Transactions asked for at once: what providers take over any transport."""
 
 
-class OwnerBook:
+class OwnerKeyStore:
     """The keys of accounts' owners, on disk.
 
     Args:

@@ -13,7 +13,7 @@ WAITING = 8
 """Final snapshots kept until their seal comes: a seal is late by a view or two."""
 
 
-class Shown:
+class SnapshotRoutes:
     """Answers questions about accounts from the newest sealed snapshot."""
 
     def __init__(self, setting: Setting, archive: Archive, group_key: int) -> None:

@@ -20,7 +20,7 @@ import trio
 
 from keeper import __version__
 from keeper.common.metrics import Metrics
-from keeper.node.api.snapshots import Shown
+from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.web.server import Response, Route
 
 STALE_VIEWS_S = 10.0
@@ -66,7 +66,7 @@ class StatusRoutes:
         metrics: Metrics,
         health: Callable[[], Health],
         parts: Sequence[Callable[[], Mapping[str, Any]]],
-        shown: Callable[[], Shown | None] = lambda: None,
+        shown: Callable[[], SnapshotRoutes | None] = lambda: None,
     ) -> None:
         self._mode, self._metrics, self._parts, self._shown = mode, metrics, parts, shown
         self.health = health

@@ -18,8 +18,8 @@ from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
-from keeper.node.api.snapshots import Shown
-from keeper.node.dashboard.event_log import Diary
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import MOST_HEALTH, chain_name, count, dollars, short, title
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
@@ -69,9 +69,9 @@ class NetworkAccounts:
         self,
         network: NetworkSpec,
         parameters: Parameters,
-        shown: Callable[[], Shown | None],
+        shown: Callable[[], SnapshotRoutes | None],
         marks: Callable[[], Marks | None],
-        diary: Diary,
+        diary: EventLog,
     ) -> None:
         self._parameters, self._shown, self._marks, self._diary = parameters, shown, marks, diary
         self._apart = system_accounts(network)

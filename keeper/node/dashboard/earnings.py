@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 from keeper.common.units import ChainId, ceil_div
-from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, coins, dollars, gas, title
-from keeper.node.monitoring.gas_balance import GWEI, Purse
+from keeper.node.monitoring.gas_balance import GWEI, GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
 from policies.lib.view_index import WEI_PRICE
 
@@ -14,7 +14,7 @@ PLENTY = 1_000
 """Transactions beyond which nobody counts."""
 
 
-class Money:
+class Earnings:
     """The money of one keeper.
 
     Args:
@@ -25,7 +25,11 @@ class Money:
     """
 
     def __init__(
-        self, diary: Diary, ledger: TransactionLedger, purse: Purse, coin: Callable[[ChainId], int]
+        self,
+        diary: EventLog,
+        ledger: TransactionLedger,
+        purse: GasBalanceMonitor,
+        coin: Callable[[ChainId], int],
     ) -> None:
         self._diary, self._ledger, self._purse, self._coin = diary, ledger, purse, coin
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from keeper.common.store import Store
-from keeper.node.monitoring.alerts import KINDS, Remedy, Trouble, Urgency
+from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
 
 KEPT = 10_000
 """Happenings kept: months of a quiet keeper, about 5 MB."""
@@ -34,7 +34,7 @@ _COLUMNS = "id, at, state, text, why, uusd, account, facts"
 
 
 @dataclass(frozen=True, slots=True)
-class Happening:
+class DashboardEvent:
     """One line of the history.
 
     Args:
@@ -56,7 +56,7 @@ class Happening:
     facts: tuple[tuple[str, str], ...] = field(default=())
 
 
-class Diary:
+class EventLog:
     """The stored list."""
 
     def __init__(self, store: Store) -> None:
@@ -73,7 +73,7 @@ class Diary:
             steps={(1, 2): _number_earned},
         )
 
-    def tell(self, happening: Happening, at_ms: int) -> bool:
+    def tell(self, happening: DashboardEvent, at_ms: int) -> bool:
         """Write something down; return whether it is new."""
         facts = json.dumps(happening.facts)
         with self._store.cached() as rows:
@@ -115,16 +115,16 @@ class Diary:
 
     # troubles that were told
 
-    def told(self) -> list[Trouble]:
+    def told(self) -> list[Alert]:
         """Return the troubles whose end is still to be told."""
         found = []
         for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):
             kind, about, why, todo = json.loads(raw)
             if kind in KINDS:
-                found.append(Trouble(kind, about, why, tuple(Remedy(*step) for step in todo)))
+                found.append(Alert(kind, about, why, tuple(Remedy(*step) for step in todo)))
         return found
 
-    def keep_told(self, began: Iterable[Trouble], over: Iterable[Trouble] = ()) -> None:
+    def keep_told(self, began: Iterable[Alert], over: Iterable[Alert] = ()) -> None:
         """Remember troubles that are told now, and forget those whose end is."""
         with self._store.cached() as rows:
             for trouble in began:

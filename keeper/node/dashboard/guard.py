@@ -5,12 +5,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from keeper.common.units import PPM
-from keeper.guard.position import Part, after_fall
-from keeper.guard.rescue import Rescue, Ward
+from keeper.guard.position import TokenPosition, after_fall
+from keeper.guard.rescue import GuardedAccount, Rescue
 from keeper.guard.rescue import RescueState as Stage
 from keeper.guard.service import FALLS_PPM, Guard, KnownAccount
 from keeper.node.dashboard.accounts import LINE
-from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import (
     MOST_HEALTH,
     chain_name,
@@ -20,7 +20,7 @@ from keeper.node.dashboard.formatting import (
     short,
     title,
 )
-from keeper.node.monitoring.alerts import Remedy, Trouble, Urgency
+from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 
 ENDS = {
     Stage.DONE: (Urgency.FINE, "{who} was rescued"),
@@ -29,7 +29,7 @@ ENDS = {
 }
 
 
-class GuardOwner:
+class GuardDashboard:
     """Accounts and troubles of the guard.
 
     Args:
@@ -39,7 +39,7 @@ class GuardOwner:
 
     title = "My positions"
 
-    def __init__(self, guard: Guard, diary: Diary) -> None:
+    def __init__(self, guard: Guard, diary: EventLog) -> None:
         self._guard, self._diary = guard, diary
         self._lines: dict[bytes, deque[tuple[float, int]]] = defaultdict(lambda: deque(maxlen=LINE))
         self._told: set[tuple[bytes, Stage]] = set()
@@ -64,32 +64,32 @@ class GuardOwner:
                 self._tell(rescue, names.get(rescue.ward))
         self._told, self._since_ms = set(rescues), 0
 
-    def _tell(self, one: Rescue, ward: Ward | None) -> None:
+    def _tell(self, one: Rescue, ward: GuardedAccount | None) -> None:
         who = short(ward.owner) if ward else "An account"
         account = "0x" + one.ward.hex()
         facts = (("Amount", dollars(one.amount)), ("Health then", health(one.health_ppm)))
         key = f"rescue {one.id.hex()}"
         if one.state is not Stage.TOLD:
             text = f"{who} fell too low; {dollars(one.amount)} are on their way"
-            begun = Happening(
+            begun = DashboardEvent(
                 f"{key} began", Urgency.SOON, text, one.why, account=account, facts=facts
             )
             self._diary.tell(begun, one.began_s * 1000)
         if one.state in ENDS:
             state, text = ENDS[one.state]
             why = f"{one.why}. {one.said}".strip()
-            ended = Happening(
+            ended = DashboardEvent(
                 f"{key} ended", state, text.format(who=who), why, account=account, facts=facts
             )
             self._diary.tell(ended, (one.ended_s or one.began_s) * 1000)
 
-    def troubles(self, now: float) -> Iterator[Trouble]:
+    def troubles(self, now: float) -> Iterator[Alert]:
         """Yield positions in danger that nothing is done for, and those that cannot be read."""
         for ward, seen in self._guard.watched():
             who, at = short(ward.owner), seen.position
             if seen.trouble:
                 step = Remedy("See what is known:", "keeper guard list")
-                yield Trouble("venue", who, f"{who} cannot be read: {seen.trouble}"[:200], (step,))
+                yield Alert("venue", who, f"{who} cannot be read: {seen.trouble}"[:200], (step,))
             if at is None or at.health_ppm >= max(seen.choice.begin_ppm, PPM):
                 continue
             if seen.going.acting or seen.going.coming:  # funds that are late or lost help nobody
@@ -99,11 +99,11 @@ class GuardOwner:
                 step = Remedy(
                     "Send what it owes, on any of its chains, to", "0x" + self._guard.account.hex()
                 )
-                yield Trouble("funds", who, f"{stands}; {seen.choice.why}"[:200], (step,))
+                yield Alert("funds", who, f"{stands}; {seen.choice.why}"[:200], (step,))
             elif seen.told is not None:  # what live mode would have done
                 step = Remedy("Let it act: under [node] of keeper.toml", 'mode = "live"')
                 why = f"{stands}, and its keeper's mode sends nothing"
-                yield Trouble("floor", who, why, (step,))
+                yield Alert("floor", who, why, (step,))
 
     def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return nothing: its accounts are rows of the page."""
@@ -145,7 +145,7 @@ class GuardOwner:
                 return self._row(account, ward, seen)
         return None
 
-    def _row(self, account: str, ward: Ward, seen: KnownAccount) -> dict[str, Any]:
+    def _row(self, account: str, ward: GuardedAccount, seen: KnownAccount) -> dict[str, Any]:
         at, begin = seen.position, max(seen.choice.begin_ppm, PPM)
         now = None if at is None else at.health_ppm
         state, standing = _standing(now, begin)
@@ -193,7 +193,9 @@ def _fall(fall_ppm: int, then_ppm: int, begin: int) -> dict[str, Any]:
     return {"fall_ppm": fall_ppm, "health_ppm": _bounded(then_ppm), "state": state, "then": then}
 
 
-def _legs(chain: int, held: Sequence[Part], owed: Sequence[Part]) -> list[dict[str, Any]]:
+def _legs(
+    chain: int, held: Sequence[TokenPosition], owed: Sequence[TokenPosition]
+) -> list[dict[str, Any]]:
     rows = [(part, "collateral", part.value) for part in held]
     rows += [(part, "debt", -part.value) for part in owed]
     return [

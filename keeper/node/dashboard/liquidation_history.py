@@ -28,7 +28,7 @@ def liquidations_at(folder: Path, at_ms: int) -> dict[str, Any]:
         folder: of the node's records.
         at_ms: unix milliseconds.
     """
-    past = Past(at_ms)
+    past = LiquidationHistory(at_ms)
     try:
         files = files_in(folder) if folder.is_dir() else []
     except RecordError:
@@ -47,7 +47,7 @@ def _began_ms(file: Path) -> float:
     return next(seals, math.inf)
 
 
-class Past:
+class LiquidationHistory:
     """The newest of everything up to a time."""
 
     def __init__(self, at_ms: int) -> None:

@@ -13,22 +13,22 @@ from keeper.margin.breaker import ABOUT, GRADES, TripRule, scope_text
 from keeper.margin.marks import Marks
 from keeper.margin.report import Report
 from keeper.node.api.network_status import NetworkStatus
-from keeper.node.components import Parts
+from keeper.node.components import NodeComponents
 from keeper.node.dashboard.accounts import NetworkAccounts
-from keeper.node.dashboard.earnings import Money
-from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.earnings import Earnings
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, short, title
-from keeper.node.dashboard.network_events import Tale
+from keeper.node.dashboard.network_events import NetworkEvents
 from keeper.node.dashboard.venues import venue_rows
-from keeper.node.epoch.manager import Epochs
+from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
-from keeper.node.monitoring.alerts import Trouble, Urgency
-from keeper.node.monitoring.gas_balance import Purse
+from keeper.node.monitoring.alerts import Alert, Urgency
+from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.node.monitoring.network_checks import NetworkFaults
 from keeper.settings.config import Config
 from keeper.transactions.accounts import account_of
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView
 from p2p.types import Committee, Kind
@@ -38,7 +38,7 @@ PACE = 20
 FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
 
 
-class NetworkOwner:
+class NetworkDashboard:
     """What one node of a network has to tell its owner.
 
     Args:
@@ -51,11 +51,11 @@ class NetworkOwner:
 
     def __init__(
         self,
-        parts: Parts,
-        epochs: Epochs,
+        parts: NodeComponents,
+        epochs: EpochManager,
         status: NetworkStatus,
         config: Config,
-        diary: Diary,
+        diary: EventLog,
     ) -> None:
         self._parts, self._epochs, self._status, self._coins = parts, epochs, status, config.coins
         self._config = config
@@ -63,15 +63,15 @@ class NetworkOwner:
         self._pace: deque[tuple[float, int]] = deque(maxlen=PACE)
         self._faults = NetworkFaults(parts, epochs, status, self.member)
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
-        lanes = Lane if config.node.mode == "live" else ()
+        lanes = SenderRole if config.node.mode == "live" else ()
         senders = {lane.value: account_of(parts.keys, lane) for lane in lanes}
-        self._purse = Purse(chains, senders, time.time, parts.executor.unsigned)
-        self._money = Money(diary, TransactionLedger(parts.store), self._purse, self._coin)
+        self._purse = GasBalanceMonitor(chains, senders, time.time, parts.executor.unsigned)
+        self._money = Earnings(diary, TransactionLedger(parts.store), self._purse, self._coin)
         self.accounts = NetworkAccounts(
             parts.network, parts.parameters, lambda: epochs.shown, self._marks, diary
         )
         me = parts.keys.address
-        self._tale = Tale(me, parts.archive, self.accounts, diary, self._coin, self.member)
+        self._tale = NetworkEvents(me, parts.archive, self.accounts, diary, self._coin, self.member)
         parts.recorder.heard = self._tale.hear
 
     async def run(self) -> None:
@@ -85,7 +85,7 @@ class NetworkOwner:
         if self._epochs.work is not None:
             self._pace.append((now, self._epochs.work.state.view))
 
-    def troubles(self, now: float) -> Iterator[Trouble]:
+    def troubles(self, now: float) -> Iterator[Alert]:
         """Yield everything that is wrong now."""
         yield from self._faults.troubles(now)
         yield from self._purse.troubles()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.accounts import NetworkAccounts
-from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
 from keeper.node.dashboard.receipts import book, tell_act
 from keeper.node.monitoring.alerts import Urgency
@@ -29,7 +29,7 @@ CoinPrice = Callable[[ChainId], int]
 """The agreed price of a chain's coin in 10**-8 USD, or 0."""
 
 
-class Tale:
+class NetworkEvents:
     """Tells what concerns this keeper.
 
     Args:
@@ -46,7 +46,7 @@ class Tale:
         me: bytes,
         archive: Archive,
         accounts: NetworkAccounts,
-        diary: Diary,
+        diary: EventLog,
         coin: CoinPrice,
         member: Callable[[bytes], str],
     ) -> None:
@@ -84,7 +84,7 @@ class Tale:
         lowest = self._accounts.lowest(account)
         ill = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
         self._diary.tell(
-            Happening(
+            DashboardEvent(
                 f"award {task.hex()}",
                 Urgency.INFO,
                 f"{who} won the right to liquidate {short(account)}",
@@ -107,7 +107,7 @@ class Tale:
         if cost:
             self._diary.earn(decision.leaf, "Fines", -cost)
         self._diary.tell(
-            Happening(
+            DashboardEvent(
                 f"penalty {decision.leaf.hex()}",
                 Urgency.SOON,
                 "Your keeper was fined",
@@ -139,7 +139,7 @@ class Tale:
         whom = short(target.account) if target else "an account"
         done = bool(entry.status)
         self._diary.tell(
-            Happening(
+            DashboardEvent(
                 f"receipt {entry.hash.hex()}",
                 Urgency.FINE if done else Urgency.SOON,
                 f"Your keeper liquidated {whom}"

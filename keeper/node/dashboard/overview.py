@@ -21,13 +21,19 @@ from keeper import __version__
 from keeper.common.aligned_sleep import rest
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.accounts import Accounts
-from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, sentence
-from keeper.node.monitoring.alert_tracker import Began, Over, TroubleVerdict, TroubleWatch, judge
-from keeper.node.monitoring.alerts import Trouble, Urgency
-from keeper.node.monitoring.notifier import Messenger
+from keeper.node.monitoring.alert_tracker import (
+    AlertRaised,
+    AlertResolved,
+    AlertTracker,
+    AlertVerdict,
+    judge,
+)
+from keeper.node.monitoring.alerts import Alert, Urgency
+from keeper.node.monitoring.notifier import Notifier
 from keeper.web.assets import page_file
-from keeper.web.server import Response, Route, Send, Stream
+from keeper.web.server import Response, Route, Send, StreamingResponse
 
 LOOK_S = 3.0
 """Between two looks: the page hears as often that its keeper lives."""
@@ -51,7 +57,7 @@ class PageSource(Protocol):
         """Note what changes with time; called at every look, before the others."""
         ...
 
-    def troubles(self, now: float) -> Iterable[Trouble]:
+    def troubles(self, now: float) -> Iterable[Alert]:
         """Return what is wrong now."""
         ...
 
@@ -79,11 +85,11 @@ class Overview:
         self,
         name: Callable[[], str],
         address: bytes,
-        diary: Diary,
+        diary: EventLog,
         sources: Sequence[PageSource],
         accounts: Sequence[Accounts],
         fine: Callable[[], str],
-        messenger: Messenger | None = None,
+        messenger: Notifier | None = None,
         metrics: Metrics | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -93,7 +99,7 @@ class Overview:
         self._gauge = (metrics or Metrics()).gauge(
             "keeper_trouble", "1 for everything that is wrong now.", ("kind", "about")
         )
-        self._watch = TroubleWatch(diary.told())
+        self._watch = AlertTracker(diary.told())
         self._looked = trio.Event()
         self._readers = 0
         self._parts: dict[str, bytes] = {}
@@ -101,7 +107,7 @@ class Overview:
     async def run(self) -> None:
         """Look until cancelled."""
         told = self._diary.told()
-        self._watch = TroubleWatch(told, trio.current_time())
+        self._watch = AlertTracker(told, trio.current_time())
         for trouble in told:
             self._gauge.labels(trouble.kind, trouble.about).set(1)
         async with trio.open_nursery() as nursery:
@@ -113,7 +119,7 @@ class Overview:
 
     def look(self, now: float) -> None:
         """Look once."""
-        troubles: list[Trouble] = []
+        troubles: list[Alert] = []
         for source in self._sources:
             source.look(now)
             troubles += source.troubles(now)
@@ -121,8 +127,8 @@ class Overview:
         for change in changes:
             self._write(change)
         if changes:
-            began = [change.trouble for change in changes if isinstance(change, Began)]
-            over = [change.trouble for change in changes if isinstance(change, Over)]
+            began = [change.trouble for change in changes if isinstance(change, AlertRaised)]
+            over = [change.trouble for change in changes if isinstance(change, AlertResolved)]
             self._diary.keep_told(began, over)
         for change in changes:  # once all is written: where that fails, it is told later, not lost
             self._tell(change)
@@ -131,10 +137,10 @@ class Overview:
         self._looked.set()
         self._looked = trio.Event()
 
-    def _write(self, change: Began | Over) -> None:
+    def _write(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
         trouble, at_ms = change.trouble, int(self._clock() * 1000)
-        over = isinstance(change, Over)
+        over = isinstance(change, AlertResolved)
         state = Urgency.INFO if over or trouble.kind == "starting" else trouble.means.state
         text = trouble.means.over if over else trouble.means.title.removesuffix(".")
         about = trouble.about
@@ -143,19 +149,19 @@ class Overview:
         text += f": {about}" if about else ""
         why = "" if over else sentence(trouble.why)
         key = f"{trouble.key} {'over' if over else 'began'} {at_ms}"
-        self._diary.tell(Happening(key, state, text, why), at_ms)
+        self._diary.tell(DashboardEvent(key, state, text, why), at_ms)
 
-    def _tell(self, change: Began | Over) -> None:
+    def _tell(self, change: AlertRaised | AlertResolved) -> None:
         """Show a change to Prometheus, and send it to people."""
         labels = change.trouble.kind, change.trouble.about
-        if isinstance(change, Began):
+        if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
         else:
             self._gauge.remove(*labels)
         if self._messenger is not None:
             self._messenger.tell(self._name(), change)
 
-    def verdict(self, now: float) -> TroubleVerdict:
+    def verdict(self, now: float) -> AlertVerdict:
         """Return how things stand."""
         return judge(self._watch.standing(now), self._fine())
 
@@ -192,7 +198,7 @@ class Overview:
     def routes(self) -> dict[str, Route]:
         """Return what answers each path of the page."""
         return {path: page_file(*found) for path, found in FILES.items()} | {
-            "/events": lambda _: Stream(self._feed),
+            "/events": lambda _: StreamingResponse(self._feed),
             "/overview": lambda _: Response(_json(self.parts(trio.current_time()))),
             "/positions": self._positions,
             "/history": self._older,

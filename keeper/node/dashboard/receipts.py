@@ -7,7 +7,7 @@ desk ─▶ record ─▶ Received ─┬▶ earned, after its gas
 import time
 
 from keeper.common.units import ceil_div
-from keeper.node.dashboard.event_log import Diary, Happening
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, dollars, title
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GWEI
@@ -16,18 +16,18 @@ from policies.records.format import Received
 LIQUIDATIONS = "Liquidations, after their gas"
 
 
-def book(diary: Diary, entry: Received, what: str = LIQUIDATIONS) -> None:
+def book(diary: EventLog, entry: Received, what: str = LIQUIDATIONS) -> None:
     """Book what a transaction brought, and what it paid for gas."""
     paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
     diary.earn(entry.hash, what, entry.realised, entry.chain, paid)
 
 
-def tell_act(diary: Diary, entry: Received) -> None:
+def tell_act(diary: EventLog, entry: Received) -> None:
     """Tell a liquidation at a venue; receipts of its first steps say nothing yet."""
     if not entry.predicted and not entry.realised:
         return
     diary.tell(
-        Happening(
+        DashboardEvent(
             f"receipt {entry.hash.hex()}",
             Urgency.FINE,
             f"Your keeper liquidated a borrower on {chain_name(entry.chain)}",

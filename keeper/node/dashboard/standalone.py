@@ -7,13 +7,13 @@ from typing import Any
 
 from keeper.chain.port import Chain
 from keeper.common.units import ChainId
-from keeper.node.dashboard.earnings import Money
-from keeper.node.dashboard.event_log import Diary
+from keeper.node.dashboard.earnings import Earnings
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
 from keeper.node.dashboard.receipts import book, tell_act
 from keeper.node.dashboard.venues import bids_say, venue_rows
-from keeper.node.monitoring.alerts import Trouble, Urgency
-from keeper.node.monitoring.gas_balance import Purse
+from keeper.node.monitoring.alerts import Alert, Urgency
+from keeper.node.monitoring.gas_balance import GasBalanceMonitor
 from keeper.node.monitoring.network_checks import machine, unread, unworked
 from keeper.policy_runtime.venue.runner import NOT_SENT
 from keeper.settings.config import Config
@@ -24,7 +24,7 @@ FIRST_S = 15.0
 """How long a chain may take to answer for the first time."""
 
 
-class AloneOwner:
+class StandaloneDashboard:
     """The source of a page for one keeper alone.
 
     Args:
@@ -46,7 +46,7 @@ class AloneOwner:
         status: Callable[[ChainId], Mapping[str, Any]],
         senders: Mapping[str, bytes],
         desks: Callable[[], Sequence[Mapping[str, Any]]],
-        diary: Diary,
+        diary: EventLog,
         ledger: TransactionLedger,
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
     ) -> None:
@@ -54,8 +54,8 @@ class AloneOwner:
         self._chains, self._status, self._desks = tuple(chains), status, desks
         self._began = math.inf
         paying = senders if config.node.mode == "live" else {}
-        self._purse = Purse(chains, paying, time.time, unsigned)
-        self._money = Money(diary, ledger, self._purse, lambda _: 0)
+        self._purse = GasBalanceMonitor(chains, paying, time.time, unsigned)
+        self._money = Earnings(diary, ledger, self._purse, lambda _: 0)
         self._diary = diary
 
     async def run(self) -> None:
@@ -95,13 +95,13 @@ class AloneOwner:
         """Note when it was first looked at."""
         self._began = min(self._began, now)
 
-    def troubles(self, now: float) -> Iterator[Trouble]:
+    def troubles(self, now: float) -> Iterator[Alert]:
         """Yield everything that is wrong now."""
         yield from machine(self._config.home)
         for chain in self._chains:
             said = self._status(chain)
             if said["head"] is None and now - self._began < FIRST_S:
-                yield Trouble(
+                yield Alert(
                     "starting", str(chain), f"it asks {chain_name(chain)} for its newest block"
                 )
             elif said["trouble"]:

@@ -30,7 +30,7 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.accounts import account_of
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 
 ASK_S = 10.0
 """How long one endpoint may take for one answer before it counts as silent."""
@@ -252,7 +252,7 @@ async def _chain(
         proven = chain.id in settings.light_client
         seen.found += await _prospects(chain.id, works, most, proven, ask)
         seen.found += await _history(chain, works, ask)
-        lanes = tuple(Lane) if chain.contracts else lanes_of(settings)
+        lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings)
         live = settings.node.mode == "live"
         seen.found += await _contents(spec, chain, mine, lanes, live, running, call)
     except (FlowkeeperError, DecodingError, ArithmeticError, *_ODD) as error:
@@ -393,7 +393,7 @@ async def _contents(
     spec: NetworkSpec,
     chain: ChainSpec,
     mine: Keys | None,
-    lanes: Sequence[Lane],
+    lanes: Sequence[SenderRole],
     live: bool,
     running: bool,
     call: Call,

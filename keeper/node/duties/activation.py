@@ -20,7 +20,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
@@ -73,7 +73,7 @@ class Activator:
         self._network, self._watchers, self._executor = network, watchers, executor
         self._me, self._size, self._clock = me, size, clock
         self._rotation: Rotation | None = None
-        self._turns = {spec.id: Turns[int](size) for spec in network.chains}
+        self._turns = {spec.id: RoundRobin[int](size) for spec in network.chains}
         """For each chain, by the time at which its change is ready."""
 
     def on_final(self, snapshot: Snapshot) -> None:

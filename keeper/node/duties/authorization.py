@@ -41,7 +41,7 @@ def named(task: bytes, view: SealedView) -> bytes:
     return task if view.votes is None else task + b"votes"
 
 
-class Warrants:
+class Authorizations:
     """Finds the word that stands for a decision, and prepares its chain for it."""
 
     def __init__(

@@ -20,7 +20,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
-from keeper.node.duties.authorization import Warrants, named
+from keeper.node.duties.authorization import Authorizations, named
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
@@ -54,7 +54,7 @@ class AwardRunner:
     def __init__(
         self,
         network: NetworkSpec,
-        warrants: Warrants,
+        warrants: Authorizations,
         executor: Executor,
         watchers: Mapping[ChainId, Watcher],
         address: bytes,

@@ -19,12 +19,12 @@ from keeper.chain.bitcoin.ledger import COINS, decode_coins
 from keeper.chain.bitcoin.payments import CoinPayment, Spend, spends
 from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId, Instant
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
-from keeper.transactions.bitcoin_lock import Claim, CoinLock
+from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.frost.batch import BatchSigner, Effect, Item, Refused, Send, Signed, SigningJob
 from p2p.frost.batch_messages import decode, encode
 from p2p.frost.keys import KeyShare
@@ -51,7 +51,7 @@ class _Ring:
 
     committee: Committee
     signer: BatchSigner
-    turns: Turns[bytes]
+    turns: RoundRobin[bytes]
 
     @property
     def key(self) -> bytes:
@@ -92,7 +92,7 @@ class Payer:
         self,
         network: NetworkSpec,
         chains: Mapping[ChainId, CoinChain],
-        lock: CoinLock,
+        lock: BitcoinLock,
         p2p: Network,
         seats: Sequence[Seat],
         random_bytes: Callable[[int], bytes],
@@ -104,7 +104,7 @@ class Payer:
             _Ring(
                 committee,
                 BatchSigner(share, committee.epoch, random_bytes),
-                Turns[bytes](committee.size),
+                RoundRobin[bytes](committee.size),
             )
             for committee, share in seats
         ]

@@ -11,14 +11,14 @@ import structlog
 
 from keeper.bridges.origins import origins_of, signers_of
 from keeper.bridges.port import BridgeCall
-from keeper.bridges.relayer import Courier
+from keeper.bridges.relayer import BridgeRelayer
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.statistics import LaneTraffic
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.node.components import Parts
+from keeper.node.components import NodeComponents
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import DELIVER
@@ -29,10 +29,10 @@ from p2p.service import verdict_of
 log = structlog.get_logger(__name__)
 
 
-class Bringer:
+class DeliverySender:
     """Sends deliveries through the executor, each try as an intent of its own."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: NodeComponents) -> None:
         self._executor: Executor = parts.executor
         self._chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
 
@@ -53,10 +53,10 @@ class Bringer:
         return outcome.succeeded
 
 
-class Couriers:
+class BridgeRelayers:
     """What a member runs for bridges: a courier of those that it signs for."""
 
-    def __init__(self, parts: Parts, config: Config) -> None:
+    def __init__(self, parts: NodeComponents, config: Config) -> None:
         """Compose the courier.
 
         Raises:
@@ -70,11 +70,11 @@ class Couriers:
             skipped = f"this keeper signs for {len(bridges) - len(others)} of {len(bridges)}"
             log.warning("bridge", skipped=skipped, where=where)
         self.traffic = LaneTraffic()
-        self._courier = Courier(
+        self._courier = BridgeRelayer(
             origins_of(bridges, parts.keys.operator),
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
             lambda frame: parts.p2p.publish(Topic.MESSAGES, frame),
-            Bringer(parts),
+            DeliverySender(parts),
             self.traffic.hear,
         )
 
@@ -91,7 +91,7 @@ class Couriers:
         await self._courier.run()
 
 
-def _known(chains: Sequence[ChainId], parts: Parts, where: str) -> None:
+def _known(chains: Sequence[ChainId], parts: NodeComponents, where: str) -> None:
     """Refuse a bridge to where the network is not.
 
     Raises:

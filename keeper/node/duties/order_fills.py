@@ -22,7 +22,7 @@ from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call as Sending
@@ -58,7 +58,7 @@ class _Venue:
     spec: ChainSpec
     watcher: Watcher
     address: bytes
-    turns: Turns[Order]
+    turns: RoundRobin[Order]
     fee: int | None = None
     until: int = 0
     """Newest block read."""
@@ -126,7 +126,7 @@ class TradeFiller:
         self._executor, self._purse, self._clock = executor, purse, clock
         self._me, self._size = me, size
         self._venues = [
-            _Venue(spec, watchers[spec.id], address, Turns(size))
+            _Venue(spec, watchers[spec.id], address, RoundRobin(size))
             for spec in network.chains
             for address in (spec.contract("Perps"),)
             if address is not None

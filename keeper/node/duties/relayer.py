@@ -24,11 +24,11 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
-from keeper.node.duties.authorization import Warrants, call_of, named
+from keeper.node.duties.authorization import Authorizations, call_of, named
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
@@ -61,13 +61,13 @@ class _Item:
     busy: bool = False
 
 
-class Carrier:
+class DecisionRelayer:
     """Brings decisions of one epoch, as member `me` of `size`."""
 
     def __init__(
         self,
         network: NetworkSpec,
-        warrants: Warrants,
+        warrants: Authorizations,
         executor: Executor,
         me: int,
         size: int,
@@ -78,7 +78,7 @@ class Carrier:
         self._warrants = warrants
         self._me, self._size, self._clock = me, size, clock
         self._items: dict[bytes, _Item] = {}
-        self._turns = Turns[bytes](size)
+        self._turns = RoundRobin[bytes](size)
         self._slots = trio.CapacityLimiter(AT_ONCE)
         self._wake = trio.Event()
         self._mine = 0

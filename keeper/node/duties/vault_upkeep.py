@@ -20,7 +20,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
@@ -51,7 +51,7 @@ DOUBLINGS = 6
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class UpkeepCall:
     """One call for somebody else's sake."""
 
     chain: ChainId
@@ -60,7 +60,7 @@ class Job:
     arguments: tuple[bytes, ...]
 
 
-class VaultTender:
+class VaultUpkeep:
     """Does these jobs as member `me` of `size`."""
 
     def __init__(
@@ -76,8 +76,8 @@ class VaultTender:
         self._network, self._parameters, self._executor = network, parameters, executor
         self._watchers, self._clock = watchers, clock
         self._me, self._size = me, size
-        self._turns = Turns[Job](size, doublings=DOUBLINGS)
-        self._busy: set[Job] = set()
+        self._turns = RoundRobin[UpkeepCall](size, doublings=DOUBLINGS)
+        self._busy: set[UpkeepCall] = set()
         self._snapshot: Snapshot | None = None
 
     def on_final(self, snapshot: Snapshot) -> None:
@@ -106,7 +106,7 @@ class VaultTender:
                 self._busy.add(job)
                 nursery.start_soon(self._do, job)
 
-    def _found(self, snapshot: Snapshot) -> Iterator[tuple[Job, bool]]:
+    def _found(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the jobs there are, and whether each had better wait."""
         ours = made_here(snapshot.book.rules)
         for spec in self._network.chains:
@@ -117,13 +117,13 @@ class VaultTender:
             for vault in vaults(spec, records):
                 for leaf in ripe_leaves(records, vault.vault, now):
                     if leaf in ours:
-                        yield Job(spec.id, vault.vault, "finish", (leaf,)), False
+                        yield UpkeepCall(spec.id, vault.vault, "finish", (leaf,)), False
             for chain in handing_over(spec, records, now):
                 yield from self._left(snapshot, chain, records)
 
     def _left(
         self, snapshot: Snapshot, spec: ChainSpec, records: Table
-    ) -> Iterator[tuple[Job, bool]]:
+    ) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield what is to be moved out of a vault."""
         paying = {
             decision.fields[0]
@@ -134,7 +134,7 @@ class VaultTender:
         for account, token, amount in balances(spec, records):
             if self._worth(snapshot, spec, token, amount):
                 later = account in paying or (account, token) in asked
-                yield Job(spec.id, spec.vault, "move", (account, token)), later
+                yield UpkeepCall(spec.id, spec.vault, "move", (account, token)), later
 
     def _worth(self, snapshot: Snapshot, spec: ChainSpec, token: bytes, amount: int) -> bool:
         """Return whether a balance is worth a transfer."""
@@ -145,7 +145,7 @@ class VaultTender:
         worth: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)
         return worth >= self._parameters.clearing.transfer_minimum
 
-    async def _do(self, job: Job) -> None:
+    async def _do(self, job: UpkeepCall) -> None:
         deadline = self._watchers[job.chain].time + TEND.life_s
         data = encode_call("Vault", job.function, *job.arguments)
         place = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")

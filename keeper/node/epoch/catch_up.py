@@ -15,7 +15,7 @@ from keeper.common.errors import RemoteFault
 from p2p.consensus.history import verify_history
 from p2p.consensus.signing import Ecdsa
 from p2p.identity import peer_id_text
-from p2p.port import Network, Road
+from p2p.port import Network, StreamProtocol
 from p2p.types import Committee, History, Sync
 from p2p.wire import decode, encode
 
@@ -29,7 +29,7 @@ VAIN_ROUNDS = 2
 """Rounds without a step forward before the epoch at work is left as it is."""
 
 
-class Chase:
+class EpochCatchUp:
     """Looks beyond the epoch at work."""
 
     def __init__(
@@ -86,7 +86,7 @@ class Chase:
         """Return a peer's answer, not yet checked; None where it has none."""
         try:
             with trio.fail_after(ANSWER_S):
-                raw = await self._network.request(peer, Road.SYNC, encode(question))
+                raw = await self._network.request(peer, StreamProtocol.SYNC, encode(question))
             answer = decode(raw, peer_id_text(peer)) if raw else None
         except (trio.TooSlowError, RemoteFault):
             return None

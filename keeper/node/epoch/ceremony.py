@@ -31,7 +31,7 @@ from p2p.frost.secret import Secret
 from p2p.frost.suite import TR
 from p2p.frost.transcript import CeremonyTerms, Recovery, SignedWord
 from p2p.identity import peer_id_text
-from p2p.port import Inbound, Network, Road
+from p2p.port import Inbound, Network, StreamProtocol
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.service import Channel
 from p2p.types import Committee, Member
@@ -188,7 +188,7 @@ async def make_key(
 
 def ceremony_frame(item: Inbound) -> bytes | None:
     """Return the ceremony's frame inside an inbound one, or None when it is for somebody else."""
-    if item.road != Road.CONSENSUS or item.frame[:1] != bytes((Channel.CEREMONY,)):
+    if item.road != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((Channel.CEREMONY,)):
         return None
     return item.frame[1:]
 
@@ -279,7 +279,7 @@ async def told(
 async def _ask_record(peer: bytes, epoch: int, network: Network) -> Recovery | None:
     try:
         with trio.fail_after(RECORD_S):
-            raw = await network.request(peer, Road.RECOVERY, epoch.to_bytes(4, "big"))
+            raw = await network.request(peer, StreamProtocol.RECOVERY, epoch.to_bytes(4, "big"))
         return Recovery.decode(raw)
     except (trio.TooSlowError, RemoteFault, ValueError):
         return None  # the next may have it

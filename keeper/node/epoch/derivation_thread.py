@@ -19,7 +19,7 @@ HELD = 8
 """Results, and questions, that wait: a view has one, and its rivals another."""
 
 
-class Apart:
+class DerivationThread:
     """Implements `keeper.snapshot.application.Beside`.
 
     Derivations share what they keep of their parents, so only one is made at a time.

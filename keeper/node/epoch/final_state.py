@@ -26,7 +26,7 @@ from p2p.consensus.application import Candidate
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_text
-from p2p.port import Network, Road
+from p2p.port import Network, StreamProtocol
 
 log = structlog.get_logger(__name__)
 
@@ -111,8 +111,8 @@ class FinalState:
         self.restored = trio.Event()
         self.sealed = trio.Event()
         """Set, and made anew, at every seal."""
-        network.serve(Road.STATE, self._answer)
-        network.serve(Road.STATE_PARTS, self._answer_part)
+        network.serve(StreamProtocol.STATE, self._answer)
+        network.serve(StreamProtocol.STATE_PARTS, self._answer_part)
 
     def resume(self, epoch: int) -> None:
         """Go on from the archived book of the newest final view, where there is one.
@@ -247,7 +247,9 @@ class FinalState:
         """Return the book after a block as a peer has it; one that no answer holds, in parts."""
         try:
             with trio.fail_after(PATIENCE_S):
-                return await self._network.request(peer, Road.STATE, view.to_bytes(8, "big"))
+                return await self._network.request(
+                    peer, StreamProtocol.STATE, view.to_bytes(8, "big")
+                )
         except RemoteFault as fault:
             if fault.reason is not Reason.REFUSED:
                 raise
@@ -256,7 +258,7 @@ class FinalState:
         with trio.fail_after(PARTS_S):
             for part in range(MOST_PARTS):
                 question = digest + part.to_bytes(4, "big")
-                more = await self._network.request(peer, Road.STATE_PARTS, question)
+                more = await self._network.request(peer, StreamProtocol.STATE_PARTS, question)
                 raw += more
                 if len(more) < PART:
                     break

@@ -15,12 +15,12 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.reasons import Reason
 from keeper.contracts.leaves import seal_message
 from keeper.contracts.records.committee import Epoch
-from keeper.node.api.snapshots import Shown
-from keeper.node.components import Parts
-from keeper.node.epoch.catch_up import Chase
-from keeper.node.epoch.derivation_thread import Apart
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.components import NodeComponents
+from keeper.node.epoch.catch_up import EpochCatchUp
+from keeper.node.epoch.derivation_thread import DerivationThread
 from keeper.node.epoch.final_state import FinalState, ViewGauges
-from keeper.node.epoch.next_committee import Calling
+from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import IndexTables, setting_of
 from keeper.snapshot.application import SnapshotApplication
@@ -42,19 +42,19 @@ class FollowerWork:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: NodeComponents,
         committee: Committee,
         epoch: Epoch,
         rules: tuple[DecisionRule, ...],
         registry: Registry,
-        calling: Calling,
+        calling: NextCommitteeKeygen,
     ) -> None:
         self.parts, self.committee, self._epoch = parts, committee, epoch
         self._calling = calling
         self._group_key = TR.group.decode(b"\x02" + epoch.group_key.to_bytes(32, "big"))
         self.setting = setting_of(parts, committee, rules)
-        self.shown = Shown(self.setting, parts.archive, epoch.group_key)
-        self._apart = Apart()
+        self.shown = SnapshotRoutes(self.setting, parts.archive, epoch.group_key)
+        self._apart = DerivationThread()
         self.state = FinalState(
             SnapshotApplication(self.setting, IndexTables(parts.watchers), beside=self._apart),
             parts.archive,
@@ -65,7 +65,7 @@ class FollowerWork:
         )
         self._gauges = ViewGauges(parts.metrics)
         self._log = StoreLog(parts.store)
-        self._chase = Chase(
+        self._chase = EpochCatchUp(
             committee, parts.p2p, registry.newest_committee, lambda: self.state.view, self._follow
         )
 

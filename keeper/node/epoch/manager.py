@@ -18,8 +18,8 @@ from keeper.contracts.records.committee import (
     committee_of,
     rule_set_of,
 )
-from keeper.node.api.snapshots import Shown
-from keeper.node.components import Parts
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.components import NodeComponents
 from keeper.node.epoch.ceremony import (
     KeyCeremony,
     Made,
@@ -32,7 +32,7 @@ from keeper.node.epoch.ceremony import (
 )
 from keeper.node.epoch.follower import FollowerWork
 from keeper.node.epoch.member import MemberWork, rules
-from keeper.node.epoch.next_committee import Calling
+from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -51,10 +51,10 @@ RECORD_TRIES = 20
 """Rounds of asking for the record of a ceremony: links need a few seconds to stand."""
 
 
-class Epochs:
+class EpochManager:
     """Runs whatever epoch is due."""
 
-    def __init__(self, parts: Parts, config: Config, sealing: Work) -> None:
+    def __init__(self, parts: NodeComponents, config: Config, sealing: Work) -> None:
         """Compose; nothing runs yet.
 
         Args:
@@ -64,7 +64,7 @@ class Epochs:
         """
         self.parts, self._config, self._sealing = parts, config, sealing
         self.registry = Registry(parts.network, parts.watchers, parts.store)
-        self.calling = Calling(parts, config.keys, config.password, sealing)
+        self.calling = NextCommitteeKeygen(parts, config.keys, config.password, sealing)
         self.phase = "starting"
         self.committee: Committee | None = None
         self.work: MemberWork | FollowerWork | None = None
@@ -78,7 +78,7 @@ class Epochs:
         return self.parts.keys
 
     @property
-    def shown(self) -> Shown | None:
+    def shown(self) -> SnapshotRoutes | None:
         """The snapshots that this keeper can show, or None while no epoch is at work."""
         return None if self.work is None else self.work.shown
 

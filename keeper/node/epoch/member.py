@@ -7,22 +7,22 @@ import trio
 
 from keeper.common.legs import LegKind
 from keeper.contracts.records.positions import system_accounts
-from keeper.node.api.snapshots import Shown
-from keeper.node.components import Parts
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.components import NodeComponents
 from keeper.node.duties.activation import Activator
-from keeper.node.duties.authorization import Warrants
+from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.awards import AwardRunner
-from keeper.node.duties.bridges import Couriers
+from keeper.node.duties.bridges import BridgeRelayers
 from keeper.node.duties.false_heads import HeadWatch
 from keeper.node.duties.order_fills import TradeFiller
-from keeper.node.duties.relayer import Carrier
-from keeper.node.duties.vault_upkeep import VaultTender
-from keeper.node.epoch.catch_up import Chase
-from keeper.node.epoch.next_committee import Calling
+from keeper.node.duties.relayer import DecisionRelayer
+from keeper.node.duties.vault_upkeep import VaultUpkeep
+from keeper.node.epoch.catch_up import EpochCatchUp
+from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import Listeners, Session
 from keeper.node.monitoring.risk import RiskWork
-from keeper.policy_runtime.auction.runner import Bidding
+from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.deleverage import own_work
 from keeper.policy_runtime.filling.wiring import filler_of
 from keeper.policy_runtime.hedging import hedger_of
@@ -31,10 +31,10 @@ from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.breakers import BreakerRule
 from keeper.snapshot.clearing.credit import CreditRule
-from keeper.snapshot.clearing.exit_challenge import StayRule
+from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
-from keeper.snapshot.clearing.veto import StopRule
+from keeper.snapshot.clearing.veto import VetoRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.payout import PayoutRule
 from keeper.snapshot.competition.state import AwardState
@@ -78,8 +78,8 @@ _RULES: tuple[DecisionRule, ...] = (
     FlowRule(),
     AttestationRule(),
     CommitteeRule(),
-    StayRule(),
-    StopRule(),
+    ExitChallengeRule(),
+    VetoRule(),
 )
 
 
@@ -88,12 +88,12 @@ class MemberWork:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: NodeComponents,
         config: Config,
         committee: Committee,
         share: KeyShare,
         registry: Registry,
-        calling: Calling,
+        calling: NextCommitteeKeygen,
         earlier: Sequence[tuple[Committee, KeyShare]] = (),
     ) -> None:
         """Compose the epoch's work.
@@ -135,7 +135,7 @@ class MemberWork:
         )
         self.state = self.session.state
         self.heads = HeadWatch(parts.network, parts.executor, parts.watchers, self.session.me)
-        self._chase = Chase(
+        self._chase = EpochCatchUp(
             committee,
             parts.p2p,
             registry.newest_committee,
@@ -143,7 +143,7 @@ class MemberWork:
             self.session.follow,
         )
         name = config.policies.get("liquidation", "liquidation")
-        self.trader = Bidding(
+        self.trader = AuctionRunner(
             parts,
             self.session.setting,
             spec_of(name, config.settings_of("liquidation")),
@@ -156,16 +156,16 @@ class MemberWork:
         self.filler = filler_of(parts, config, setting, self.trader.costs, self.session.me)
         self.own = own_work(parts, config, self.session.setting, self.trader.costs)
         self.hedger = hedger_of(parts, config, setting, self.trader.costs)
-        self.couriers = Couriers(parts, config)
+        self.couriers = BridgeRelayers(parts, config)
         promised = dict if self.filler is None else self.filler.promised
         traffic = self.couriers.traffic
         self.routing = routing_of(parts, config, setting, self.trader.costs, promised, traffic)
         if self.filler is not None and self.routing is not None:
             self.filler.spoken_for = self.routing.follower.leaving
-        warrants = Warrants(
+        warrants = Authorizations(
             parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
         )
-        self.carrier = Carrier(
+        self.carrier = DecisionRelayer(
             parts.network,
             warrants,
             parts.executor,
@@ -185,7 +185,7 @@ class MemberWork:
         self.activator = Activator(
             parts.network, parts.watchers, parts.executor, self.session.me, committee.size
         )
-        self.tender = VaultTender(
+        self.tender = VaultUpkeep(
             parts.network,
             parts.parameters,
             parts.watchers,
@@ -204,7 +204,7 @@ class MemberWork:
         )
 
         group_key = int.from_bytes(share.group.x_only, "big")
-        self.shown = Shown(self.session.setting, parts.archive, group_key)
+        self.shown = SnapshotRoutes(self.session.setting, parts.archive, group_key)
         self.risk = RiskWork(parts, lambda: self.shown.newest)
 
     async def run(self) -> bool:

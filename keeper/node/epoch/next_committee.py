@@ -15,7 +15,7 @@ import structlog
 import trio
 
 from keeper.chain.index.observation import NextKey
-from keeper.node.components import Parts
+from keeper.node.components import NodeComponents
 from keeper.node.epoch.ceremony import (
     CeremonyFailed,
     KeyCeremony,
@@ -30,20 +30,22 @@ from keeper.snapshot.rotation import of_book
 from p2p.consensus.journal import Journal
 from p2p.frost.keyfile import Work
 from p2p.identity import peer_id_text
-from p2p.port import Road
+from p2p.port import StreamProtocol
 from p2p.scoring import ACCEPT, Verdict
 from p2p.types import Committee, Member
 
 log = structlog.get_logger(__name__)
 
 
-class Calling:
+class NextCommitteeKeygen:
     """Follows who is called, and takes part when this keeper is.
 
     Invariants: a share is on disk before its key is named to anybody.
     """
 
-    def __init__(self, parts: Parts, folder: Path, password: Callable[[], str], work: Work) -> None:
+    def __init__(
+        self, parts: NodeComponents, folder: Path, password: Callable[[], str], work: Work
+    ) -> None:
         """Compose; nothing runs yet.
 
         Args:
@@ -60,7 +62,7 @@ class Calling:
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
         self._changed = trio.Event()
-        parts.p2p.serve(Road.RECOVERY, lambda _, question: record_of(folder, question))
+        parts.p2p.serve(StreamProtocol.RECOVERY, lambda _, question: record_of(folder, question))
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Take note of who is called after a final view."""

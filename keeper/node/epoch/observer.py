@@ -31,7 +31,7 @@ Seen = Callable[[int], tuple[Sequence[SeenCommitment], Sequence[bytes]]]
 """Returns bid commitments and hashes of reveals heard, at most so many each."""
 
 
-class Observer:
+class ChainObserver:
     """Makes this keeper's observations."""
 
     def __init__(

@@ -3,14 +3,14 @@
 from datetime import UTC, datetime
 
 from keeper.contracts.records.committee import rule_set_of
-from keeper.node.epoch.manager import Epochs
+from keeper.node.epoch.manager import EpochManager
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.snapshot import governance
 
 REMEDY = "install a newer release"
 
 
-def outdated(network: NetworkSpec, epochs: Epochs) -> str:
+def outdated(network: NetworkSpec, epochs: EpochManager) -> str:
     """Return which rules in force this release lacks, so that it cannot work; or nothing."""
     if epochs.phase != "outdated" or epochs.committee is None:
         return ""
@@ -18,7 +18,7 @@ def outdated(network: NetworkSpec, epochs: Epochs) -> str:
     return f"the network decides by rules {rule_set}, which this release does not have: {REMEDY}"
 
 
-def ending(network: NetworkSpec, epochs: Epochs) -> str:
+def ending(network: NetworkSpec, epochs: EpochManager) -> str:
     """Return which announced rules this release lacks, and from when it has no seat; or nothing."""
     newest = None if epochs.shown is None else epochs.shown.newest
     if newest is None or epochs.committee is None:

@@ -22,31 +22,31 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import rule_set_of
 from keeper.node.backup import RESTORED
-from keeper.node.components import Parts
-from keeper.node.epoch.derivation_thread import Apart
+from keeper.node.components import NodeComponents
+from keeper.node.epoch.derivation_thread import DerivationThread
 from keeper.node.epoch.final_state import FinalState, ViewGauges, begin_of
-from keeper.node.epoch.observer import Observer, Seen
+from keeper.node.epoch.observer import ChainObserver, Seen
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.snapshot.rotation import is_closed
-from p2p.consensus.core import Agreement
+from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Equivocated, Finalized, Jumped, Noted, Refused, Timing
 from p2p.consensus.history import finalized_since
 from p2p.consensus.journal import Journal
-from p2p.consensus.recorder import FlightRecorder, RecordedAgreement
+from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
 from p2p.consensus.signing import EcdsaSigner
 from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.keys import KeyShare
-from p2p.frost.service import Final, Frame, SealService
+from p2p.frost.service import FinalView, MemberFrame, SealService
 from p2p.frost.signer import Sealed, Setup
 from p2p.frost.signer import SealSigner as SealSigner
 from p2p.frost.signlock import SqliteSignLock
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
-from p2p.service import AgreementService, Channel, Take, verdict_of
+from p2p.service import Channel, ConsensusService, Take, verdict_of
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, SignedObservation
 
@@ -80,7 +80,9 @@ class IndexTables:
         return self.watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
 
 
-def setting_of(parts: Parts, committee: Committee, rules: tuple[DecisionRule, ...]) -> Setting:
+def setting_of(
+    parts: NodeComponents, committee: Committee, rules: tuple[DecisionRule, ...]
+) -> Setting:
     """Return the constants of an epoch."""
     epoch = committee.epoch
     return Setting(
@@ -124,7 +126,7 @@ class Session:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: NodeComponents,
         committee: Committee,
         share: KeyShare,
         rules: tuple[DecisionRule, ...],
@@ -148,7 +150,7 @@ class Session:
         self.parts, self.committee, self.me = parts, committee, index
         self._on_observations = listeners.on_observations
         self.setting = setting_of(parts, committee, rules)
-        self._apart = Apart()
+        self._apart = DerivationThread()
         self.application = SnapshotApplication(
             self.setting, IndexTables(parts.watchers), parts.archive, self._apart
         )
@@ -175,14 +177,14 @@ class Session:
         inner = (committee, index, signer, self.application, self._log, timing)
         begins = self.begins = begin_of(parts.archive, committee.epoch)
         if parts.record is None:
-            self.core = Agreement(*inner, begins)
+            self.core = Consensus(*inner, begins)
         else:
             recorder = FlightRecorder(
                 parts.record(committee.epoch), committee, index, timing, begins
             )
-            self.core = RecordedAgreement(*inner, begins, recorder)
+            self.core = RecordedConsensus(*inner, begins, recorder)
         self._seals = self._seal_service(share)
-        self.agreement = AgreementService(
+        self.agreement = ConsensusService(
             self.core,
             parts.p2p,
             self._log,
@@ -190,7 +192,7 @@ class Session:
             lambda signed: self.application.check_observation(signed) is None,
             {**listeners.takes, Channel.SEALING: self._take_seal_frame},
         )
-        self._observer = Observer(
+        self._observer = ChainObserver(
             parts.network,
             committee,
             signer,
@@ -370,7 +372,7 @@ class Session:
     def _tell(self, effect: Effect) -> None:
         match effect:
             case Finalized(view=view, root=root):
-                self._seals.offer(Final(view, root))
+                self._seals.offer(FinalView(view, root))
                 self.state.take(effect)
                 self._gauges.final.set(self.state.view)
                 self._on_observations(effect.observations)
@@ -393,7 +395,7 @@ class Session:
         member = self.committee.index_of_peer(peer)
         if member is None:
             return verdict_of(Reason.OTHER_EPOCH)  # of a committee before or after this one
-        self._seals.offer(Frame(member, frame))
+        self._seals.offer(MemberFrame(member, frame))
         return ACCEPT
 
     def _sealed(self, sealed: Sealed) -> None:

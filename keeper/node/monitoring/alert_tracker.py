@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from keeper.node.dashboard.formatting import count, sentence
-from keeper.node.monitoring.alerts import WORST, Remedy, Trouble, Urgency
+from keeper.node.monitoring.alerts import WORST, Alert, Remedy, Urgency
 
 CALM_S = 15.0
 GRAVE = (Urgency.ACT, Urgency.SOON)
@@ -21,22 +21,22 @@ MOST_STEPS = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Began:
+class AlertRaised:
     """A trouble has settled: somebody should know."""
 
-    trouble: Trouble
+    trouble: Alert
 
 
 @dataclass(frozen=True, slots=True)
-class Over:
+class AlertResolved:
     """It has passed."""
 
-    trouble: Trouble
+    trouble: Alert
 
 
 @dataclass(slots=True)
 class _Held:
-    trouble: Trouble
+    trouble: Alert
     first: float
     last: float
     told: bool = False
@@ -44,7 +44,7 @@ class _Held:
     calm_s: float = CALM_S
 
 
-class TroubleWatch:
+class AlertTracker:
     """Follows the troubles of one keeper.
 
     Args:
@@ -52,13 +52,15 @@ class TroubleWatch:
         now: this life's beginning.
     """
 
-    def __init__(self, told: Iterable[Trouble] = (), now: float = 0.0) -> None:
+    def __init__(self, told: Iterable[Alert] = (), now: float = 0.0) -> None:
         self._held = {trouble.key: _Held(trouble, now, now, told=True) for trouble in told}
 
-    def step(self, now: float, troubles: Iterable[Trouble]) -> tuple[Began | Over, ...]:
+    def step(
+        self, now: float, troubles: Iterable[Alert]
+    ) -> tuple[AlertRaised | AlertResolved, ...]:
         """Take what is wrong now; return what changed."""
         seen = {trouble.key: trouble for trouble in troubles}
-        changes: list[Began | Over] = []
+        changes: list[AlertRaised | AlertResolved] = []
         for key, trouble in seen.items():
             held = self._held.get(key)
             if held is None:
@@ -70,18 +72,18 @@ class TroubleWatch:
             held.trouble, held.last, held.away = trouble, now, False
             if not held.told and now - held.first >= trouble.means.settle_s:
                 held.told = True
-                changes.append(Began(trouble))
+                changes.append(AlertRaised(trouble))
         for key in self._held.keys() - seen.keys():
             held = self._held[key]
             held.away = True
             if held.told and now - held.last >= held.calm_s:
                 held.told = False
-                changes.append(Over(held.trouble))
+                changes.append(AlertResolved(held.trouble))
             elif now - held.last >= held.trouble.means.quiet_s:
                 del self._held[key]  # long enough ago: the next one is a new one
         return tuple(changes)
 
-    def standing(self, now: float) -> list[Trouble]:
+    def standing(self, now: float) -> list[Alert]:
         """Return what stands, or has only just passed, the worst first."""
         recent = [
             alarm.trouble
@@ -92,7 +94,7 @@ class TroubleWatch:
 
 
 @dataclass(frozen=True, slots=True)
-class TroubleVerdict:
+class AlertVerdict:
     """How things stand, why, and what to do."""
 
     state: Urgency
@@ -101,7 +103,7 @@ class TroubleVerdict:
     todo: tuple[Remedy, ...]
 
 
-def judge(standing: Sequence[Trouble], fine: str, advice: Remedy | None = None) -> TroubleVerdict:
+def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) -> AlertVerdict:
     """Return the verdict.
 
     Args:
@@ -111,7 +113,7 @@ def judge(standing: Sequence[Trouble], fine: str, advice: Remedy | None = None) 
     """
     grave = [trouble for trouble in standing if trouble.means.state is not Urgency.INFO]
     if not grave:
-        return TroubleVerdict(
+        return AlertVerdict(
             Urgency.FINE, "Your keeper works.", fine, (advice or Remedy("There is nothing to do."),)
         )
     worst = grave[0]
@@ -120,4 +122,4 @@ def judge(standing: Sequence[Trouble], fine: str, advice: Remedy | None = None) 
         why += f" {count(len(grave) - 1, 'more thing needs', 'more things need')} a look."
     steps = dict.fromkeys(step for trouble in grave for step in trouble.todo)
     todo = tuple(steps)[:MOST_STEPS] or (Remedy("There is nothing to do: it passes by itself."),)
-    return TroubleVerdict(worst.means.state, worst.means.title, why, todo)
+    return AlertVerdict(worst.means.state, worst.means.title, why, todo)

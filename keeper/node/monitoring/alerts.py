@@ -22,7 +22,7 @@ WORST = (Urgency.ACT, Urgency.SOON, Urgency.UNKNOWN, Urgency.INFO, Urgency.FINE)
 
 
 @dataclass(frozen=True, slots=True)
-class TroubleKind:
+class AlertKind:
     """One sort of trouble.
 
     Args:
@@ -42,44 +42,40 @@ class TroubleKind:
 
 
 KINDS = {
-    "starting": TroubleKind(Urgency.UNKNOWN, "Your keeper starts.", "Your keeper has started"),
-    "tombstoned": TroubleKind(Urgency.ACT, "Your bond is gone.", "The bond is there again"),
-    "disk": TroubleKind(Urgency.ACT, "The disk is full.", "There is room on the disk again"),
-    "unwritten": TroubleKind(
+    "starting": AlertKind(Urgency.UNKNOWN, "Your keeper starts.", "Your keeper has started"),
+    "tombstoned": AlertKind(Urgency.ACT, "Your bond is gone.", "The bond is there again"),
+    "disk": AlertKind(Urgency.ACT, "The disk is full.", "There is room on the disk again"),
+    "unwritten": AlertKind(
         Urgency.ACT, "Nothing can be stored.", "The database can be written again"
     ),
-    "stolen": TroubleKind(
+    "stolen": AlertKind(
         Urgency.ACT, "The group key is stolen.", "The group has another key", settle_s=3.0
     ),
-    "quorum": TroubleKind(Urgency.ACT, "Too few keepers agree.", "Enough keepers agree again"),
-    "chain": TroubleKind(
-        Urgency.ACT, "A chain is silent.", "The chain is read again", settle_s=3.0
-    ),
-    "gas": TroubleKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),
-    "signer": TroubleKind(Urgency.ACT, "Nothing is signed.", "Transactions are signed again"),
-    "funds": TroubleKind(Urgency.ACT, "A guard lacks funds.", "The guard has funds again"),
-    "floor": TroubleKind(
+    "quorum": AlertKind(Urgency.ACT, "Too few keepers agree.", "Enough keepers agree again"),
+    "chain": AlertKind(Urgency.ACT, "A chain is silent.", "The chain is read again", settle_s=3.0),
+    "gas": AlertKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),
+    "signer": AlertKind(Urgency.ACT, "Nothing is signed.", "Transactions are signed again"),
+    "funds": AlertKind(Urgency.ACT, "A guard lacks funds.", "The guard has funds again"),
+    "floor": AlertKind(
         Urgency.ACT, "An account is in danger.", "The account is above its floor again"
     ),
-    "stuck": TroubleKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
-    "unsealed": TroubleKind(Urgency.SOON, "Nothing is sealed.", "Views are sealed again"),
-    "behind": TroubleKind(Urgency.SOON, "Your keeper comes last.", "Your keeper competes again"),
-    "outdated": TroubleKind(
+    "stuck": AlertKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
+    "unsealed": AlertKind(Urgency.SOON, "Nothing is sealed.", "Views are sealed again"),
+    "behind": AlertKind(Urgency.SOON, "Your keeper comes last.", "Your keeper competes again"),
+    "outdated": AlertKind(
         Urgency.SOON, "A new release is needed.", "The release has the rules again"
     ),
-    "slow": TroubleKind(Urgency.SOON, "Your keeper is too slow.", "Your keeper is quick again"),
-    "leaving": TroubleKind(Urgency.SOON, "Your keeper is leaving.", "Your keeper stays"),
-    "clock": TroubleKind(Urgency.SOON, "Your clock is wrong.", "The clock is right again"),
-    "little_gas": TroubleKind(Urgency.SOON, "Gas runs low.", "There is enough gas again"),
-    "little_disk": TroubleKind(
-        Urgency.SOON, "The disk fills up.", "There is room on the disk again"
-    ),
-    "venue": TroubleKind(Urgency.SOON, "A venue has trouble.", "The venue works again"),
-    "breaker": TroubleKind(
+    "slow": AlertKind(Urgency.SOON, "Your keeper is too slow.", "Your keeper is quick again"),
+    "leaving": AlertKind(Urgency.SOON, "Your keeper is leaving.", "Your keeper stays"),
+    "clock": AlertKind(Urgency.SOON, "Your clock is wrong.", "The clock is right again"),
+    "little_gas": AlertKind(Urgency.SOON, "Gas runs low.", "There is enough gas again"),
+    "little_disk": AlertKind(Urgency.SOON, "The disk fills up.", "There is room on the disk again"),
+    "venue": AlertKind(Urgency.SOON, "A venue has trouble.", "The venue works again"),
+    "breaker": AlertKind(
         Urgency.SOON, "A breaker has tripped.", "The breaker let go", settle_s=3.0
     ),
-    "policy": TroubleKind(Urgency.SOON, "A policy fails.", "The policy works again"),
-    "member": TroubleKind(Urgency.INFO, "A keeper is silent.", "The keeper is back"),
+    "policy": AlertKind(Urgency.SOON, "A policy fails.", "The policy works again"),
+    "member": AlertKind(Urgency.INFO, "A keeper is silent.", "The keeper is back"),
 }
 
 
@@ -92,7 +88,7 @@ class Remedy:
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class Alert:
     """One thing that is wrong now.
 
     Args:
@@ -113,6 +109,6 @@ class Trouble:
         return f"{self.kind} {self.about}".strip()
 
     @property
-    def means(self) -> TroubleKind:
+    def means(self) -> AlertKind:
         """Its row of the table."""
         return KINDS[self.kind]

@@ -10,7 +10,7 @@ from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.node.dashboard.formatting import chain_name, count, gas, short
-from keeper.node.monitoring.alerts import Remedy, Trouble
+from keeper.node.monitoring.alerts import Alert, Remedy
 
 EVERY_S = 12.0
 """Between two looks: a warning within half a minute costs a handful of reads a minute."""
@@ -27,7 +27,7 @@ AHEAD_S = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class GasBalance:
     """One account on one chain.
 
     Args:
@@ -41,7 +41,7 @@ class Held:
     pays: int
 
 
-class Purse:
+class GasBalanceMonitor:
     """Looks at the accounts that a keeper sends from, and at the clock.
 
     Args:
@@ -61,7 +61,7 @@ class Purse:
     ) -> None:
         self._chains, self._senders, self._clock = chains, senders, clock
         self._unsigned = unsigned
-        self.held: dict[ChainId, dict[str, Held]] = {}
+        self.held: dict[ChainId, dict[str, GasBalance]] = {}
         self._ahead: dict[ChainId, int] = {}
 
     async def run(self) -> None:
@@ -83,19 +83,19 @@ class Purse:
                 return
             self._ahead[chain.id] = int(head.timestamp - self._clock())
 
-    async def _holds(self, chain: Chain) -> dict[str, Held]:
+    async def _holds(self, chain: Chain) -> dict[str, GasBalance]:
         fees, found = await chain.fees(), await chain.balances(tuple(self._senders.values()))
         one = max(1, (2 * fees.base + fees.tip) * GAS)
         return {
-            name: Held(address, wei, wei // one)
+            name: GasBalance(address, wei, wei // one)
             for (name, address), wei in zip(self._senders.items(), found, strict=True)
         }
 
-    def troubles(self) -> list[Trouble]:
+    def troubles(self) -> list[Alert]:
         """Return accounts that cannot sign, or pay, or not for long, and a clock that is behind."""
         step = Remedy("See what its signer answers:", "keeper doctor")
         found = [
-            Trouble("signer", short(who), f"{short(who)} cannot send; {why}"[:300], (step,))
+            Alert("signer", short(who), f"{short(who)} cannot send; {why}"[:300], (step,))
             for who, why in self._unsigned().items()
         ]
         for chain, accounts in self.held.items():
@@ -106,9 +106,9 @@ class Purse:
             enough = count(least.pays, "transaction") if least.pays else "no transaction"
             why = f"the {name} account has {gas(least.wei, chain)} on {where}, enough for {enough}"
             step = Remedy(f"Send coins on {where} to", "0x" + least.address.hex())
-            found.append(Trouble("little_gas" if least.pays else "gas", str(chain), why, (step,)))
+            found.append(Alert("little_gas" if least.pays else "gas", str(chain), why, (step,)))
         ahead = max(self._ahead.values(), default=0)
         if ahead > AHEAD_S:
             step = Remedy("Let it be kept right:", "timedatectl set-ntp true")
-            found.append(Trouble("clock", "", f"a new block is {ahead} s in its future", (step,)))
+            found.append(Alert("clock", "", f"a new block is {ahead} s in its future", (step,)))
         return found

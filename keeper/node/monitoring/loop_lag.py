@@ -15,7 +15,7 @@ import structlog
 import trio
 
 from keeper.common.metrics import Metrics
-from keeper.node.monitoring.alerts import Trouble
+from keeper.node.monitoring.alerts import Alert
 
 log = structlog.get_logger(__name__)
 
@@ -31,7 +31,7 @@ MOST_HELD = 0.5
 WORK, MACHINE = "work", "machine"
 
 
-class HeldLoop(trio.abc.Instrument):
+class LoopLagMonitor(trio.abc.Instrument):
     """Watches the steps of all tasks; use it in a `with` block inside of the event loop."""
 
     def __init__(self, metrics: Metrics) -> None:
@@ -110,11 +110,11 @@ class HeldLoop(trio.abc.Instrument):
         if time.perf_counter() >= self._told + EVERY_S:
             self._tell(time.perf_counter())
 
-    def troubles(self, now: float) -> Iterator[Trouble]:
+    def troubles(self, now: float) -> Iterator[Alert]:
         """Yield what keeps this keeper from answering in time."""
         del now
         if self.why:
-            yield Trouble("slow", "", self.why)
+            yield Alert("slow", "", self.why)
 
     def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return no part of the page."""

@@ -11,17 +11,17 @@ from keeper.contracts.records.bonds import BondStatus, bonds
 from keeper.margin.breaker import ABOUT, Board, scope_text
 from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.status import STALE_VIEWS_S
-from keeper.node.components import Parts
+from keeper.node.components import NodeComponents
 from keeper.node.dashboard.formatting import chain_name, count
 from keeper.node.doctor.machine import FEW_FREE, LEAST_FREE
-from keeper.node.epoch.manager import Epochs
+from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
-from keeper.node.monitoring.alerts import Remedy, Trouble
+from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.settings.sections import hidden
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.rotation import of_book
-from keeper.snapshot.state import Book
+from keeper.snapshot.state import SnapshotState
 
 PHASES = {
     "starting": "it reads what happened while it was away",
@@ -48,8 +48,8 @@ class NetworkFaults:
 
     def __init__(
         self,
-        parts: Parts,
-        epochs: Epochs,
+        parts: NodeComponents,
+        epochs: EpochManager,
         status: NetworkStatus,
         member: Callable[[bytes], str],
     ) -> None:
@@ -59,7 +59,7 @@ class NetworkFaults:
         self._alone_at = -CATCH_UP_S
         """When others were too few last."""
 
-    def troubles(self, now: float) -> Iterator[Trouble]:
+    def troubles(self, now: float) -> Iterator[Alert]:
         """Yield everything that is wrong now."""
         yield from machine(self._parts.home)
         for chain in self._parts.watchers:
@@ -71,13 +71,13 @@ class NetworkFaults:
         network = self._parts.network
         lacking = outdated(network, self._epochs) or ending(network, self._epochs)
         if lacking:
-            yield Trouble("outdated", "", lacking)
+            yield Alert("outdated", "", lacking)
         yield from self._stolen()
         yield from self._agreement(now)
         yield from self._tripped()
         yield from self._policy(now)
 
-    def _policy(self, now: float) -> Iterator[Trouble]:
+    def _policy(self, now: float) -> Iterator[Alert]:
         work = self._epochs.work
         faults = sum(work.trader.seat.host.faults.values()) if isinstance(work, MemberWork) else 0
         known, last = self._faults
@@ -87,9 +87,9 @@ class NetworkFaults:
             why = f"it failed {count(faults, 'time')} in this epoch"
             if isinstance(work, MemberWork):
                 why += f"; the last: {work.trader.seat.host.last_fault}"
-            yield Trouble("policy", "", why[:400], (step,))
+            yield Alert("policy", "", why[:400], (step,))
 
-    def _bond(self) -> Iterator[Trouble]:
+    def _bond(self) -> Iterator[Alert]:
         network = self._parts.network
         newest = self._parts.watchers[network.hub].index.newest
         held = None
@@ -98,22 +98,22 @@ class NetworkFaults:
         match held.status if held else None:
             case BondStatus.TOMBSTONED:
                 why = "it signed two things that exclude each other; it is out for ever"
-                yield Trouble(
+                yield Alert(
                     "tombstoned", "", why, (Remedy("See what is left:", "keeper bond status"),)
                 )
             case BondStatus.LEAVING:
                 step = Remedy("See when the bond is free:", "keeper bond status")
-                yield Trouble("leaving", "", "its bond is being taken out", (step,))
+                yield Alert("leaving", "", "its bond is being taken out", (step,))
             case _:
                 pass
         if (rest := self._status.rest()) is not None:
             step = Remedy("See what it did:", "keeper bond status")
-            yield Trouble("behind", "", rest.text, (step,))
+            yield Alert("behind", "", rest.text, (step,))
 
-    def _agreement(self, now: float) -> Iterator[Trouble]:
+    def _agreement(self, now: float) -> Iterator[Alert]:
         phase, work, committee = self._epochs.phase, self._epochs.work, self._epochs.committee
         if work is None or committee is None:
-            yield Trouble("starting", "", PHASES.get(phase, f"it is in phase {phase}"))
+            yield Alert("starting", "", PHASES.get(phase, f"it is in phase {phase}"))
             return
         peers = {row.peer: row for row in self._parts.p2p.peers()}
         others = [m for m in committee.members if m.address != self._parts.keys.address]
@@ -122,21 +122,21 @@ class NetworkFaults:
         who = Remedy("Who is missing, and why:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:
             why = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
-            yield Trouble("quorum", "", why, (who,))
+            yield Alert("quorum", "", why, (who,))
             self._alone_at = now
         elif now - max(self._alone_at, self._since(committee.epoch, now)) < CATCH_UP_S:
             if work.state.final_at is None:
-                yield Trouble("starting", "", "it waits for the first view of its committee")
+                yield Alert("starting", "", "it waits for the first view of its committee")
         elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
             why = "no view became final here " + _ago(now, work.state.final_at)
-            yield Trouble("stuck", "", why, (Remedy("Why:", "keeper explain"), who))
+            yield Alert("stuck", "", why, (Remedy("Why:", "keeper explain"), who))
         elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
             why = "no view was sealed " + _ago(now, work.state.sealed_at)
-            yield Trouble("unsealed", "", f"{why}, so chains learn nothing", (who,))
+            yield Alert("unsealed", "", f"{why}, so chains learn nothing", (who,))
         for member in others:
             if member not in linked:
                 name = self._member(member.address)
-                yield Trouble("member", name, f"{name} cannot be reached", (who,))
+                yield Alert("member", name, f"{name} cannot be reached", (who,))
 
     def _since(self, epoch: int, now: float) -> float:
         """Return when this epoch was first seen at work here."""
@@ -144,7 +144,7 @@ class NetworkFaults:
             self._began = (epoch, now)
         return self._began[1]
 
-    def _book(self) -> Book | None:
+    def _book(self) -> SnapshotState | None:
         shown = self._epochs.shown
         return None if shown is None or shown.newest is None else shown.newest.book
 
@@ -154,7 +154,7 @@ class NetworkFaults:
         state = None if book is None else book.rules.get("breakers")
         return () if state is None else breakers.decode(state).board
 
-    def _stolen(self) -> Iterator[Trouble]:
+    def _stolen(self) -> Iterator[Alert]:
         book = self._book()
         rotation = None if book is None else of_book(book)
         if rotation is not None and rotation.stolen:
@@ -162,47 +162,45 @@ class NetworkFaults:
                 "somebody sealed with it what no keeper decided. The members' votes end its seals,"
                 " and another one is made; find out whether your home was copied"
             )
-            yield Trouble("stolen", "", why, (Remedy("Who makes the next key:", "keeper status"),))
+            yield Alert("stolen", "", why, (Remedy("Who makes the next key:", "keeper status"),))
 
-    def _tripped(self) -> Iterator[Trouble]:
+    def _tripped(self) -> Iterator[Alert]:
         for trip in self.board():
             step = Remedy(
                 "What it holds back, and until when:", f"keeper breaker explain {trip.rule}"
             )
             about = f"{trip.rule.value} {scope_text(trip.scope)}"
-            yield Trouble(
-                "breaker", about, f"{scope_text(trip.scope)}: {ABOUT[trip.rule]}", (step,)
-            )
+            yield Alert("breaker", about, f"{scope_text(trip.scope)}: {ABOUT[trip.rule]}", (step,))
 
 
 def _ago(now: float, at: float | None) -> str:
     return "yet" if at is None else f"for {now - at:.0f} s"
 
 
-def machine(home: Path) -> Iterator[Trouble]:
+def machine(home: Path) -> Iterator[Alert]:
     """Yield what is wrong with the disk that a keeper lives on."""
     try:
         free = shutil.disk_usage(home).free
     except OSError as error:
-        yield Trouble("unwritten", "", str(error))
+        yield Alert("unwritten", "", str(error))
         return
     if free < FEW_FREE:
         why = f"{free // 2**20:,} MiB are free where the keeper lives"
         step = Remedy("Make room on the disk of", str(home))
-        yield Trouble("disk" if free < LEAST_FREE else "little_disk", "", why, (step,))
+        yield Alert("disk" if free < LEAST_FREE else "little_disk", "", why, (step,))
 
 
-def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Trouble]:
+def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
     """Yield the venues that a keeper cannot work on."""
     for desk in desks:
         if trouble := desk["trouble"]:
             step = Remedy("See what it answers:", "keeper status")
             why = f"{desk['venue']}: {trouble}"[:200]
-            yield Trouble("venue", str(desk["venue"]), why, (step,))
+            yield Alert("venue", str(desk["venue"]), why, (step,))
 
 
-def unread(chain: ChainId, trouble: str) -> Trouble:
+def unread(chain: ChainId, trouble: str) -> Alert:
     """Return that a chain cannot be followed; addresses in it are told without their keys."""
     trouble = re.sub(r"\w+://\S+", lambda found: hidden(found[0]), trouble)
     step = Remedy("See what its endpoints say:", "keeper doctor")
-    return Trouble("chain", str(chain), f"{chain_name(chain)}: {trouble}"[:200], (step,))
+    return Alert("chain", str(chain), f"{chain_name(chain)}: {trouble}"[:200], (step,))

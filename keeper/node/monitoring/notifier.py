@@ -15,7 +15,7 @@ import trio
 from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.formatting import sentence
-from keeper.node.monitoring.alert_tracker import Began, Over
+from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
 from keeper.node.monitoring.alerts import WORST, Urgency
 from keeper.settings.sections import Notify
 
@@ -32,7 +32,7 @@ FIRST_RETRY_S = 5.0
 LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
 
 
-def text_of(name: str, change: Began | Over) -> tuple[str, str]:
+def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
     """Return title and body: what happened, and what a person must do.
 
     Args:
@@ -40,7 +40,7 @@ def text_of(name: str, change: Began | Over) -> tuple[str, str]:
         change: what began or is over.
     """
     trouble = change.trouble
-    if isinstance(change, Over):
+    if isinstance(change, AlertResolved):
         return f"{name}: {trouble.means.over}", "There is nothing to do."
     steps = [f"{step.text} {step.command}".rstrip() for step in trouble.todo]
     todo = "\n".join(steps) or "There is nothing to do: it passes by itself."
@@ -51,7 +51,7 @@ _Message = tuple[str, str, str]
 """(title, body, level)."""
 
 
-class Messenger:
+class Notifier:
     """Sends messages to each receiver in order; whoever asks never waits.
 
     Args:
@@ -68,12 +68,12 @@ class Messenger:
             ("outcome",),
         )
 
-    def tell(self, name: str, change: Began | Over) -> None:
+    def tell(self, name: str, change: AlertRaised | AlertResolved) -> None:
         """Queue a message about a change that is urgent enough."""
         state = change.trouble.means.state
         if WORST.index(state) > WORST.index(self._least):
             return
-        level = "success" if isinstance(change, Over) else LEVELS.get(state, "info")
+        level = "success" if isinstance(change, AlertResolved) else LEVELS.get(state, "info")
         for into, _ in self._queues.values():
             try:
                 into.send_nowait((*text_of(name, change), level))

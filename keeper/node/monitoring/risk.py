@@ -19,7 +19,7 @@ from keeper.margin import dump, positions
 from keeper.margin.dump import TickFile
 from keeper.margin.marks import Marks, Unpriced
 from keeper.margin.report import Report, export, report
-from keeper.node.components import Parts
+from keeper.node.components import NodeComponents
 from keeper.node.monitoring.invariants import Conservation
 from keeper.snapshot import governance
 from keeper.snapshot.clearing import breakers
@@ -38,7 +38,7 @@ ENGINE = "numpy"
 class RiskWork:
     """Reports on whatever snapshot is newest."""
 
-    def __init__(self, parts: Parts, newest: Callable[[], Snapshot | None]) -> None:
+    def __init__(self, parts: NodeComponents, newest: Callable[[], Snapshot | None]) -> None:
         self._parts, self._newest = parts, newest
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
         self._conserved = Conservation(parts.network, chains, parts.metrics)
@@ -100,7 +100,7 @@ class RiskWork:
             log.warning("tick_not_written", error=str(error))
 
 
-def tick_of(parts: Parts, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> TickFile:
+def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> TickFile:
     """Return a snapshot as a tick file."""
     network = parts.network
     state = snapshot.book.rules.get(governance.STATE, b"")

@@ -12,15 +12,15 @@ import trio
 from keeper.common.errors import StoreBlockedError, StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.node.dashboard.event_log import Diary
-from keeper.node.monitoring.alert_tracker import Began, TroubleWatch
-from keeper.node.monitoring.alerts import Remedy, Trouble
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
+from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.node.monitoring.network_checks import machine
-from keeper.node.monitoring.notifier import Messenger
+from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.config import Config
 
 
-class Blocked:
+class StorageOutage:
     """Tells the owner of a keeper that waits.
 
     Args:
@@ -31,17 +31,17 @@ class Blocked:
 
     def __init__(self, config: Config, name: str, error: StoreBlockedError) -> None:
         self._home, self._file, self._name = config.home, config.store_file, name
-        self._messenger = Messenger(config.notify, Metrics())
+        self._messenger = Notifier(config.notify, Metrics())
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
-        self._trouble = Trouble("unwritten", "", error.what, steps)
-        self._watch = TroubleWatch(self._told(), trio.current_time())
-        self._new: list[Trouble] = []
+        self._trouble = Alert("unwritten", "", error.what, steps)
+        self._watch = AlertTracker(self._told(), trio.current_time())
+        self._new: list[Alert] = []
 
-    def _told(self) -> Sequence[Trouble]:
+    def _told(self) -> Sequence[Alert]:
         """Return what the node told before; reading needs no room."""
         try:
             with closing(Store(self._file, read_only=True)) as store:
-                return Diary(store).told()
+                return EventLog(store).told()
         except StoreError:
             return ()
 
@@ -53,10 +53,10 @@ class Blocked:
         """Tell what is wrong, once it has lasted."""
         full = [trouble for trouble in machine(self._home) if trouble.kind == "disk"]
         for change in self._watch.step(trio.current_time(), full or [self._trouble]):
-            if isinstance(change, Began):
+            if isinstance(change, AlertRaised):
                 self._new.append(change.trouble)
                 self._messenger.tell(self._name, change)
 
     def keep(self, store: Store) -> None:
         """Write down what was told, so that its end will be."""
-        Diary(store).keep_told(self._new)
+        EventLog(store).keep_told(self._new)

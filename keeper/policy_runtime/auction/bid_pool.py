@@ -26,7 +26,7 @@ AHEAD = 4
 """Views ahead of ours whose bids are taken: others may be a little further."""
 
 
-class Hearing:
+class BidPool:
     """What was heard of the rounds that are still open."""
 
     def __init__(

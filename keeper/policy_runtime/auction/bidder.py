@@ -30,7 +30,7 @@ MAX_ROUNDS = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class DesiredBid:
     """What a policy would do: bid at most `price` µUSD for a subject.
 
     Args:
@@ -51,14 +51,14 @@ class Wish:
 
 
 @dataclass(frozen=True, slots=True)
-class Reserve:
+class Reservation:
     """Bond units and µUSD set aside."""
 
     bond: int = 0
     capital: int = 0
 
-    def __add__(self, other: "Reserve") -> "Reserve":
-        return Reserve(self.bond + other.bond, self.capital + other.capital)
+    def __add__(self, other: "Reservation") -> "Reservation":
+        return Reservation(self.bond + other.bond, self.capital + other.capital)
 
 
 @dataclass(slots=True)
@@ -75,8 +75,8 @@ class Bidder:
     address: bytes
     parameters: Parameters
     vectors: dict[int, BidVector] = field(default_factory=dict)
-    asked: dict[int, dict[bytes, Reserve]] = field(default_factory=dict)
-    held: dict[bytes, Reserve] = field(default_factory=dict)
+    asked: dict[int, dict[bytes, Reservation]] = field(default_factory=dict)
+    held: dict[bytes, Reservation] = field(default_factory=dict)
     last_view: int = 0
 
     def recall(self, vector: BidVector) -> None:
@@ -84,25 +84,25 @@ class Bidder:
         self.vectors[vector.view] = vector
         self.last_view = max(self.last_view, vector.view)
 
-    def reserved(self) -> Reserve:
+    def reserved(self) -> Reservation:
         """Return what open rounds and held awards may need.
 
         Two rounds may ask for the same subject, which can be won once: the larger counts.
         """
-        worst: dict[bytes, Reserve] = dict(self.held)
+        worst: dict[bytes, Reservation] = dict(self.held)
         for asked in self.asked.values():
             for subject, reserve in asked.items():
-                known = worst.get(subject, Reserve())
-                worst[subject] = Reserve(
+                known = worst.get(subject, Reservation())
+                worst[subject] = Reservation(
                     max(known.bond, reserve.bond), max(known.capital, reserve.capital)
                 )
-        return sum(worst.values(), Reserve())
+        return sum(worst.values(), Reservation())
 
     def commit(
         self,
         view: int,
-        wishes: Iterable[Wish],
-        available: Reserve,
+        wishes: Iterable[DesiredBid],
+        available: Reservation,
         salt: bytes,
         sign: Callable[[bytes], bytes],
     ) -> Commit | None:
@@ -120,15 +120,15 @@ class Bidder:
         used = self.reserved()
         asked_before = {subject for round_ in self.asked.values() for subject in round_}
         bids: list[Bid] = []
-        asked: dict[bytes, Reserve] = {}
+        asked: dict[bytes, Reservation] = {}
 
-        def rank(wish: Wish) -> tuple[bool, bool, int, bytes]:
+        def rank(wish: DesiredBid) -> tuple[bool, bool, int, bytes]:
             return wish.standing, wish.subject in asked_before, -wish.profit, wish.subject
 
         for wish in sorted(wishes, key=rank):
             if len(bids) == MAX_BIDS:
                 break
-            need = Reserve(bond_lock(wish.value, wish.price, self.parameters), wish.capital)
+            need = Reservation(bond_lock(wish.value, wish.price, self.parameters), wish.capital)
             fits = (
                 used.bond + need.bond <= available.bond
                 and used.capital + need.capital <= available.capital
@@ -180,9 +180,9 @@ class Bidder:
             subject = award.task.target.subject
             capital = max(
                 [asked[subject].capital for asked in self.asked.values() if subject in asked],
-                default=self.held.get(subject, Reserve()).capital,
+                default=self.held.get(subject, Reservation()).capital,
             )
-            held[subject] = Reserve(award.lock, capital)
+            held[subject] = Reservation(award.lock, capital)
         self.held = held
 
     def _drop(self, view: int) -> None:

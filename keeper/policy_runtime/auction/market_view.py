@@ -21,10 +21,10 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import WORD, unsigned
-from keeper.policy_runtime.auction.bidder import Wish
+from keeper.policy_runtime.auction.bidder import DesiredBid
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.clearing import breakers
-from keeper.snapshot.competition.task import Task
+from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import Setting, Snapshot, near_limit
 from keeper.venues.port import gas_of
 from policies import api
@@ -68,7 +68,7 @@ async def bonuses_of(
     }
 
 
-class Costs:
+class ExecutionCosts:
     """What gas costs on every chain, and what its venue pays, as far as it is known.
 
     Args:
@@ -133,7 +133,7 @@ class Costs:
 def market_view(
     setting: Setting,
     snapshot: Snapshot,
-    tasks: Collection[Task],
+    tasks: Collection[LiquidationTask],
     gas: tuple[api.Gas, ...],
     bonuses: Mapping[Place, int],
     bond_free: int,
@@ -189,9 +189,9 @@ def market_view(
 
 def wishes_of(
     decisions: Iterable[api.Decision],
-    tasks: Mapping[bytes, Task],
+    tasks: Mapping[bytes, LiquidationTask],
     standing: Collection[bytes] = (),
-) -> list[Wish]:
+) -> list[DesiredBid]:
     """Return what to bid as a policy asks: for tasks there are, from nothing to the agreed bonus.
 
     The venue may pay more than that least bonus, but a bid above it is refused by the rules; and a
@@ -202,7 +202,7 @@ def wishes_of(
         task = tasks.get(act.task) if isinstance(act, api.Act) else None
         if isinstance(act, api.Act) and task is not None and act.price >= 0:
             price, near = min(act.price, task.bonus), act.task in standing
-            found.append(Wish(act.task, price, task.value, profit=act.profit, standing=near))
+            found.append(DesiredBid(act.task, price, task.value, profit=act.profit, standing=near))
     return found
 
 
@@ -218,7 +218,7 @@ def _breakers(snapshot: Snapshot) -> tuple[api.Breaker, ...]:
     )
 
 
-def _task(task: Task, bond_per_unit: int, bonuses: Mapping[Place, int]) -> api.Task:
+def _task(task: LiquidationTask, bond_per_unit: int, bonuses: Mapping[Place, int]) -> api.Task:
     target = task.target
     place = (target.chain, target.venue, target.market)
     return api.Task(

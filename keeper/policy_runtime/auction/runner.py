@@ -13,16 +13,16 @@ import trio
 
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, Hearing
-from keeper.policy_runtime.auction.bidder import Bidder, Reserve
-from keeper.policy_runtime.auction.market_view import Costs, market_view, wishes_of
-from keeper.policy_runtime.auction.store import BidBook
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
+from keeper.policy_runtime.auction.bidder import Bidder, Reservation
+from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view, wishes_of
+from keeper.policy_runtime.auction.store import BidStorage
 from keeper.policy_runtime.context import NodeContext
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.snapshot.competition.standing_bids import standing_tasks
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.state import decode as decode_state
-from keeper.snapshot.competition.task import Task
+from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.request import Mode
 from keeper.transactions.request import TaskOutcome as Ended
@@ -34,7 +34,7 @@ from policies import api
 from policies.sandbox.host import LatestView, PolicySpec
 
 
-class Bidding:
+class AuctionRunner:
     """One keeper's part in the competition of one epoch."""
 
     def __init__(
@@ -56,15 +56,15 @@ class Bidding:
             parts.keys.address,
             parts.parameters,
         )
-        self._book = BidBook(parts.store)
+        self._book = BidStorage(parts.store)
         for vector in self._book.load(setting.epoch):
             self.bidder.recall(vector)
-        self.hearing = Hearing(parts.network.id, setting.epoch, setting.config, self._stake)
-        self.seat = Seat(
+        self.hearing = BidPool(parts.network.id, setting.epoch, setting.config, self._stake)
+        self.seat = PolicyInstance(
             "liquidation", "", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
         )
         self._latest = LatestView()
-        self.costs = Costs(
+        self.costs = ExecutionCosts(
             parts.network,
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
             coins,
@@ -73,7 +73,7 @@ class Bidding:
         self._offer_body, self._on_state = offer_body, on_state
         self._mode = mode or parts.executor.mode
         self._bonds: dict[bytes, bonds.BondRecord] = {}
-        self._tasks: dict[bytes, Task] = {}
+        self._tasks: dict[bytes, LiquidationTask] = {}
         self._standing: frozenset[bytes] = frozenset()
         self._collecting = 0
         self._newest: Snapshot | None = None
@@ -136,7 +136,7 @@ class Bidding:
         if state.collecting and self._tasks:
             self._latest.put(self._market_view(snapshot))
 
-    def _offered(self, snapshot: Snapshot, state: AwardState) -> list[Task]:
+    def _offered(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
         """Return what can be bid for: open tasks, and what may become one and is not awarded."""
         taken = {task.target for task in state.tasks} | {
             award.task.target for award in state.awards
@@ -199,7 +199,7 @@ class Bidding:
         commit = self.bidder.commit(
             self._collecting,
             wishes,
-            Reserve(bond.free, 0),
+            Reservation(bond.free, 0),
             self._parts.random_bytes(32),
             self._signer.sign,
         )

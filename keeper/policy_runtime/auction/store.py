@@ -10,7 +10,7 @@ from keeper.policy_runtime.auction.bidder import MAX_ROUNDS
 from keeper.snapshot.competition.bids import BidVector, decode_reveal
 
 
-class BidBook:
+class BidStorage:
     """The newest vectors of each epoch."""
 
     def __init__(self, store: Store) -> None:

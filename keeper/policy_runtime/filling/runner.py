@@ -21,7 +21,7 @@ from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
-from keeper.common.round_robin import Turns, turn_of
+from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
 from keeper.policy_runtime.filling.orders import Deliverable, deliverable, orders_of
@@ -93,7 +93,7 @@ class Filler:
         self._executor, self._watchers = executor, watchers
         self._policy, self._show = policy, show
         self._account, self._me, self._size = account, me, size
-        self._turns = Turns[bytes](size, TURN_MS)
+        self._turns = RoundRobin[bytes](size, TURN_MS)
         self._newest: Snapshot | None = None
         self._wake = trio.Event()
         self._busy: dict[bytes, Deliverable] = {}

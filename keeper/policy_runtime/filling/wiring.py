@@ -2,14 +2,14 @@
 
 import msgspec
 
-from keeper.policy_runtime.auction.market_view import Costs, market_view
+from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.filling.runner import Filler
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.config import Config
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.accounts import account_of
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.sandbox.discovery import spec_of
 
@@ -17,7 +17,7 @@ KIND = "filling"
 
 
 def filler_of(
-    parts: NodeContext, config: Config, setting: Setting, costs: Costs, me: int
+    parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts, me: int
 ) -> Filler | None:
     """Return what delivers orders for member `me`, or None where the operator named no policy.
 
@@ -27,7 +27,7 @@ def filler_of(
     name = config.policies.get(KIND)
     if name is None:
         return None
-    account = account_of(parts.keys, Lane.SETTLEMENT)
+    account = account_of(parts.keys, SenderRole.SETTLEMENT)
 
     def show(snapshot: Snapshot) -> api.MarketView:
         """Return the market without accounts: an order says what its account needs."""
@@ -41,7 +41,9 @@ def filler_of(
         parts.parameters,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         parts.watchers,
-        Seat(KIND, "orders", policy, parts.home, parts.store, parts.recorder.put, parts.metrics),
+        PolicyInstance(
+            KIND, "orders", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
+        ),
         show,
         account,
         me,

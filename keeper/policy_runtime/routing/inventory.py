@@ -9,9 +9,9 @@ from typing import Any
 
 import structlog
 
-from keeper.bridges.limits import Price, Quoted
+from keeper.bridges.limits import AssetPrice, Quoted
 from keeper.bridges.port import Bridge, Crossing, Proven
-from keeper.bridges.shipments import Place, Stock
+from keeper.bridges.shipments import Place, PlaceInventory
 from keeper.common.units import ChainId, ceil_div, symbol_text
 from keeper.margin.breaker import chain_scope, class_scope
 from keeper.settings.network import NetworkSpec
@@ -79,7 +79,7 @@ def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
     return stopped
 
 
-def coin_cost(gas: api.Gas | None, price: Price | None, value: int) -> int | None:
+def coin_cost(gas: api.Gas | None, price: AssetPrice | None, value: int) -> int | None:
     """Return what a transfer costs in coin, in the asset's unit, rounded up; None if not known."""
     if gas is None or price is None or price.price <= 0:
         return None
@@ -87,7 +87,7 @@ def coin_cost(gas: api.Gas | None, price: Price | None, value: int) -> int | Non
     return ceil_div(wei * gas.coin_price * 10**price.decimals, 10**18 * price.price)
 
 
-def holding(place: Place, one: Stock, own: int | None) -> api.Holding:
+def holding(place: Place, one: PlaceInventory, own: int | None) -> api.Holding:
     """Return a place's row of the inventory; `own` is what own transfers changed there."""
     return api.Holding(
         place[0],

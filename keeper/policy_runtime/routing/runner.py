@@ -16,21 +16,21 @@ import msgspec
 import structlog
 import trio
 
-from keeper.bridges.limits import Board, Permit, Price, Quoted, permit, room
+from keeper.bridges.limits import AssetPrice, Board, Permit, Quoted, permit, room
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import read_terms
 from keeper.bridges.settings import bridges_of
-from keeper.bridges.shipment_store import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Place, Shipment, busy, stocks
 from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
 from keeper.chain.port import Call, Chain
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
-from keeper.policy_runtime.auction.market_view import Costs, market_view
+from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.filling.runner import Decider
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.routing import inventory
 from keeper.policy_runtime.routing.tracker import Look, ShipmentFollower
 from keeper.settings.config import Config
@@ -40,7 +40,7 @@ from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SHIP
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import plan_of
 from policies.sandbox.discovery import spec_of
@@ -54,7 +54,7 @@ MOST_ACTS = 32
 """Acts of one view that are looked at: there is one per short place, and few places."""
 
 
-class RoutingWork:
+class RoutingRunner:
     """Moves one member's own funds as its policy says, within the operator's limits."""
 
     def __init__(
@@ -67,7 +67,7 @@ class RoutingWork:
         show: Callable[[Snapshot], api.MarketView],
         account: bytes,
         limits: RoutingLimits,
-        book: ShipmentBook,
+        book: ShipmentStore,
         promised: Callable[[], Mapping[Place, int]],
         traffic: LaneTraffic,
         metrics: Metrics,
@@ -166,7 +166,7 @@ class RoutingWork:
     # what a policy is shown, and what its acts are judged by
 
     async def _quotes(
-        self, shown: api.MarketView, prices: Mapping[bytes, Price], look: Look, now_ms: int
+        self, shown: api.MarketView, prices: Mapping[bytes, AssetPrice], look: Look, now_ms: int
     ) -> dict[tuple[bytes, Crossing], Quoted]:
         """Return every lane that could be asked, as it is now."""
         found = {}
@@ -188,10 +188,10 @@ class RoutingWork:
             found[address, crossing] = Quoted(bridge, crossing, lane, terms, coin, doubt)
         return found
 
-    def _prices(self, shown: api.MarketView) -> dict[bytes, Price]:
+    def _prices(self, shown: api.MarketView) -> dict[bytes, AssetPrice]:
         """Return the prices of assets whose tokens count in the units that the price is of."""
         return {
-            row.market: Price(row.price, row.decimals)
+            row.market: AssetPrice(row.price, row.decimals)
             for row in shown.prices
             if self._decimals.get(row.market) == row.decimals
         }
@@ -215,7 +215,7 @@ class RoutingWork:
 
     def _board(
         self,
-        prices: Mapping[bytes, Price],
+        prices: Mapping[bytes, AssetPrice],
         quotes: Mapping[tuple[bytes, Crossing], Quoted],
         look: Look,
         stopped: Callable[[Quoted], bool],
@@ -299,10 +299,10 @@ def routing_of(
     parts: NodeContext,
     config: Config,
     setting: Setting,
-    costs: Costs,
+    costs: ExecutionCosts,
     promised: Callable[[], Mapping[Place, int]],
     traffic: LaneTraffic,
-) -> RoutingWork | None:
+) -> RoutingRunner | None:
     """Return what moves this keeper's own funds, or None where the operator named no policy.
 
     Raises:
@@ -320,16 +320,18 @@ def routing_of(
         return market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
 
     policy = spec_of(name, config.settings_of(KIND))
-    return RoutingWork(
+    return RoutingRunner(
         parts.network,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in parts.watchers.items()},
         bridges,
-        Seat(KIND, "funds", policy, parts.home, parts.store, parts.recorder.put, parts.metrics),
+        PolicyInstance(
+            KIND, "funds", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
+        ),
         show,
-        account_of(parts.keys, Lane.SETTLEMENT),
+        account_of(parts.keys, SenderRole.SETTLEMENT),
         config.routing,
-        ShipmentBook(parts.store),
+        ShipmentStore(parts.store),
         promised,
         traffic,
         parts.metrics,

@@ -17,9 +17,9 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.bridges.port import Bridge, Read, Stage, Transfer
+from keeper.bridges.port import Bridge, BridgeRead, Stage, Transfer
 from keeper.bridges.reader import read_all, read_heads
-from keeper.bridges.shipment_store import ShipmentBook
+from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import (
     NOTHING,
     Place,
@@ -99,7 +99,7 @@ class ShipmentFollower:
         bridges: Sequence[Bridge],
         account: bytes,
         limits: RoutingLimits,
-        book: ShipmentBook,
+        book: ShipmentStore,
         tokens: Mapping[Place, bytes],
         metrics: Metrics,
     ) -> None:
@@ -260,7 +260,7 @@ class ShipmentFollower:
         """Return stages and balances at some blocks, from one batch a chain."""
         places = sorted(tokens)
         own = balance_of(self._account)
-        reads = [Read(place[0], Call(tokens[place], own)) for place in places]
+        reads = [BridgeRead(place[0], Call(tokens[place], own)) for place in places]
         asked: list[tuple[Shipment, Bridge, Transfer, int]] = []
         for shipment in going:
             bridge, transfer = self._bridge(shipment), transfers[shipment.id]

@@ -22,7 +22,7 @@ MAX_NEAR = 2_000
 """Accounts near liquidation looked at in every block: a view of them is decided in 3 ms."""
 
 
-class Roster:
+class BorrowerSet:
     """The people of one venue.
 
     Invariants: `scanned` never falls; nobody is forgotten.

@@ -28,7 +28,7 @@ from keeper.contracts.port import Call
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import EXECUTE
 from keeper.transactions.profit import NATIVE, Coin, profit
-from keeper.transactions.request import Intent, Lane, Mode, TaskOutcome
+from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
 from keeper.venues.port import Venue, Whole, gas_of, together
 from policies import api
 from policies.api import Act
@@ -44,7 +44,7 @@ ESTIMATED = "the profit is the policy's estimate"
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class ActResult:
     """What became of one act; µUSD.
 
     Args:
@@ -73,12 +73,12 @@ class Done:
         return bool(self.outcomes) and all(outcome.succeeded for outcome in self.outcomes)
 
 
-class Unsold(Exception):
+class UnsoldCollateral(Exception):
     """What was seized is not sold: the act stays open, and the next look tries again."""
 
 
 @dataclass(frozen=True, slots=True)
-class Built:
+class BuiltAct:
     """A step's call as it was written down; without an address it is still to be built.
 
     Args:
@@ -94,7 +94,7 @@ class Built:
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class StartedAct:
     """An act under way: the act, its view, and the most that gas may cost a step, in wei."""
 
     act: Act
@@ -128,7 +128,7 @@ class ActStore:
         self._encode = api.encoder().encode
         self._decode = api.decoder(Act)
 
-    def begin(self, begun: Begun) -> None:
+    def begin(self, begun: StartedAct) -> None:
         """Write an act down."""
         body = msgpack.packb([self._encode(begun.act), begun.view, str(begun.fee_cap)])
         with self._store.durable() as rows:
@@ -137,23 +137,23 @@ class ActStore:
                 (self._venue, begun.act.task, body),
             )
 
-    def open(self) -> list[Begun]:
+    def open(self) -> list[StartedAct]:
         """Return the acts that were begun and not ended."""
         rows = self._store.read("SELECT body FROM desk_acts WHERE venue = ?", (self._venue,))
         found = []
         for (body,) in rows:
             act, view, cap = msgpack.unpackb(body)
-            found.append(Begun(self._decode(act), view, Wei(int(cap))))
+            found.append(StartedAct(self._decode(act), view, Wei(int(cap))))
         return found
 
-    def built(self, task: bytes, step: str) -> Built | None:
+    def built(self, task: bytes, step: str) -> BuiltAct | None:
         """Return a step's call, if one was written down."""
         rows = self._store.read(
             "SELECT body FROM desk_intents WHERE task = ? AND step = ?", (task, step)
         )
-        return Built(*msgpack.unpackb(rows[0][0])) if rows else None
+        return BuiltAct(*msgpack.unpackb(rows[0][0])) if rows else None
 
-    def build(self, task: bytes, step: str, built: Built) -> None:
+    def build(self, task: bytes, step: str, built: BuiltAct) -> None:
         """Write a step's call down before it is submitted."""
         body = msgpack.packb([built.to, built.data, built.deadline, built.tries])
         with self._store.durable() as rows:
@@ -172,8 +172,8 @@ def fee_cap_of(worth: int, coin_price: int) -> Wei:
 
 
 async def execute(
-    executor: Executor, venue: Venue, begun: Begun, keeper: bytes, acts: ActStore
-) -> Done:
+    executor: Executor, venue: Venue, begun: StartedAct, keeper: bytes, acts: ActStore
+) -> ActResult:
     """Do an act, and return what it earned; the first step that fails ends it.
 
     Raises:
@@ -202,7 +202,7 @@ class _Work:
 
     executor: Executor
     venue: Venue
-    begun: Begun
+    begun: StartedAct
     keeper: bytes
     acts: ActStore
 
@@ -210,7 +210,7 @@ class _Work:
     def _live(self) -> bool:
         return self.executor.mode is Mode.LIVE
 
-    async def at_once(self, plan: Plan, whole: Whole | None) -> Done:
+    async def at_once(self, plan: Plan, whole: Whole | None) -> ActResult:
         """Do all steps in one call: a new one, rehearsed meanwhile, or the one written down."""
         if self._live:
             self.acts.begin(self.begun)
@@ -262,7 +262,7 @@ class _Work:
             return 0, f"the rehearsed call fails: {ran.reason}"
         return self.begun.act.profit, f"{UNTRIED}: {ESTIMATED}" if whole.code else ""
 
-    async def in_steps(self, plan: Plan) -> Done:
+    async def in_steps(self, plan: Plan) -> ActResult:
         """Do one step after another."""
         if self._live and self.acts.built(plan.task, plan.steps[0].id) is None:
             self.acts.begin(self.begun)
@@ -276,7 +276,9 @@ class _Work:
                 except ValueError as fault:
                     if not receipts:
                         raise
-                    raise Unsold(f"{_name(plan)} holds what it seized: {fault}") from fault
+                    raise UnsoldCollateral(
+                        f"{_name(plan)} holds what it seized: {fault}"
+                    ) from fault
 
             outcomes.append(await self._submit(plan, step.id, call))
             if not outcomes[-1].succeeded:
@@ -299,14 +301,14 @@ class _Work:
             made = checked(lambda: call(tries))
             assert made is not None, "only a call that is written down needs no other"
             head = await self.venue.chain.head()
-            known = Built(made.to, made.data, head.timestamp + EXECUTE.life_s, tries)
+            known = BuiltAct(made.to, made.data, head.timestamp + EXECUTE.life_s, tries)
             if self._live:
                 self.acts.build(plan.task, name, known)
         again = tries.to_bytes(8, "big") if tries else b""
         intent = Intent(
             key=keccak(plan.task + name.encode() + again),
             chain=self.venue.chain.id,
-            lane=Lane.URGENT,
+            lane=SenderRole.URGENT,
             to=known.to,
             data=known.data,
             deadline=known.deadline,
@@ -325,8 +327,8 @@ class _Work:
         """
         known = self.acts.built(plan.task, step.id)
         tries = 1 if known is None else known.tries + 1
-        self.acts.build(plan.task, step.id, Built(b"", b"", 0, tries))
-        raise Unsold(
+        self.acts.build(plan.task, step.id, BuiltAct(b"", b"", 0, tries))
+        raise UnsoldCollateral(
             f"what {_name(plan)} seized is not sold after {tries} tries:"
             f" {outcome.detail or outcome.status.value}; the next one asks for less"
         )
@@ -346,14 +348,14 @@ class _Work:
         doubt: str = "",
         *,
         kept: bool,
-    ) -> Done:
+    ) -> ActResult:
         earned = profit(receipts, self.keeper, self.venue.coins)
         gained = earned.usd_e6 + self.venue.credited(receipts)
         task = self.begun.act.task
         done = tuple(outcomes), tuple(receipts)
         moved = [units for (_, token), units in earned.net if token != NATIVE]
         held = kept and min(moved, default=0) < 0 < max(moved, default=0)
-        return Done(task, *done, predicted, gained, earned.unpriced, held, doubt)
+        return ActResult(task, *done, predicted, gained, earned.unpriced, held, doubt)
 
 
 def _name(plan: Plan) -> str:

@@ -12,14 +12,14 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.policy_runtime.instance import Seat
-from keeper.policy_runtime.venue.oracle_auction import Ahead, bidder_of
-from keeper.policy_runtime.venue.runner import KIND, Desk, Tools
+from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.venue.oracle_auction import OracleAuctionBidder, bidder_of
+from keeper.policy_runtime.venue.runner import KIND, RunnerServices, VenueRunner
 from keeper.settings.config import Config
 from keeper.settings.keys import read_secret
 from keeper.transactions.bundles import BidStore
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import Lane, Mode
+from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signer import Signer
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.aave_v3.venue import AaveVenue
@@ -39,7 +39,7 @@ def auction_of(spec: VenueSpec) -> Auction | None:
     return spec.what.auction if isinstance(spec.what, AaveSpec) else None
 
 
-class Floor:
+class VenueManager:
     """The desks of one node; nothing runs and nothing is read before `run`."""
 
     def __init__(
@@ -76,7 +76,7 @@ class Floor:
                 self._policy = spec_of(name, config.settings_of(KIND))
             except LookupError as error:
                 raise ConfigError(str(error), where=where, remedy="`keeper policy list`") from error
-        self._tools = Tools(
+        self._tools = RunnerServices(
             config.home,
             store,
             executor.up_to(Mode(config.mode_of(KIND))),
@@ -90,7 +90,7 @@ class Floor:
             for spec in self._specs
             if (auction := auction_of(spec)) is not None
         }
-        self.desks: list[Desk] = []
+        self.desks: list[VenueRunner] = []
 
     def _signer(self, config: Config, spec: VenueSpec, auction: Auction) -> Signer | None:
         """Return who bids for a venue; its key is read in live mode only."""
@@ -102,7 +102,7 @@ class Floor:
                 remedy='key = "FILE", with the key of an account of its own (docs/venues.md)',
             )
         path = config.home / Path(auction.key).expanduser()
-        account = spec.chain, Lane.URGENT
+        account = spec.chain, SenderRole.URGENT
         return bidder_of(executor, account, lambda: read_secret(path, config.password))
 
     async def run(self) -> None:
@@ -116,7 +116,7 @@ class Floor:
         self.desks.append(desk)
         await desk.run()
 
-    async def _open(self, spec: VenueSpec) -> Desk:
+    async def _open(self, spec: VenueSpec) -> VenueRunner:
         """Return the desk of a venue, asking again until its contracts answer as they should."""
         assert self._policy is not None
         while True:
@@ -130,20 +130,20 @@ class Floor:
                 continue
             self._trouble.pop(spec.name, None)
             ahead = self._ahead(spec, venue)
-            return Desk(spec.name, venue, spec.first_block, self._policy, self._tools, ahead)
+            return VenueRunner(spec.name, venue, spec.first_block, self._policy, self._tools, ahead)
 
-    def _ahead(self, spec: VenueSpec, venue: Venue) -> Ahead | None:
+    def _ahead(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
         """Return what bids in the venue's price auctions, where the operator named one."""
         auction, tools = auction_of(spec), self._tools
         if auction is None or not isinstance(venue, AaveVenue) or tools.executor.mode is Mode.OFF:
             return None
         assert self._policy is not None
         place = f"{spec.name}/auction"  # what it foresees is no view of the chain: not recorded
-        seat = Seat(
+        seat = PolicyInstance(
             KIND, place, self._policy, tools.home, tools.store, lambda _: None, tools.metrics
         )
         bids = BidStore(tools.store, spec.name)
-        return Ahead(venue, auction, seat, self._signers[spec.name], bids)
+        return OracleAuctionBidder(venue, auction, seat, self._signers[spec.name], bids)
 
     def status(self) -> list[dict[str, Any]]:
         """Return what /status shows: every desk, and venues that could not be opened yet."""

@@ -20,10 +20,10 @@ from keeper.chain.port import Receipt
 from keeper.chain.sse import EventStream
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import PPM, ceil_div
-from keeper.policy_runtime.instance import Seat
+from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.venue.execution import (
     MICRO_PER_WEI,
-    Begun,
+    StartedAct,
     checked,
     coin_price_of,
     fee_cap_of,
@@ -34,11 +34,11 @@ from keeper.transactions.bundles import BLOCKS, BidStore, BundleBid, bundle, rel
 from keeper.transactions.executor import SCHEDULES, Executor
 from keeper.transactions.modes import Account, KeySource, equip
 from keeper.transactions.profit import profit
-from keeper.transactions.request import Lane
+from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Envelope, Signer
 from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.port import Whole
-from keeper.venues.price_auction import Auction, Update, update_of
+from keeper.venues.price_auction import Auction, PriceUpdate, update_of
 
 log = structlog.get_logger(__name__)
 
@@ -64,7 +64,7 @@ def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | 
     if signer is None:
         return None
     assert isinstance(signer, Signer), "who bids signs texts for the relay too"
-    if signer.address in {executor.address(account[0], lane) for lane in Lane}:
+    if signer.address in {executor.address(account[0], lane) for lane in SenderRole}:
         raise ConfigError(
             "the key that bids is one that this keeper sends from",
             remedy="give it an account of its own: a nonce has one owner",
@@ -72,7 +72,7 @@ def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | 
     return signer
 
 
-class Ahead:
+class OracleAuctionBidder:
     """Bids for one venue.
 
     Args:
@@ -84,13 +84,18 @@ class Ahead:
     """
 
     def __init__(
-        self, venue: AaveVenue, auction: Auction, seat: Seat, signer: Signer | None, bids: BidStore
+        self,
+        venue: AaveVenue,
+        auction: Auction,
+        seat: PolicyInstance,
+        signer: Signer | None,
+        bids: BidStore,
     ) -> None:
         self._venue, self._auction, self._seat = venue, auction, seat
         self._signer, self._bids = signer, bids
         self._stream = EventStream(auction.stream)
         self._relay = None if signer is None else relay_of(auction.relay, signer)
-        self._send, self._updates = trio.open_memory_channel[Update](WAITING)
+        self._send, self._updates = trio.open_memory_channel[PriceUpdate](WAITING)
         self._feeds = frozenset(auction.feeds.values())
         self.trouble: dict[str, str] = {}
         self.ended: Counter[str] = Counter()
@@ -143,7 +148,7 @@ class Ahead:
 
     # bidding
 
-    async def _answer(self, update: Update) -> None:
+    async def _answer(self, update: PriceUpdate) -> None:
         """Bid for the best liquidation that an update makes possible, if there is one."""
         prices = {
             asset: update.answers[feed]
@@ -163,7 +168,7 @@ class Ahead:
         tip = fee_cap_of(worth, coin_price_of(ahead))
         if tip <= 0:
             return
-        steps = Begun(act, view.view, tip).plan().steps
+        steps = StartedAct(act, view.view, tip).plan().steps
         whole = checked(lambda: ahead.whole(steps, tip))
         if whole is None:
             raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
@@ -175,14 +180,14 @@ class Ahead:
         await self._offer(self._signer, update, whole, tip, gas)
 
     async def _offer(
-        self, signer: Signer, update: Update, whole: Whole, tip: int, gas: int
+        self, signer: Signer, update: PriceUpdate, whole: Whole, tip: int, gas: int
     ) -> None:
         """Sign, write down and send one bid."""
         assert self._relay is not None, "who signs has a relay"
         chain = self._venue.chain
         head = await chain.head()
         market = fees.cautious(await chain.fees(), head.base_fee)
-        offer = fees.first(SCHEDULES[Lane.URGENT], market)
+        offer = fees.first(SCHEDULES[SenderRole.URGENT], market)
         nonce = await chain.nonce(signer.address, head.ref)
         needed, (has,) = gas * offer.max_fee + tip, await chain.balances([signer.address])
         if has < needed:

@@ -27,21 +27,21 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import Wei
 from keeper.contracts.port import Call
-from keeper.policy_runtime.instance import Seat
-from keeper.policy_runtime.venue.borrowers import Roster
+from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.venue.borrowers import BorrowerSet
 from keeper.policy_runtime.venue.execution import (
+    ActResult,
     ActStore,
-    Begun,
-    Done,
-    Unsold,
+    StartedAct,
+    UnsoldCollateral,
     coin_price_of,
     execute,
     fee_cap_of,
 )
 from keeper.policy_runtime.venue.limits import judged, most_profit
-from keeper.policy_runtime.venue.oracle_auction import Ahead
+from keeper.policy_runtime.venue.oracle_auction import OracleAuctionBidder
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import Intent, Lane, Mode, Status
+from keeper.transactions.request import Intent, Mode, SenderRole, Status
 from keeper.venues.port import Venue, outputs
 from policies.api import Act, MarketView
 from policies.records.format import Entry, Received, Sent
@@ -65,7 +65,7 @@ NOT_SENT = (Status.RECORDED.value, Status.REHEARSED.value)
 
 
 @dataclass(frozen=True, slots=True)
-class Tools:
+class RunnerServices:
     """What every desk of a node shares.
 
     Args:
@@ -87,7 +87,7 @@ class Tools:
     turns: Mapping[int, trio.Lock]
 
 
-class Desk:
+class VenueRunner:
     """One policy on one venue; `ahead` bids where the venue's prices are auctioned."""
 
     def __init__(
@@ -96,14 +96,16 @@ class Desk:
         venue: Venue,
         first_block: int,
         policy: PolicySpec,
-        tools: Tools,
-        ahead: Ahead | None = None,
+        tools: RunnerServices,
+        ahead: OracleAuctionBidder | None = None,
     ) -> None:
         self.ahead = ahead
         self.name, self.venue, self._tools = name, venue, tools
         venue.shadow = tools.executor.mode is not Mode.LIVE
-        self.seat = Seat(KIND, name, policy, tools.home, tools.store, tools.record, tools.metrics)
-        self.roster = Roster(tools.store, name, first_block)
+        self.seat = PolicyInstance(
+            KIND, name, policy, tools.home, tools.store, tools.record, tools.metrics
+        )
+        self.roster = BorrowerSet(tools.store, name, first_block)
         self.acts = ActStore(tools.store, name)
         self._trouble: dict[str, str] = {}
         self._met: set[str] = set()
@@ -204,7 +206,7 @@ class Desk:
                     self._refuse(act, fault)
                 elif self._is_news(act):
                     cap = fee_cap_of(most_profit(view, act), coin_price_of(self.venue))
-                    nursery.start_soon(self._act, Begun(act, view.view, cap))
+                    nursery.start_soon(self._act, StartedAct(act, view.view, cap))
 
     def _refuse(self, act: Act, fault: str) -> None:
         self.ended["refused"] += 1
@@ -218,7 +220,7 @@ class Desk:
         said, self._said[act.task] = self._said.get(act.task), int(act.size)
         return said is None
 
-    async def _act(self, begun: Begun) -> None:
+    async def _act(self, begun: StartedAct) -> None:
         try:
             done = await execute(
                 self._tools.executor, self.venue, begun, self._tools.keeper, self.acts
@@ -227,7 +229,7 @@ class Desk:
             self._said.pop(begun.act.task, None)  # it was not told: the next look tries again
             self._wait("act", str(fault))
             return
-        except Unsold as fault:
+        except UnsoldCollateral as fault:
             self._wait("sale", str(fault))
             return
         except ValueError as fault:  # a step that the venue cannot turn into a call
@@ -279,7 +281,7 @@ class Desk:
         intent = Intent(
             key=keccak(call.to + call.data + head.ref.hash),
             chain=call.chain,
-            lane=Lane.URGENT,
+            lane=SenderRole.URGENT,
             to=call.to,
             data=call.data,
             deadline=head.timestamp + ALLOWANCE_S,
@@ -291,7 +293,7 @@ class Desk:
 
     # telling
 
-    def _count(self, begun: Begun, done: Done) -> None:
+    def _count(self, begun: StartedAct, done: ActResult) -> None:
         status = done.outcomes[-1].status.value if done.outcomes else "refused"
         self.ended[status] += 1
         self._acts_total.labels(self.name, status).inc()

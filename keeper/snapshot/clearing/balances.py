@@ -21,7 +21,7 @@ PAR_E8 = 10**PRICE_DECIMALS
 
 
 @dataclass(frozen=True, slots=True)
-class Purse:
+class VaultBalance:
     """Tokens of one account in one vault that nothing has taken yet.
 
     Args:
@@ -46,24 +46,26 @@ class Purse:
     least: int = 0
 
 
-class Purses:
+class VaultBalances:
     """All purses of a view, as they are spent; an account's are read when somebody asks for them.
 
     Invariants: an amount never falls below zero; iteration order is a pure function of the content.
     """
 
-    def __init__(self, find: Callable[[bytes], Iterable[Purse]]) -> None:
+    def __init__(self, find: Callable[[bytes], Iterable[VaultBalance]]) -> None:
         self._left: dict[Holding, int] = {}
-        self._purses: dict[bytes, list[Purse]] = {}
+        self._purses: dict[bytes, list[VaultBalance]] = {}
         self._find = find
 
-    def _of(self, account: bytes) -> list[Purse]:
+    def _of(self, account: bytes) -> list[VaultBalance]:
         if account not in self._purses:
             found = self._purses[account] = list(self._find(account))
             self._left |= {(p.chain, p.vault, p.account, p.token): p.amount for p in found}
         return self._purses[account]
 
-    def of(self, account: bytes, home: ChainId, receiver: bytes | None = None) -> list[Purse]:
+    def of(
+        self, account: bytes, home: ChainId, receiver: bytes | None = None
+    ) -> list[VaultBalance]:
         """Return what an account can still pay with, best first.
 
         Args:
@@ -82,19 +84,19 @@ class Purses:
         )
         return found
 
-    def take(self, purse: Purse, amount: int) -> None:
+    def take(self, purse: VaultBalance, amount: int) -> None:
         """Take an amount out."""
         key = (purse.chain, purse.vault, purse.account, purse.token)
         self._left[key] -= amount
         assert self._left[key] >= 0, "a purse paid more than it holds"
 
 
-def available(context: Context, taken: Mapping[Holding, int]) -> Purses:
+def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
     """Return every account's purses; assets without a fresh price cannot pay."""
     clearing, assets = context.parameters.clearing, context.parameters.margin.asset_of
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}
 
-    def find(account: bytes) -> Iterator[Purse]:
+    def find(account: bytes) -> Iterator[VaultBalance]:
         for spec, records in context.seen_vaults():
             for token in spec.tokens:
                 place = (spec.id, spec.vault, account, token.address)
@@ -109,17 +111,17 @@ def available(context: Context, taken: Mapping[Holding, int]) -> Purses:
                         continue
                     rank = len(order) + asset.haircut_ppm
                     price, haircut = mark.price_e8, asset.haircut_ppm
-                yield Purse(*place, rank, left, divisor, price, haircut, least_payment(spec))
+                yield VaultBalance(*place, rank, left, divisor, price, haircut, least_payment(spec))
 
-    return Purses(find)
+    return VaultBalances(find)
 
 
-def paying_value(purse: Purse) -> int:
+def paying_value(purse: VaultBalance) -> int:
     """Return what a whole purse is worth to a winner, µUSD, rounded down."""
     return purse.amount * purse.price_e8 // purse.divisor
 
 
-def paying_amount(purse: Purse, value: int, *, to_owner: bool = False) -> tuple[int, int]:
+def paying_amount(purse: VaultBalance, value: int, *, to_owner: bool = False) -> tuple[int, int]:
     """Return (tokens, µUSD they clear) to pay at most `value` from a purse.
 
     Args:

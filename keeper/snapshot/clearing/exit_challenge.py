@@ -31,7 +31,7 @@ STAY_BLOCKS = 60
 
 
 @dataclass(frozen=True, slots=True)
-class StayRule(DecisionRule):
+class ExitChallengeRule(DecisionRule):
     """Interrupts exits of accounts that owe something; it keeps no state of its own."""
 
     name: str = "stay"

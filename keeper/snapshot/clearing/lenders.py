@@ -17,7 +17,7 @@ from functools import cached_property
 from keeper.common.legs import LegKind
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import Shares, Wish, wishes
+from keeper.contracts.records.house import PoolRequest, PoolShares, wishes
 from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import withdraw_requests
@@ -25,7 +25,7 @@ from keeper.margin.breaker import Action
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.bounds import LOOKED_AT
 from keeper.snapshot.breaker_levels import countable, stopped
-from keeper.snapshot.clearing.balances import Purses, paying_value
+from keeper.snapshot.clearing.balances import VaultBalances, paying_value
 from keeper.snapshot.clearing.credit import leaving
 from keeper.snapshot.clearing.outstanding import (
     Limits,
@@ -33,7 +33,7 @@ from keeper.snapshot.clearing.outstanding import (
     is_fresh,
     living_limits,
 )
-from keeper.snapshot.clearing.pool_value import Worth
+from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.decisions import Context
 
 SURE = 100
@@ -50,14 +50,14 @@ class Lenders:
     Invariant: nobody lends money that it owes, needs, or lends to another house.
     """
 
-    def __init__(self, context: Context, purses: Purses) -> None:
+    def __init__(self, context: Context, purses: VaultBalances) -> None:
         self.context, self.purses = context, purses
         self._lent = Counter[bytes]()
         """Account → what it lends in this view."""
 
     def answer(
-        self, spec: ChainSpec, records: Records, ledger: LossLedger, worth: Worth, needed: int
-    ) -> tuple[LossLedger, Worth]:
+        self, spec: ChainSpec, records: Records, ledger: LossLedger, worth: PoolValue, needed: int
+    ) -> tuple[LossLedger, PoolValue]:
         """Return the ledger with the wishes about one house in it, and what that is worth then.
 
         Args:
@@ -67,7 +67,7 @@ class Lenders:
             worth: of the house before.
             needed: what of it nobody may take out.
         """
-        before = ledger.houses.get(spec.id, Shares())
+        before = ledger.houses.get(spec.id, PoolShares())
         unsure = 0 <= worth.most < SURE * (worth.most - worth.least)
         shares = replace(before, doubted=(before.doubted or self._shown) if unsure else 0)
         ledger = _with(ledger, spec, shares)
@@ -91,7 +91,7 @@ class Lenders:
         ledger = self._book(spec, _with(ledger, spec, shares), booked)
         return ledger, worth.with_more(-sum(paid.values()))
 
-    def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[Wish]:
+    def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[PoolRequest]:
         """Return the wishes that every chain has passed, oldest first, no second in parts."""
         found = sorted(
             (wish for wish in wishes(spec, records) if answered <= wish.at < self._shown),
@@ -106,7 +106,7 @@ class Lenders:
         clocks = self.context.clocks
         return min(clocks.values()) if len(clocks) == len(self.context.network.chains) else 0
 
-    def _has(self, wish: Wish) -> bool:
+    def _has(self, wish: PoolRequest) -> bool:
         """Return whether an account has the money at hand, and nothing else needs it."""
         clearing, account = self.context.parameters.clearing, wish.account
         legs = self.context.legs.get(account, ())
@@ -161,8 +161,8 @@ class Lenders:
         return ledger.book(tuple(entries)) if entries else ledger
 
 
-def _with(ledger: LossLedger, spec: ChainSpec, shares: Shares) -> LossLedger:
+def _with(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:
     """Return the ledger with who lends to the house of a venue."""
-    if shares == ledger.houses.get(spec.id, Shares()):
+    if shares == ledger.houses.get(spec.id, PoolShares()):
         return ledger
     return replace(ledger, houses={**ledger.houses, spec.id: shares})

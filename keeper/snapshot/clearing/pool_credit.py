@@ -14,14 +14,14 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import CREDIT
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import Shares
+from keeper.contracts.records.house import PoolShares
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.perps import CreditLimit
 from keeper.contracts.records.positions import house_account
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import OF_ONE_ACCOUNT, room
-from keeper.snapshot.clearing.balances import Purses
+from keeper.snapshot.clearing.balances import VaultBalances
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.clearing.pool_value import books, worth
@@ -37,7 +37,7 @@ MAX_PER_VIEW = 16
 
 
 def lend(
-    context: Context, ledger: LossLedger, purses: Purses
+    context: Context, ledger: LossLedger, purses: VaultBalances
 ) -> tuple[list[Decision], LossLedger, dict[ChainId, int]]:
     """Answer lenders, and give houses their credits.
 
@@ -67,7 +67,7 @@ def lend(
             ledger, value = lenders.answer(spec, records, ledger, value, needed)
             worths[spec.id] = value.least + unsure
         if len(made) < most:
-            line = ledger.houses.get(spec.id, Shares()).line(value.least)
+            line = ledger.houses.get(spec.id, PoolShares()).line(value.least)
             made += _credit(context, spec, given, max(0, value.least - sum(line.values()) - doubt))
     return made, ledger, worths
 

@@ -16,7 +16,7 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.positions import house_account, system_accounts
 from keeper.margin.engine import FUNDING_UNIT, Engine
-from keeper.margin.incremental import Live
+from keeper.margin.incremental import IncrementalMargins
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -25,7 +25,7 @@ from keeper.snapshot.clearing.release import DOUBTED_TIMES
 
 
 @dataclass(frozen=True, slots=True)
-class Worth:
+class PoolValue:
     """What a house is worth, µUSD: if nobody pays what accounts do not have, and if somebody does.
 
     Who leaves gets its part of the first, who lends pays for its part of the second.
@@ -34,17 +34,17 @@ class Worth:
     least: int
     most: int
 
-    def without(self, amount: int) -> "Worth":
+    def without(self, amount: int) -> "PoolValue":
         """Return it where an amount may be there or not."""
-        return Worth(self.least - amount, self.most)
+        return PoolValue(self.least - amount, self.most)
 
-    def with_more(self, amount: int) -> "Worth":
+    def with_more(self, amount: int) -> "PoolValue":
         """Return it with an amount put in."""
-        return Worth(self.least + amount, self.most + amount)
+        return PoolValue(self.least + amount, self.most + amount)
 
 
 @dataclass(slots=True)
-class Book:
+class PoolHoldings:
     """What one house has, and what is open at its venue, µUSD.
 
     Args:
@@ -65,10 +65,12 @@ class Book:
 
 
 def books(
-    network: NetworkSpec, parameters: Parameters, live: Live, engine: Engine
-) -> Mapping[ChainId, Book]:
+    network: NetworkSpec, parameters: Parameters, live: IncrementalMargins, engine: Engine
+) -> Mapping[ChainId, PoolHoldings]:
     """Return venue's chain → the book of its house, of all accounts' legs."""
-    found = {spec.id: Book() for spec in network.chains if spec.contract("Perps") is not None}
+    found = {
+        spec.id: PoolHoldings() for spec in network.chains if spec.contract("Perps") is not None
+    }
     for chain, book in found.items():
         for leg in live.legs.get(house_account(network, chain), ()):
             _own(book, parameters, engine, leg)
@@ -90,7 +92,7 @@ def _is_result(leg: Leg) -> bool:
     return leg.kind is LegKind.PERP
 
 
-def _own(book: Book, parameters: Parameters, engine: Engine, leg: Leg) -> None:
+def _own(book: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
     """Add a leg of a house."""
     if _is_result(leg):
         book.own += leg.quote
@@ -104,7 +106,7 @@ def _own(book: Book, parameters: Parameters, engine: Engine, leg: Leg) -> None:
         book.held[leg.market] += value
 
 
-def _open(book: Book, engine: Engine, leg: Leg) -> None:
+def _open(book: PoolHoldings, engine: Engine, leg: Leg) -> None:
     """Add a trader's position; what is realised is the other side of the house's own legs."""
     if not leg.size:
         return
@@ -118,9 +120,9 @@ def _open(book: Book, engine: Engine, leg: Leg) -> None:
     book.priced[leg.market] += DOUBTED_TIMES * ceil_div(abs(leg.size) * rate.price, rate.divisor)
 
 
-def worth(book: Book, ledger: LossLedger, house: bytes) -> Worth:
+def worth(book: PoolHoldings, ledger: LossLedger, house: bytes) -> PoolValue:
     """Return what a house is worth at the marks of its book."""
     own = book.own - book.won
     for transfer in ledger.queued:  # cleared, and not there yet
         own += sum(max(0, amount) for (_, _, who), amount in transfer.entries if who == house)
-    return Worth(own - book.missing, own)
+    return PoolValue(own - book.missing, own)

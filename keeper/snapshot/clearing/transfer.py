@@ -42,7 +42,13 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import drawn, room
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.clearing import pool_credit
-from keeper.snapshot.clearing.balances import Purse, Purses, available, paying_amount, paying_value
+from keeper.snapshot.clearing.balances import (
+    VaultBalance,
+    VaultBalances,
+    available,
+    paying_amount,
+    paying_value,
+)
 from keeper.snapshot.clearing.outstanding import living_limits, taken_tokens
 from keeper.snapshot.clearing.recovery import recovered
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
@@ -55,7 +61,7 @@ MAX_PER_VIEW = 96
 class Movement:
     """Tokens of one purse to another account, and the µUSD that it clears for `debtor`."""
 
-    purse: Purse
+    purse: VaultBalance
     to: bytes
     amount: int
     value: int
@@ -104,7 +110,7 @@ class Clearing:
         context: Context,
         spec: ChainSpec,
         ledger: LossLedger,
-        purses: Purses,
+        purses: VaultBalances,
         room: int,
         worth: int | None,
     ) -> None:

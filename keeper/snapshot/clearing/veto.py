@@ -34,12 +34,12 @@ def made_here(rules: Mapping[str, bytes]) -> frozenset[bytes]:
     Args:
         rules: states of the decision rules in a book.
     """
-    state = rules.get(StopRule().name)
+    state = rules.get(VetoRule().name)
     return frozenset(_CODEC.decode(state)) if state else frozenset()
 
 
 @dataclass(frozen=True, slots=True)
-class StopRule(DecisionRule):
+class VetoRule(DecisionRule):
     """Stops big decisions that were sealed without agreement."""
 
     name: str = "stop"

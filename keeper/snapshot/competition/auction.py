@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.settings.parameters import CompetitionParameters
-from keeper.snapshot.decisions import Observed
+from keeper.snapshot.decisions import AttachedObservation
 
 MAX_BIDDERS = 32
 """Bidders of one round: those with most at stake, so that nobody floods it with small bonds."""
@@ -32,7 +32,7 @@ class Frozen:
 
 
 def freeze(
-    observed: Iterable[Observed], view: int, faults: int, eligible: Mapping[bytes, int]
+    observed: Iterable[AttachedObservation], view: int, faults: int, eligible: Mapping[bytes, int]
 ) -> Frozen:
     """Return what f + 1 observers report for a round, of the bidders with most at stake.
 
@@ -61,7 +61,7 @@ def freeze(
 
 
 def reported_reveals(
-    observed: Iterable[Observed], commitments: Iterable[bytes], faults: int
+    observed: Iterable[AttachedObservation], commitments: Iterable[bytes], faults: int
 ) -> frozenset[bytes]:
     """Return those commitments whose reveals f + 1 observers hold."""
     known = frozenset(commitments)

@@ -51,7 +51,7 @@ from keeper.snapshot.competition.state import (
     Round,
     decode,
 )
-from keeper.snapshot.competition.task import Task, bond_lock, make_task, open_targets
+from keeper.snapshot.competition.task import LiquidationTask, bond_lock, make_task, open_targets
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 COMMIT_VIEWS = 3
@@ -215,7 +215,7 @@ class CompetitionStep:
         value = min(held, award.task.size) * price.price_e8 // unit
         return value * self._most_ppm(award.task) // PPM
 
-    def _most_ppm(self, task: Task) -> int:
+    def _most_ppm(self, task: LiquidationTask) -> int:
         """Return the share of what is closed that its venue may pay."""
         if self.context.network.generation == SECONDS:
             return task.bonus_ppm  # the award names it
@@ -312,7 +312,9 @@ class CompetitionStep:
 
     # --- tasks and awards
 
-    def _tasks(self, engine: Engine, awards: Sequence[OpenAward], stake: Stakes) -> list[Task]:
+    def _tasks(
+        self, engine: Engine, awards: Sequence[OpenAward], stake: Stakes
+    ) -> list[LiquidationTask]:
         """Return the open tasks of this view, riskiest first.
 
         An old one keeps its id, and its reserve never rises: a bid that reached it stays valid.
@@ -354,11 +356,11 @@ class CompetitionStep:
         return found
 
     def _award(
-        self, tasks: list[Task], vectors: Sequence[BidVector], stake: Stakes
-    ) -> tuple[list[Task], list[OpenAward]]:
+        self, tasks: list[LiquidationTask], vectors: Sequence[BidVector], stake: Stakes
+    ) -> tuple[list[LiquidationTask], list[OpenAward]]:
         """Return tasks that stay open, and the awards of this view."""
         most = room(self.context, "Award", MAX_AWARDS_PER_VIEW)
-        left: list[Task] = []
+        left: list[LiquidationTask] = []
         won: list[OpenAward] = []
         for task in tasks:
             award = self._settle(task, vectors, stake) if len(won) < most else None
@@ -371,7 +373,9 @@ class CompetitionStep:
             self._count(task)
         return left, won
 
-    def _settle(self, task: Task, vectors: Sequence[BidVector], stake: Stakes) -> OpenAward | None:
+    def _settle(
+        self, task: LiquidationTask, vectors: Sequence[BidVector], stake: Stakes
+    ) -> OpenAward | None:
         subject = task.target.subject
         most = task.value * self._most_ppm(task) // PPM
         last = behind(self.missed, self.rules.jail_after, self.now_s)
@@ -413,7 +417,7 @@ class CompetitionStep:
         self.made.append(decision)
         return replace(award, leaf=decision.leaf)
 
-    def _count(self, task: Task) -> None:
+    def _count(self, task: LiquidationTask) -> None:
         """Add an awarded task to its market's window."""
         chain = task.target.chain
         key, now = (chain, task.target.market), self._window(chain)

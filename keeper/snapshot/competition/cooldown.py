@@ -8,11 +8,11 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
 from keeper.snapshot.competition.missed_turns import remembered
 from keeper.snapshot.competition.state import decode
-from keeper.snapshot.state import Book
+from keeper.snapshot.state import SnapshotState
 
 
 @dataclass(frozen=True, slots=True)
-class Rest:
+class Cooldown:
     """That a keeper comes behind the others: until when (unix seconds), and why."""
 
     until: int
@@ -25,7 +25,7 @@ class Rest:
         return f"it comes behind the others until {until:%Y-%m-%d %H:%M} UTC: it {self.why}"
 
 
-def rest_of(network: NetworkSpec, book: Book, keeper: bytes, now: int) -> Rest | None:
+def rest_of(network: NetworkSpec, book: SnapshotState, keeper: bytes, now: int) -> Cooldown | None:
     """Return what holds a keeper back, or None.
 
     Args:
@@ -44,4 +44,4 @@ def rest_of(network: NetworkSpec, book: Book, keeper: bytes, now: int) -> Rest |
     if now >= until:
         return None
     times = "once" if one.count == 1 else f"{one.count} times"
-    return Rest(until, f"missed its turn {times}; it wins only what nobody else bids for")
+    return Cooldown(until, f"missed its turn {times}; it wins only what nobody else bids for")

@@ -10,7 +10,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import ATTESTATION, AWARD, FIRST_AWARD, PENALTY
 from keeper.settings.network import SECONDS
 from keeper.snapshot.competition.state import Charge, OpenAward
-from keeper.snapshot.competition.task import Task
+from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Context, Decision
 
 HEALED = type_hash("Healed(bytes32 task)")
@@ -38,7 +38,7 @@ def award_decision(context: Context, award: OpenAward) -> Decision:
     )
 
 
-def healed_decision(context: Context, task: Task, until: int) -> Decision:
+def healed_decision(context: Context, task: LiquidationTask, until: int) -> Decision:
     """Return the attestation that ends a task without punishing anybody."""
     chain = task.target.chain
     contract = _contract(context, chain, "Awards")

@@ -18,7 +18,7 @@ from keeper.margin.engine import AccountMargin
 from keeper.margin.liquidation import size_position
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.competition.task import Target, Task, bond_lock
+from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
 from keeper.snapshot.decisions import AgreedPrice
 
 MAX_STANDING = 16
@@ -31,7 +31,7 @@ def standing_tasks(
     prices: Mapping[bytes, AgreedPrice],
     legs: Mapping[bytes, tuple[Leg, ...]],
     margins: Mapping[bytes, AccountMargin],
-) -> list[Task]:
+) -> list[LiquidationTask]:
     """Return the tasks that the positions nearest to liquidation would be, nearest first.
 
     Args:
@@ -47,7 +47,7 @@ def standing_tasks(
         for account, margin in margins.items()
         if margin.healthy and margin.requirement > 0 and margin.health_ppm < limit
     )
-    found: list[Task] = []
+    found: list[LiquidationTask] = []
     for _, account in near:
         if account not in apart:
             for leg in legs.get(account, ()):
@@ -64,7 +64,7 @@ def _task(
     account: bytes,
     leg: Leg,
     margin: AccountMargin,
-) -> Iterator[Task]:
+) -> Iterator[LiquidationTask]:
     """Yield what a leg would be as a task; nothing where it could be none."""
     price, market = prices.get(leg.market), parameters.margin.market_of.get(leg.market)
     spec = network.chain(leg.chain)
@@ -86,4 +86,4 @@ def _task(
     reserve = ceil_div(bonus * parameters.competition.reserve_ppm, PPM)
     if size:
         lock = bond_lock(value, reserve, parameters)
-        yield Task(target.subject, target, 0, size, value, bonus, reserve, lock)
+        yield LiquidationTask(target.subject, target, 0, size, value, bonus, reserve, lock)

@@ -13,7 +13,7 @@ from typing import Annotated
 from keeper.common.codec import Codec, Together, Wide
 from keeper.common.units import ChainId
 from keeper.snapshot.competition.missed_turns import Missed
-from keeper.snapshot.competition.task import Task
+from keeper.snapshot.competition.task import LiquidationTask
 
 MAX_CHARGES = 1024
 """Penalties that may wait for a place in a view: 31 keepers failing for half a minute."""
@@ -55,7 +55,7 @@ class OpenAward:
         voiding: block until which an attestation that ends it is on its way; 0: none.
     """
 
-    task: Task
+    task: LiquidationTask
     leaf: bytes
     ranks: tuple[bytes, ...]
     price: Wide
@@ -110,7 +110,7 @@ class AwardState:
     collecting: int = 0
     late: tuple[int, ...] = ()
     revealing: tuple[Round, ...] = ()
-    tasks: tuple[Task, ...] = ()
+    tasks: tuple[LiquidationTask, ...] = ()
     awards: tuple[OpenAward, ...] = ()
     recent: tuple[bytes, ...] = ()
     missed: tuple[Missed, ...] = ()

@@ -61,7 +61,7 @@ class Target:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class RequiredClose:
     """What of a position must be closed: size, µUSD, and the bonus that it was sized for."""
 
     target: Target
@@ -71,7 +71,7 @@ class Part:
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class LiquidationTask:
     """A position that must be reduced.
 
     Args:
@@ -123,7 +123,7 @@ def open_targets(
     windows: Mapping[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, int],
     most: int | None = None,
-) -> list[Part]:
+) -> list[RequiredClose]:
     """Return what of every position must be closed now, riskiest first.
 
     Where more accounts are ill than can be tasks, those come in that require most: nobody closes
@@ -157,7 +157,7 @@ def open_targets(
     largest = [account for _, account in sorted(sick)[:MAX_TASKS]]
     largest.sort(key=lambda account: (context.stakes[account].health_ppm, account))
     left = dict(windows)
-    found: list[Part] = []
+    found: list[RequiredClose] = []
     for account in largest:
         found += _account_targets(context, engine, account, markets, left, awarded, most)
         if len(found) >= MAX_TASKS:
@@ -198,7 +198,7 @@ def _account_targets(
     left: dict[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, int],
     most: int | None,
-) -> Iterator[Part]:
+) -> Iterator[RequiredClose]:
     """Yield what to close of one account until it would be healthy, taking from `left`."""
     legs = list(context.legs[account])
     places = [at for at, leg in enumerate(legs) if _is_open(leg, markets)]
@@ -219,7 +219,7 @@ def _account_targets(
                 return
             if place in left:
                 left[place] -= value
-            yield Part(target, size, value, bonus)
+            yield RequiredClose(target, size, value, bonus)
         places.remove(at)
         legs[at] = _closed(engine, leg, size)
 
@@ -285,7 +285,7 @@ def _size(
     return wanted.value, size, wanted.bonus_ppm
 
 
-def make_task(context: Context, view: int, part: Part) -> Task:
+def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTask:
     """Return the task of closing a part of a position, with its reserve and lock.
 
     Contracts of the first generation pay the venue's own bonus; of that the least is sure. The
@@ -296,7 +296,7 @@ def make_task(context: Context, view: int, part: Part) -> Task:
     named = context.network.generation == SECONDS
     bonus = value * part.bonus_ppm // PPM if named else least
     reserve = ceil_div(least * context.parameters.competition.reserve_ppm, PPM)
-    return Task(
+    return LiquidationTask(
         id=task_id(context.network.id, context.epoch, view, target.subject),
         target=target,
         view=view,

@@ -37,7 +37,7 @@ GRACE = "is in its grace period after a pause"
 
 
 @dataclass(frozen=True, slots=True)
-class Reserve:
+class AaveReserve:
     """One listed token, with its terms as collateral.
 
     Args:
@@ -80,7 +80,7 @@ class Category:
 
 
 @dataclass(frozen=True, slots=True)
-class Market:
+class AaveDeployment:
     """One Aave deployment on one chain.
 
     Args:
@@ -94,10 +94,10 @@ class Market:
     pool: bytes
     data: bytes
     oracle: bytes
-    reserves: tuple[Reserve, ...] = ()
+    reserves: tuple[AaveReserve, ...] = ()
     rules: Rules = NEWEST
 
-    def reserve(self, asset: bytes) -> Reserve:
+    def reserve(self, asset: bytes) -> AaveReserve:
         """Return a reserve by its symbol.
 
         Raises:
@@ -108,7 +108,7 @@ class Market:
                 return one
         raise KeyError(asset)
 
-    def within(self, places: int) -> "Market":
+    def within(self, places: int) -> "AaveDeployment":
         """Return the market with those reserves whose places are set as bits."""
         return replace(
             self,
@@ -119,7 +119,7 @@ class Market:
 # reserves
 
 
-def list_read(market: Market) -> Read:
+def list_read(market: AaveDeployment) -> Read:
     """Return the read of all listed tokens."""
     return Read(market.pool, calldata("getReservesList()"))
 
@@ -130,12 +130,12 @@ def listed(data: bytes) -> tuple[bytes, ...]:
     return tuple(address(one) for one in found)
 
 
-def stored_read(market: Market, token: bytes) -> Read:
+def stored_read(market: AaveDeployment, token: bytes) -> Read:
     """Return the read of what the pool stores about one token."""
     return Read(market.pool, calldata("getReserveData(address)", token))
 
 
-def reserve_of(asset: bytes, token: bytes, data: bytes) -> Reserve:
+def reserve_of(asset: bytes, token: bytes, data: bytes) -> AaveReserve:
     """Return the reserve that the answer to a `stored_read` describes.
 
     Raises:
@@ -144,11 +144,11 @@ def reserve_of(asset: bytes, token: bytes, data: bytes) -> Reserve:
     stored = answers(_STORED, data)
     if not stored[0]:
         raise ValueError(f"0x{token.hex()} is no reserve of this pool")
-    made = Reserve(asset, token, 0, 0, 0, place=stored[7], share=address(stored[8]))
+    made = AaveReserve(asset, token, 0, 0, 0, place=stored[7], share=address(stored[8]))
     return _configured(made, stored[0])
 
 
-def _configured(reserve: Reserve, bits: int) -> Reserve:
+def _configured(reserve: AaveReserve, bits: int) -> AaveReserve:
     def field(first: int, width: int = 16) -> int:
         return bits >> first & (1 << width) - 1
 
@@ -169,7 +169,7 @@ def _configured(reserve: Reserve, bits: int) -> Reserve:
 STATE_READS = 3
 
 
-def state_reads(market: Market) -> tuple[Read, ...]:
+def state_reads(market: AaveDeployment) -> tuple[Read, ...]:
     """Return three reads per reserve of its terms, its grace period and its cash."""
     found: list[Read] = []
     for reserve in market.reserves:
@@ -181,7 +181,7 @@ def state_reads(market: Market) -> tuple[Read, ...]:
     return tuple(found)
 
 
-def state_of(market: Market, outputs: Sequence[bytes], now_s: int) -> Market:
+def state_of(market: AaveDeployment, outputs: Sequence[bytes], now_s: int) -> AaveDeployment:
     """Return the market as the answers to `state_reads` describe it; what is unknown is shut."""
     found = []
     for place, one in enumerate(market.reserves):
@@ -198,7 +198,7 @@ def number(data: bytes) -> int:
     return int.from_bytes(data[:32], "big")
 
 
-def rules_reads(market: Market, token: bytes) -> tuple[Read, ...]:
+def rules_reads(market: AaveDeployment, token: bytes) -> tuple[Read, ...]:
     """Return reads that only pools from 3.1, 3.2 and 3.3 on answer."""
     return (
         Read(market.pool, calldata("getLiquidationGracePeriod(address)", token)),
@@ -212,19 +212,19 @@ def rules_of(outputs: Sequence[bytes]) -> Rules:
     return Rules(*(len(data) == 32 for data in outputs))
 
 
-def price_reads(market: Market) -> tuple[Read, ...]:
+def price_reads(market: AaveDeployment) -> tuple[Read, ...]:
     """Return one read per reserve of the oracle's price."""
     return tuple(price_read(market.oracle, reserve.token) for reserve in market.reserves)
 
 
-def prices_of(market: Market, outputs: Sequence[bytes]) -> dict[bytes, int]:
+def prices_of(market: AaveDeployment, outputs: Sequence[bytes]) -> dict[bytes, int]:
     """Return asset → 10**-8 USD from the answers to `price_reads`; 0 where there is none."""
     return {
         reserve.asset: number(data) for reserve, data in zip(market.reserves, outputs, strict=True)
     }
 
 
-def premium_read(market: Market) -> Read:
+def premium_read(market: AaveDeployment) -> Read:
     """Return the read of what a flash loan costs."""
     return Read(market.pool, calldata("FLASHLOAN_PREMIUM_TOTAL()"))
 
@@ -237,7 +237,7 @@ def premium_of(data: bytes) -> int:
 # accounts
 
 
-def account_data_read(market: Market, user: bytes) -> Read:
+def account_data_read(market: AaveDeployment, user: bytes) -> Read:
     """Return the read of the pool's own view of a user."""
     return Read(market.pool, calldata("getUserAccountData(address)", user))
 
@@ -267,7 +267,7 @@ def owed_of(data: bytes) -> int:
     return standing_of(data).owed
 
 
-def use_reads(market: Market, user: bytes) -> tuple[Read, Read]:
+def use_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
     """Return the reads of which reserves a user uses, and of his eMode."""
     return (
         Read(market.pool, calldata("getUserConfiguration(address)", user)),
@@ -302,7 +302,7 @@ def mode_of(data: bytes) -> int:
     return number(data) & 255
 
 
-def category_reads(market: Market, category: int) -> tuple[Read, Read]:
+def category_reads(market: AaveDeployment, category: int) -> tuple[Read, Read]:
     """Return the reads of one eMode."""
     if not market.rules.liquid:
         read = Read(market.pool, calldata("getEModeCategoryData(uint8)", category))
@@ -313,7 +313,7 @@ def category_reads(market: Market, category: int) -> tuple[Read, Read]:
     )
 
 
-def category_of(market: Market, category: int, outputs: Sequence[bytes]) -> Category:
+def category_of(market: AaveDeployment, category: int, outputs: Sequence[bytes]) -> Category:
     """Return an eMode from the answers to `category_reads`."""
     terms = outputs[0]
     if not market.rules.liquid:
@@ -327,12 +327,12 @@ def category_of(market: Market, category: int, outputs: Sequence[bytes]) -> Cate
     return Category(threshold * BPS, max(0, bonus * BPS - PPM), places)
 
 
-def idle_read(market: Market, category: int) -> Read:
+def idle_read(market: AaveDeployment, category: int) -> Read:
     """Return the read of an eMode's collateral that backs no new debt, as bits (from 3.6 on)."""
     return Read(market.pool, calldata("getEModeCategoryLtvzeroBitmap(uint8)", category))
 
 
-def backs(reserve: Reserve, category: Category | None, idle: int) -> bool:
+def backs(reserve: AaveReserve, category: Category | None, idle: int) -> bool:
     """Return whether a collateral backs new debt, for a user in an eMode or in none.
 
     While a user pledges one that does not, the pool lets go of no other (ValidationLogic.sol,
@@ -343,7 +343,7 @@ def backs(reserve: Reserve, category: Category | None, idle: int) -> bool:
     return reserve.backs
 
 
-def account_reads(market: Market, user: bytes) -> tuple[Read, ...]:
+def account_reads(market: AaveDeployment, user: bytes) -> tuple[Read, ...]:
     """Return one read per reserve of what a user holds and owes."""
     return tuple(
         Read(market.data, calldata("getUserReserveData(address,address)", reserve.token, user))
@@ -351,7 +351,7 @@ def account_reads(market: Market, user: bytes) -> tuple[Read, ...]:
     )
 
 
-def legs_of(market: Market, outputs: Sequence[bytes]) -> list[Leg]:
+def legs_of(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
     """Return a user's legs from the answers to `account_reads`."""
     legs = []
     for reserve, data in zip(market.reserves, outputs, strict=True):
@@ -368,7 +368,7 @@ def legs_of(market: Market, outputs: Sequence[bytes]) -> list[Leg]:
 
 
 def terms_of(
-    market: Market, legs: Iterable[Leg], category: Category | None
+    market: AaveDeployment, legs: Iterable[Leg], category: Category | None
 ) -> dict[bytes, tuple[int, int]]:
     """Return (threshold, bonus) in ppm of each collateral, for a user in an eMode or in none."""
     found = {}
@@ -393,7 +393,7 @@ def borrowers(logs: Iterable[Log]) -> tuple[bytes, ...]:
 # calls
 
 
-def liquidate(market: Market, step: Step, user: bytes, *, as_share: bool = False) -> Call:
+def liquidate(market: AaveDeployment, step: Step, user: bytes, *, as_share: bool = False) -> Call:
     """Return the call of a LIQUIDATE step.
 
     Raises:
@@ -409,7 +409,7 @@ def liquidate(market: Market, step: Step, user: bytes, *, as_share: bool = False
 
 
 def liquidation(
-    market: Market,
+    market: AaveDeployment,
     collateral: bytes,
     debt: bytes,
     user: bytes,
@@ -441,7 +441,7 @@ def approve(chain: ChainId, token: bytes, spender: bytes, amount: int) -> Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Closed:
+class AaveLiquidation:
     """What one liquidation did, in the tokens' own units; `as_share`: it gave the aToken."""
 
     collateral: bytes
@@ -452,13 +452,13 @@ class Closed:
     as_share: bool = False
 
 
-def closed(market: Market, logs: Iterable[Log]) -> Closed | None:
+def closed(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidation | None:
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.pool and log.topics[:1] == (LIQUIDATION_CALL,):
             repaid, seized, _, share = answers(("uint256", "uint256", "address", "bool"), log.data)
             collateral, debt, user = (topic[12:] for topic in log.topics[1:4])
-            return Closed(collateral, debt, user, repaid, seized, share)
+            return AaveLiquidation(collateral, debt, user, repaid, seized, share)
     return None
 
 

@@ -12,7 +12,7 @@ from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
 from keeper.venues import close_contract
 from keeper.venues.aave_v3.calls import number
-from keeper.venues.aave_v3.pool_state import Borrower, PoolBook
+from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import LEAST_LEFT
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.port import outputs
@@ -22,7 +22,7 @@ TRIES = 2
 """Shares are sold for 2 % below the price at least, however long the pool had no money for them."""
 
 
-class Later:
+class DeferredSales:
     """What one venue could not sell yet.
 
     Args:
@@ -41,7 +41,7 @@ class Later:
         """Those as of the last look."""
         self._cash: Mapping[bytes, int] = {}
 
-    def takes(self, book: PoolBook, who: Borrower) -> bool:
+    def takes(self, book: PoolState, who: Borrower) -> bool:
         """Return whether somebody's collateral can only be had as aTokens, and is wanted so."""
         if self.least_ppm is None or self._sales is None:
             return False
@@ -57,7 +57,7 @@ class Later:
         """Return whether a bonus is worth the wait."""
         return bonus_ppm * (PPM - fee_ppm) // PPM >= (self.least_ppm or 0)
 
-    async def prepare(self, book: PoolBook, at: BlockRef) -> None:
+    async def prepare(self, book: PoolState, at: BlockRef) -> None:
         """Learn what the sales that wait need: a way, and what the pool can pay out.
 
         Raises:
@@ -73,7 +73,7 @@ class Later:
         found = await outputs(self._chain, reads, at)
         self._cash = {one.asset: number(data) for one, data in zip(sold, found, strict=True)}
 
-    def allowances(self, book: PoolBook) -> list[tuple[bytes, bytes, int]]:
+    def allowances(self, book: PoolState) -> list[tuple[bytes, bytes, int]]:
         """Return the aTokens that `Close` has to be allowed to take."""
         helper = close_contract.helper_address()
         return [(book.market.reserve(one).share, helper, size) for one, size in self._ready.items()]
@@ -92,7 +92,7 @@ class Later:
             raise ValueError(f"no pool that buys {sold} for {bought} is known yet")
         return way
 
-    def redeem(self, book: PoolBook, pair: Pair, amount: int) -> Call:
+    def redeem(self, book: PoolState, pair: Pair, amount: int) -> Call:
         """Return the call that turns aTokens into what was repaid.
 
         Raises:

@@ -28,7 +28,7 @@ Prices = Mapping[int, int]
 """Place of a reserve ─▶ its price in any unit that stays the same."""
 
 
-class Falls:
+class HealthBounds:
     """What was seen of everybody at one pool, whose reserves have these places."""
 
     def __init__(self, places: Iterable[int]) -> None:

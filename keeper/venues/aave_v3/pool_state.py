@@ -14,7 +14,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.venues import close_contract
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.health_bounds import Falls
+from keeper.venues.aave_v3.health_bounds import HealthBounds
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.port import READS, WATCH_PPM, gas_of, outputs, together
 from keeper.venues.tokens import balance_read
@@ -49,7 +49,7 @@ class Borrower:
 
 
 @dataclass(frozen=True, slots=True)
-class PoolBook:
+class PoolState:
     """A pool at one block.
 
     Args:
@@ -67,7 +67,7 @@ class PoolBook:
         present: what those assets cost on the chain whose price here is only foretold.
     """
 
-    market: aave_v3.Market
+    market: aave_v3.AaveDeployment
     prices: Mapping[bytes, int]
     gas: api.Gas
     standings: Mapping[bytes, aave_v3.UserStanding]
@@ -123,9 +123,11 @@ class PoolReader:
     ) -> None:
         self._chain, self._keeper, self._coin = chain, keeper, coin
         self._sales, self._morpho = sales, morpho
-        self._falls = Falls(())
+        self._falls = HealthBounds(())
 
-    async def read(self, market: aave_v3.Market, users: Sequence[bytes], head: Header) -> PoolBook:
+    async def read(
+        self, market: aave_v3.AaveDeployment, users: Sequence[bytes], head: Header
+    ) -> PoolState:
         """Return the book at a block.
 
         Raises:
@@ -134,7 +136,7 @@ class PoolReader:
         """
         places = sorted(reserve.place for reserve in market.reserves)
         if self._falls.places != places:
-            self._falls = Falls(places)
+            self._falls = HealthBounds(places)
         prices = aave_v3.price_reads(market)
         turn = [user for user in users if not self._falls.near(user)]
         uses = [aave_v3.use_reads(market, user)[0] for user in turn]
@@ -165,17 +167,17 @@ class PoolReader:
             self._falls.note(more, {}, worth)
             standings |= more
         priced = api.Gas(gas[0].chain, gas[0].price_wei, dollars[self._coin])
-        book = PoolBook(market, dollars, priced, standings)
+        book = PoolState(market, dollars, priced, standings)
         near = {user: one for user, one in standings.items() if one.health_ppm < WATCH_PPM}
         if not near:
             return book
         return await self._whole(book, most_pressing(near), head)
 
-    async def ahead(self, book: PoolBook, prices: Mapping[bytes, int], at: BlockRef) -> PoolBook:
+    async def ahead(self, book: PoolState, prices: Mapping[bytes, int], at: BlockRef) -> PoolState:
         """Return a book as if some prices were others; near are only those who fall ill by them.
 
         What is spent counts at the dearer of its two prices, and what is earned at the cheaper
-        (`PoolBook.sure`): a false one makes no bid cost more than it brings.
+        (`PoolState.sure`): a false one makes no bid cost more than it brings.
 
         Raises:
             RemoteFault: the chain cannot be asked.
@@ -209,8 +211,8 @@ class PoolReader:
         return replace(book, near=ill, depth=await self._sales.depth(largest, assets, at))
 
     async def _whole(
-        self, book: PoolBook, near: Mapping[bytes, aave_v3.UserStanding], head: Header
-    ) -> PoolBook:
+        self, book: PoolState, near: Mapping[bytes, aave_v3.UserStanding], head: Header
+    ) -> PoolState:
         reserves = book.market.reserves
         state = aave_v3.state_reads(book.market)
         funds = [
@@ -259,7 +261,7 @@ class PoolReader:
 
     async def _people(
         self,
-        market: aave_v3.Market,
+        market: aave_v3.AaveDeployment,
         near: Mapping[bytes, aave_v3.UserStanding],
         used: Sequence[aave_v3.Used],
         modes: Sequence[int],
@@ -303,7 +305,7 @@ def _standings(users: Sequence[bytes], found: Sequence[bytes]) -> dict[bytes, aa
 
 
 def _largest(
-    book: PoolBook, standings: Iterable[aave_v3.UserStanding], used: Sequence[aave_v3.Used]
+    book: PoolState, standings: Iterable[aave_v3.UserStanding], used: Sequence[aave_v3.Used]
 ) -> dict[Pair, int]:
     """Return (collateral, debt) → the most that one of the ill may have to sell.
 

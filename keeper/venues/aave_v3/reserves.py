@@ -11,8 +11,8 @@ from keeper.venues.tokens import name_of, name_read
 
 
 async def read_reserves(
-    chain: Chain, market: aave_v3.Market, tokens: Sequence[tuple[bytes, bytes]] = ()
-) -> aave_v3.Market:
+    chain: Chain, market: aave_v3.AaveDeployment, tokens: Sequence[tuple[bytes, bytes]] = ()
+) -> aave_v3.AaveDeployment:
     """Return a market with all its reserves, sorted by asset, and its version's rules.
 
     Args:

@@ -42,7 +42,7 @@ class AaveSpec:
         shares_ppm: least bonus for which aTokens are taken; None takes none.
     """
 
-    market: aave_v3.Market
+    market: aave_v3.AaveDeployment
     tokens: tuple[tuple[bytes, bytes], ...]
     coin: bytes
     dex: uniswap_v3.Dex | None = None
@@ -60,7 +60,7 @@ def parse(chain: ChainId, row: Row) -> AaveSpec:
         KeyError: sales are wanted, and the router or the quoter is missing.
     """
     pool, data, oracle = (address_of(row[key]) for key in ("pool", "data", "oracle"))
-    market = aave_v3.Market(chain, pool, data, oracle)
+    market = aave_v3.AaveDeployment(chain, pool, data, oracle)
     tokens = {symbol(name): address_of(text) for name, text in row.get("tokens", {}).items()}
     wanted = row.get("sales", ())
     if wanted != ALL and not isinstance(wanted, list | tuple):

@@ -19,8 +19,8 @@ from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.deferred_sales import Later
-from keeper.venues.aave_v3.pool_state import Borrower, PoolBook, PoolReader
+from keeper.venues.aave_v3.deferred_sales import DeferredSales
+from keeper.venues.aave_v3.pool_state import Borrower, PoolReader, PoolState
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.rules import LEAST_LEFT, most_value
 from keeper.venues.collateral_sales import Sales
@@ -62,7 +62,7 @@ class AaveVenue:
     def __init__(
         self,
         chain: Chain,
-        market: aave_v3.Market,
+        market: aave_v3.AaveDeployment,
         sales: Sales | None,
         keeper: bytes,
         coin: bytes,
@@ -71,10 +71,10 @@ class AaveVenue:
     ) -> None:
         self.chain, self._market, self._sales = chain, market, sales
         self._keeper, self._coin, self._morpho = keeper, coin, morpho
-        self._later = Later(chain, sales, shares_ppm)
+        self._later = DeferredSales(chain, sales, shares_ppm)
         self._reader = PoolReader(chain, keeper, coin, sales, morpho)
         self._tasks = OpenTasks(market.pool)
-        self._book: PoolBook | None = None
+        self._book: PoolState | None = None
         self._head: Header | None = None
         self.shadow, self.lacks = False, ""
         self.refused = ""
@@ -95,7 +95,7 @@ class AaveVenue:
         return frozenset(aave_v3.borrowers(logs))
 
     @property
-    def _known(self) -> PoolBook:
+    def _known(self) -> PoolState:
         """What the last view read.
 
         Raises:
@@ -174,7 +174,7 @@ class AaveVenue:
         ahead._book = book = await self._reader.ahead(known, prices, head.ref)
         return (ahead, ahead._shown(book, head)) if book.near else None
 
-    def _shown(self, book: PoolBook, head: Header) -> MarketView:
+    def _shown(self, book: PoolState, head: Header) -> MarketView:
         """Return a book as a policy sees it, with a task for everybody ill."""
         tasks, refused = [], []
         for who in book.near.values():
@@ -211,23 +211,23 @@ class AaveVenue:
         names = [(reserve.asset, reserve.token) for reserve in self._market.reserves]
         self._market = await read_reserves(self.chain, self._market, names)
 
-    def _is_whole(self, book: PoolBook) -> bool:
+    def _is_whole(self, book: PoolState) -> bool:
         """Return whether acts are one call here: a shadow has it where anything is lent."""
         if self._sales is None or not (book.helper or self.shadow):
             return False
         lends = any(one.lends for one in book.market.reserves)
         return book.helper or lends or any(book.free.values())
 
-    def _borrows(self, book: PoolBook, who: Borrower) -> bool:
+    def _borrows(self, book: PoolState, who: Borrower) -> bool:
         """Return whether what is repaid for somebody is lent, and own funds are not touched."""
         return self._is_whole(book) and not self._later.takes(book, who)
 
-    def _takes_share(self, book: PoolBook, who: Borrower) -> bool:
+    def _takes_share(self, book: PoolState, who: Borrower) -> bool:
         """Return whether somebody is liquidated for aTokens: no call sells them at once."""
         return self._is_whole(book) and self._later.takes(book, who)
 
     def _loan(
-        self, book: PoolBook, who: Borrower, one: aave_v3.Reserve, amount: int
+        self, book: PoolState, who: Borrower, one: aave_v3.AaveReserve, amount: int
     ) -> tuple[int, int]:
         """Return what can be lent within a transaction and what that costs, in ppm.
 
@@ -239,7 +239,7 @@ class AaveVenue:
             return book.free[one.asset], 0
         return (one.cash, book.premium_ppm) if one.lends else (0, 0)
 
-    def _debt_of(self, book: PoolBook, who: Borrower) -> bytes:
+    def _debt_of(self, book: PoolState, who: Borrower) -> bytes:
         """Return the debt of which most can be repaid now, or nothing."""
         best, chosen = 0, b""
         for leg in who.legs:
@@ -251,14 +251,16 @@ class AaveVenue:
                     best, chosen = book.worth(leg.market, can), leg.market
         return chosen
 
-    def _why_not(self, book: PoolBook, who: Borrower) -> str:
+    def _why_not(self, book: PoolState, who: Borrower) -> str:
         """Return why none of somebody's debts can be repaid."""
         debts = [book.market.reserve(leg.market) for leg in who.legs if leg.kind is LegKind.DEBT]
         missing = "cannot be lent" if self._borrows(book, who) else "is not among own funds"
         reasons = [f"{symbol_text(debt.asset)} {debt.shut or missing}" for debt in debts]
         return ", ".join(reasons) or "owes a reserve that is not known yet"
 
-    def _task(self, book: PoolBook, who: Borrower, debt: aave_v3.Reserve, at: BlockRef) -> Task:
+    def _task(
+        self, book: PoolState, who: Borrower, debt: aave_v3.AaveReserve, at: BlockRef
+    ) -> Task:
         market, owed = book.market, who.size(LegKind.DEBT, debt.asset)
         lent, premium = self._loan(book, who, debt, owed)
         most = lent * PPM // (PPM + MARGIN_PPM) if self._borrows(book, who) else 2**100
@@ -285,7 +287,7 @@ class AaveVenue:
         )
 
     def _term(
-        self, book: PoolBook, who: Borrower, debt: aave_v3.Reserve, asset: bytes, owed: int
+        self, book: PoolState, who: Borrower, debt: aave_v3.AaveReserve, asset: bytes, owed: int
     ) -> Term:
         """Return what a borrower's collateral brings, and how much of the debt it may cover."""
         one, (threshold, bonus) = book.market.reserve(asset), who.terms[asset]
@@ -326,9 +328,9 @@ class AaveVenue:
         paid, size = book.market.reserve(debt), counted(first, "size")
         cover = self._asked(user, debt, collateral, size)
         _, premium = self._loan(book, who, paid, cover)
-        lender = close_contract.Lender.POOL, book.market.pool
+        lender = close_contract.FlashLoanSource.POOL, book.market.pool
         if not premium and book.free.get(debt, 0) >= cover:
-            lender = close_contract.Lender.MORPHO, self._morpho
+            lender = close_contract.FlashLoanSource.MORPHO, self._morpho
         gas = (GAS[True] * book.gas.price_wei + tip) * book.gas.coin_price // 10**20
         least = gas * 10 ** (paid.decimals + 2) // book.sure(debt)
         if sales:
@@ -395,7 +397,7 @@ class AaveVenue:
         return 0
 
 
-def _least_left(book: PoolBook, one: aave_v3.Reserve) -> int:
+def _least_left(book: PoolState, one: aave_v3.AaveReserve) -> int:
     """Return how much of a reserve a liquidation has to leave, if it leaves any."""
     price = book.prices[one.asset]
     return LEAST_LEFT * 10**one.decimals // price if book.market.rules.dust and price else 0

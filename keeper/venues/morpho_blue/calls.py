@@ -27,7 +27,7 @@ _STATE = ("uint128",) * 6
 
 
 @dataclass(frozen=True, slots=True)
-class Market:
+class MorphoMarketParams:
     """One market: tokens, price oracle, rate model, and the loan's largest share of collateral."""
 
     id: bytes
@@ -67,13 +67,13 @@ class Pool:
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class MorphoPosition:
     """What one user owes, in shares, and pledged in one market."""
 
     shares: int
     collateral: int
 
-    def health_ppm(self, market: Market, pool: Pool) -> int:
+    def health_ppm(self, market: MorphoMarketParams, pool: Pool) -> int:
         """Return the health factor; 2**62 without debt."""
         if not self.shares:
             return 2**62
@@ -95,14 +95,14 @@ def params_read(morpho: bytes, market: bytes) -> Read:
     return Read(morpho, calldata("idToMarketParams(bytes32)", market))
 
 
-def market_of(market: bytes, data: bytes) -> Market:
+def market_of(market: bytes, data: bytes) -> MorphoMarketParams:
     """Return the market of an id."""
     *parts, lltv = answers(_PARAMS, data)
     loan, collateral, oracle, rates = (address(part) for part in parts)
-    return Market(market, loan, collateral, oracle, rates, int(lltv))
+    return MorphoMarketParams(market, loan, collateral, oracle, rates, int(lltv))
 
 
-def state_reads(morpho: bytes, market: Market) -> tuple[Read, Read]:
+def state_reads(morpho: bytes, market: MorphoMarketParams) -> tuple[Read, Read]:
     """Return the reads of a market's sums and of its collateral's price."""
     return (
         Read(morpho, calldata("market(bytes32)", market.id)),
@@ -110,7 +110,7 @@ def state_reads(morpho: bytes, market: Market) -> tuple[Read, Read]:
     )
 
 
-def rate_read(market: Market, state: bytes) -> Read:
+def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
     """Return the read of the interest a second, given the answer about the market's sums."""
     return Read(
         market.rates,
@@ -138,7 +138,7 @@ def position_read(morpho: bytes, market: bytes, user: bytes) -> Read:
     return Read(morpho, calldata("position(bytes32,address)", market, user))
 
 
-def position_of(data: bytes) -> Position:
+def position_of(data: bytes) -> MorphoPosition:
     """Return a position from the answer to its read."""
     _, shares, collateral = answers(("uint256", "uint128", "uint128"), data)
-    return Position(shares, collateral)
+    return MorphoPosition(shares, collateral)

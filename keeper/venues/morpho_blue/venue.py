@@ -48,9 +48,9 @@ GAS = 230_000
 class _Borrower:
     """One position, with its market and the market's state."""
 
-    market: calls.Market
+    market: calls.MorphoMarketParams
     pool: calls.Pool
-    position: calls.Position
+    position: calls.MorphoPosition
     user: bytes
     account: bytes
     loan: bytes
@@ -83,7 +83,7 @@ class MorphoVenue:
     ) -> None:
         self.chain, self._blue, self._oracle, self._coin = chain, blue, oracle, coin
         self._sales, self._keeper, self._names = sales, keeper, Names(chain)
-        self._markets: dict[bytes, calls.Market] = {}
+        self._markets: dict[bytes, calls.MorphoMarketParams] = {}
         self._dollars: dict[bytes, int] = {}
         self._near: dict[bytes, _Borrower] = {}
         self._tasks = OpenTasks(blue)
@@ -200,7 +200,7 @@ class MorphoVenue:
             if data and user[:32] in pools
         ]
 
-    def _borrower(self, user: bytes, pool: calls.Pool, position: calls.Position) -> _Borrower:
+    def _borrower(self, user: bytes, pool: calls.Pool, position: calls.MorphoPosition) -> _Borrower:
         market = self._markets[user[:32]]
         pledged = f"{self._names.text(market.collateral)}@{market.id[:4].hex()}"
         loan, account = symbol(self._names.text(market.loan)), keccak(user)

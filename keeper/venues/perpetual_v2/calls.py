@@ -43,7 +43,7 @@ ACCOUNT_READS = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Market:
+class PerpMarket:
     """One market of one deployment.
 
     Args:
@@ -72,7 +72,7 @@ class Terms:
 
 
 @dataclass(frozen=True, slots=True)
-class Trader:
+class PerpTrader:
     """One trader's numbers; money in µUSD, sizes in 10**-18."""
 
     value: int
@@ -86,7 +86,7 @@ class Trader:
         return self.value < self.requirement
 
 
-def terms_reads(market: Market) -> tuple[Read, ...]:
+def terms_reads(market: PerpMarket) -> tuple[Read, ...]:
     """Return the reads of a deployment's ratios."""
     return tuple(
         Read(market.config, calldata(name))
@@ -100,7 +100,7 @@ def terms_of(outputs: Sequence[bytes]) -> Terms:
     return Terms(margin, penalty // 2)
 
 
-def account_reads(market: Market, trader: bytes) -> tuple[Read, ...]:
+def account_reads(market: PerpMarket, trader: bytes) -> tuple[Read, ...]:
     """Return the reads of one trader."""
     both = (trader, market.base)
     return (
@@ -111,7 +111,7 @@ def account_reads(market: Market, trader: bytes) -> tuple[Read, ...]:
     )
 
 
-def traders(market: Market, logs: Iterable[Log]) -> frozenset[bytes]:
+def traders(market: PerpMarket, logs: Iterable[Log]) -> frozenset[bytes]:
     """Return who ever changed a position in this market, from PositionChanged events."""
     return frozenset(
         log.topics[1][12:]
@@ -143,13 +143,13 @@ def feed_of(data: bytes, now_s: int) -> int:
     return int(answer)
 
 
-def trader_of(outputs: Sequence[bytes]) -> Trader:
+def trader_of(outputs: Sequence[bytes]) -> PerpTrader:
     """Return a trader from the answers to `account_reads`; value floored, requirement as is."""
     value, need, size, notional = (int(answers(("int256",), data)[0]) for data in outputs)
-    return Trader(value // MICRO, -(-need // MICRO), size, notional // MICRO)
+    return PerpTrader(value // MICRO, -(-need // MICRO), size, notional // MICRO)
 
 
-def liquidatable_read(market: Market, trader: bytes, value: int) -> Read:
+def liquidatable_read(market: PerpMarket, trader: bytes, value: int) -> Read:
     """Return the read of how much one call may close at an account value (10**-18)."""
     return Read(
         market.balance,
@@ -171,7 +171,7 @@ def size_of(data: bytes) -> int:
     return int(answers(("int256",), data)[0])
 
 
-def mark_read(market: Market) -> Read:
+def mark_read(market: PerpMarket) -> Read:
     """Return the read of the mark price, at which a liquidated position changes hands."""
     return Read(market.balance, calldata("getMarkPrice(address)", market.base))
 
@@ -181,7 +181,7 @@ def mark_of(data: bytes) -> int:
     return int(answers(("uint256",), data)[0]) // 10**10
 
 
-def legs_of(market: Market, trader: Trader) -> list[Leg]:
+def legs_of(market: PerpMarket, trader: PerpTrader) -> list[Leg]:
     """Return the trader's leg in this market, if any."""
     if not trader.size:
         return []
@@ -197,7 +197,7 @@ def legs_of(market: Market, trader: Trader) -> list[Leg]:
     ]
 
 
-def liquidate(market: Market, step: Step, trader: bytes, held: int) -> Call:
+def liquidate(market: PerpMarket, step: Step, trader: bytes, held: int) -> Call:
     """Return the call of a LIQUIDATE step on a trader who holds `held` (signed).
 
     Raises:
@@ -211,7 +211,7 @@ def liquidate(market: Market, step: Step, trader: bytes, held: int) -> Call:
     return liquidation(market, trader, size if held > 0 else -size)
 
 
-def liquidation(market: Market, trader: bytes, size: int) -> Call:
+def liquidation(market: PerpMarket, trader: bytes, size: int) -> Call:
     """Return the call that takes over `size` (signed as the position is) of a trader."""
     return Call(
         market.chain,
@@ -221,7 +221,7 @@ def liquidation(market: Market, trader: bytes, size: int) -> Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Closed:
+class PerpLiquidation:
     """What one liquidation did: notional and the whole penalty in µUSD, size in 10**-18."""
 
     trader: bytes
@@ -235,11 +235,11 @@ class Closed:
         return self.penalty // 2
 
 
-def closed(market: Market, logs: Iterable[Log]) -> Closed | None:
+def closed(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation | None:
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.clearing and log.topics[:1] == (POSITION_LIQUIDATED,):
             words = [int.from_bytes(log.data[at : at + 32], "big") for at in range(0, 96, 32)]
             notional, size, penalty = words[0] // MICRO, words[1], words[2] // MICRO
-            return Closed(log.topics[1][12:], notional, size, penalty)
+            return PerpLiquidation(log.topics[1][12:], notional, size, penalty)
     return None

@@ -18,7 +18,7 @@ DECIMALS = 8
 class PerpSpec:
     """A market as configured; the feed is of the chain's coin."""
 
-    market: perp_v2.Market
+    market: perp_v2.PerpMarket
     coin_feed: bytes
 
 
@@ -30,7 +30,7 @@ def parse(chain: ChainId, row: Row) -> PerpSpec:
     """
     keys = ("clearing", "balance", "config", "base")
     clearing, balance, config, base = (address_of(row[key]) for key in keys)
-    market = perp_v2.Market(chain, clearing, balance, config, base, symbol(row["market"]))
+    market = perp_v2.PerpMarket(chain, clearing, balance, config, base, symbol(row["market"]))
     return PerpSpec(market, address_of(row["coin_feed"]))
 
 

@@ -45,7 +45,7 @@ class PerpVenue:
     """
 
     def __init__(
-        self, chain: Chain, market: perp_v2.Market, keeper: bytes, coin_feed: bytes
+        self, chain: Chain, market: perp_v2.PerpMarket, keeper: bytes, coin_feed: bytes
     ) -> None:
         self.chain, self._market, self._coin_feed = chain, market, coin_feed
         self._keeper = keeper
@@ -99,7 +99,7 @@ class PerpVenue:
         self._held.clear()
         self.refused = ""
         width = perp_v2.ACCOUNT_READS
-        near: list[tuple[bool, int, bytes, perp_v2.Trader, int]] = []
+        near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
         for place, user in enumerate(users):
             trader = perp_v2.trader_of(found[count + width * place : count + width * (place + 1)])
             health = trader.value * PPM // max(1, trader.requirement)
@@ -129,14 +129,14 @@ class PerpVenue:
             heads=((market.chain, at.number),),
         )
 
-    def _row(self, user: bytes, trader: perp_v2.Trader, health: int) -> Account:
+    def _row(self, user: bytes, trader: perp_v2.PerpTrader, health: int) -> Account:
         (leg,) = perp_v2.legs_of(self._market, trader)
         self._held[user] = trader.size
         need = trader.requirement
         return Account(account_of(user), trader.value, need, need, need, health, leg.pack())
 
     async def _task(
-        self, user: bytes, trader: perp_v2.Trader, terms: perp_v2.Terms, at: BlockRef
+        self, user: bytes, trader: perp_v2.PerpTrader, terms: perp_v2.Terms, at: BlockRef
     ) -> Task | None:
         market = self._market
         read = perp_v2.liquidatable_read(market, user, trader.value * perp_v2.MICRO)

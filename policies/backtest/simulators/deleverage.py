@@ -12,8 +12,8 @@ from itertools import islice
 
 from keeper.common.units import PPM, ceil_div, symbol_text
 from policies.api import PERP, Act, Decision, MarketView, Task, legs_of
-from policies.backtest.score import Close, MarketScore, Score
-from policies.backtest.simulators.market import World
+from policies.backtest.score import AwardResult, MarketScore, Score
+from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import USDC, name_of
 
 COST_PPM = 1_000
@@ -34,11 +34,11 @@ def own_accounts(start: MarketView) -> list[bytes]:
     return list(islice(perps, MAX_OWN))
 
 
-class Care:
+class DeleverageSimulator:
     """Accounts of this keeper's own, among liquidators."""
 
     def __init__(self, name: str, start: MarketView, delay: int) -> None:
-        self.world = World(start)
+        self.world = MarketSimulator(start)
         self._delay = delay
         mine = set(own_accounts(start))
         self._own = {holder.id: holder for holder in self.world.holders if holder.id in mine}
@@ -98,7 +98,7 @@ class Care:
         self._place.volume += volume
         self._place.net -= cost
         score.closes.append(
-            Close(
+            AwardResult(
                 self.world.now_ms, result, "perp", symbol_text(market), name_of(account),
                 act.task.hex() if act else "", score.policy if act else "liquidator",
                 volume, 0, cost, 0, -cost, 0, "" if act is None else act.why,

@@ -31,7 +31,7 @@ from policies.api import (
     Wide,
     pack_legs,
 )
-from policies.backtest.score import Close, MarketScore, Score
+from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
 from policies.hedging import DAY_MS, HOUR_MS
 from policies.lib import sizing
@@ -78,7 +78,7 @@ class _Place:
         return BUSY if self.busy_ms <= now_ms < self.busy_ms + BUSY_MS else 1
 
 
-class Scales:
+class HedgingSimulator:
     """Own coins, and three venues to hedge them at.
 
     Invariant: positions change only by orders that a policy asked for, within the credit.
@@ -239,7 +239,7 @@ class Scales:
         market.executed += 1
         market.volume += worth
         score.closes.append(
-            Close(
+            AwardResult(
                 self._now, "executed", "perp", symbol_text(coin), "own", act.task.hex(),
                 score.policy, worth, 0, fee, gas, -fee - gas, 0, act.why,
             )

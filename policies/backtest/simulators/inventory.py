@@ -16,7 +16,7 @@ import msgspec
 
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, BridgeQuote, Decision, Holding, Kind, MarketView, Order, Wide
-from policies.backtest.score import Close, MarketScore, Score
+from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
 
 OTHER = 10
@@ -43,7 +43,7 @@ class _Offered:
     taken_ms: int
 
 
-class Errands:
+class InventorySimulator:
     """Own funds on two chains.
 
     Invariant: funds change only by what is spent, sold, moved, delivered and paid.
@@ -198,7 +198,7 @@ class Errands:
         self._place.executed += 1
         self._place.volume += volume
         score.closes.append(
-            Close(
+            AwardResult(
                 self._now, "executed", self._kind.value, "USDC", "", act.task.hex(), score.policy,
                 volume, 0, fee, 0, profit, act.profit, act.why,
             )

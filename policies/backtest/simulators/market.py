@@ -74,7 +74,7 @@ class Settled:
     healed: bool
 
 
-class World:
+class MarketSimulator:
     """The market of one backtest run.
 
     Invariants: legs change only in `settle` and when the insurance fund takes an account over; a

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker, message, prefixed
 
@@ -24,10 +24,10 @@ async def keep_sending(attacker: Attacker, protocol: str, junk: bytes) -> None:
     ("protocol", "junk"),
     [
         (MESHSUB, prefixed(NOISE)),
-        (Road.CONSENSUS, b"\0\0\0\x05\x63junk"),
-        (Road.CONSENSUS, message(b"\x01" + NOISE)),
-        (Road.CONSENSUS, message(NOISE)),
-        (Road.PEERS, len(NOISE).to_bytes(4, "big") + NOISE),
+        (StreamProtocol.CONSENSUS, b"\0\0\0\x05\x63junk"),
+        (StreamProtocol.CONSENSUS, message(b"\x01" + NOISE)),
+        (StreamProtocol.CONSENSUS, message(NOISE)),
+        (StreamProtocol.PEERS, len(NOISE).to_bytes(4, "big") + NOISE),
     ],
     ids=["gossip", "frame kind", "not msgpack", "unknown channel", "addresses"],
 )

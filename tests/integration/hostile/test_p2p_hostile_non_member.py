@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Road, Role, Topic
+from p2p.port import Role, StreamProtocol, Topic
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, message
 
@@ -21,7 +21,7 @@ async def publish(attacker: Attacker) -> None:
 
 
 async def vote(attacker: Attacker) -> None:
-    stream = await attacker.stream(Road.CONSENSUS)
+    stream = await attacker.stream(StreamProtocol.CONSENSUS)
     await stream.write(message(b"\x01vote"))
     await trio.sleep(0.05)
 

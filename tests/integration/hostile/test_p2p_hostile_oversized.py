@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker
 
@@ -21,8 +21,8 @@ async def announce(attacker: Attacker, protocol: str, start: bytes) -> None:
 @pytest.mark.parametrize(
     ("protocol", "start"),
     [
-        (Road.CONSENSUS, HUGE.to_bytes(4, "big")),
-        (Road.PEERS, HUGE.to_bytes(4, "big")),
+        (StreamProtocol.CONSENSUS, HUGE.to_bytes(4, "big")),
+        (StreamProtocol.PEERS, HUGE.to_bytes(4, "big")),
         (MESHSUB, b"\x80\x80\x80\x19"),
         (MESHSUB, b"\xff" * 11),
     ],

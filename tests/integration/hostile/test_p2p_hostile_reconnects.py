@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import Attacker
@@ -31,7 +31,7 @@ def test_rapid_reconnect(arena: Arena) -> None:
 
 
 async def offend_and_return(attacker: Attacker) -> None:
-    stream = await attacker.stream(Road.CONSENSUS)
+    stream = await attacker.stream(StreamProtocol.CONSENSUS)
     await stream.write(b"\xff\xff\xff\xff")
     await trio.sleep(0.05)
 

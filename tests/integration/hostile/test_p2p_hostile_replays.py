@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Road, Role, Topic
+from p2p.port import Role, StreamProtocol, Topic
 from p2p.types import Need
 from p2p.wire import encode
 from tests.support.p2p_arena import Arena
@@ -31,6 +31,6 @@ def test_replayed_gossip(arena: Arena) -> None:
 
 def test_replayed_consensus_of_a_member_is_read_slowly(arena: Arena) -> None:
     frame = message(b"\x01" + encode(Need(1)))
-    outcome = arena.attack(lambda a: replay(a, Road.CONSENSUS, frame), Role.COMMITTEE)
+    outcome = arena.attack(lambda a: replay(a, StreamProtocol.CONSENSUS, frame), Role.COMMITTEE)
     outcome.check_alive()
     assert outcome.standing == "good", outcome.drops

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from p2p.transport.links import PING, frame
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import Attacker
@@ -13,8 +13,8 @@ pytestmark = pytest.mark.libp2p
 
 async def ping_and_never_read(attacker: Attacker) -> None:
     """Ask for pongs without end; the TCP connection is not read at all."""
-    connection = (await attacker.stream(Road.CONSENSUS)).muxed_conn
-    stream = await attacker.stream(Road.CONSENSUS)
+    connection = (await attacker.stream(StreamProtocol.CONSENSUS)).muxed_conn
+    stream = await attacker.stream(StreamProtocol.CONSENSUS)
     raw = connection.secured_conn
     blocked = trio.Event()
 

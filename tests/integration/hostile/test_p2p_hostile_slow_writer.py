@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker
 
@@ -11,7 +11,10 @@ pytestmark = pytest.mark.libp2p
 
 
 async def drip(attacker: Attacker) -> None:
-    streams = [await attacker.stream(road) for road in (Road.CONSENSUS, Road.PEERS, MESHSUB)]
+    streams = [
+        await attacker.stream(road)
+        for road in (StreamProtocol.CONSENSUS, StreamProtocol.PEERS, MESHSUB)
+    ]
     for _ in range(100):
         for stream in streams:
             await stream.write(b"\0")
@@ -26,7 +29,7 @@ def test_slow_writer(arena: Arena) -> None:
 async def hold_requests(attacker: Attacker) -> None:
     """Open request streams and finish none."""
     for _ in range(8):
-        stream = await attacker.stream(Road.SYNC)
+        stream = await attacker.stream(StreamProtocol.SYNC)
         await stream.write(b"\0\0")
     await trio.sleep_forever()
 

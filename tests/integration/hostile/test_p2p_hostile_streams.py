@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import Attacker
@@ -46,7 +46,7 @@ def test_flood_of_frames(arena: Arena, kind: int, flag: int) -> None:
 async def many_streams(attacker: Attacker) -> None:
     async def one() -> None:
         with suppress(*NETWORK_FAULTS, trio.TooSlowError):
-            await attacker.stream(Road.CONSENSUS)
+            await attacker.stream(StreamProtocol.CONSENSUS)
 
     await attacker.connect()
     async with trio.open_nursery() as nursery:
@@ -61,7 +61,7 @@ def test_flood_of_negotiated_streams(arena: Arena) -> None:
 
 
 async def beyond_the_window(attacker: Attacker) -> None:
-    stream = await attacker.stream(Road.SYNC)
+    stream = await attacker.stream(StreamProtocol.SYNC)
     muxed = stream.muxed_stream
     muxed.send_window = 1 << 30  # as if we had been given room
     await stream.write(b"\0\0")

@@ -5,7 +5,7 @@ but a stream of nothing else must not cost us anything either.
 import pytest
 import trio
 
-from p2p.port import Road, Role
+from p2p.port import Role, StreamProtocol
 from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker
 
@@ -23,9 +23,9 @@ async def stop_inside(attacker: Attacker, protocol: str, start: bytes) -> None:
 @pytest.mark.parametrize(
     ("protocol", "start"),
     [
-        (Road.CONSENSUS, b"\0\0\x10\0half of it"),
-        (Road.CONSENSUS, b"\0\0"),
-        (Road.PEERS, b"\0\0\x10\0half of it"),
+        (StreamProtocol.CONSENSUS, b"\0\0\x10\0half of it"),
+        (StreamProtocol.CONSENSUS, b"\0\0"),
+        (StreamProtocol.PEERS, b"\0\0\x10\0half of it"),
         (MESHSUB, b"\x80\x20half of it"),
     ],
     ids=["consensus body", "consensus length", "request", "gossip"],
