@@ -32,8 +32,8 @@ from p2p.types import Committee, Member, Message, Proposal, SignedObservation
 from p2p.wire import decode, encode
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._nodes import Job, Node, percentile_ms, run
-from tests.support.agreement_cluster import NETWORK, Cluster, Keeper, ToyApplication, Weather
-from tests.support.agreement_restarts import LINKS, Forgetting, goes_on
+from tests.support.consensus_cluster import NETWORK, Cluster, Keeper, ToyApplication, Weather
+from tests.support.consensus_restarts import LINKS, Forgetting, goes_on
 from tests.support.p2p_contract import id_of
 
 CALM = Weather(calm_at=0.0)

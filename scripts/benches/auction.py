@@ -35,7 +35,7 @@ from p2p.service import ConsensusService, verdict_of
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from scripts.benches._figure import at_most, figure
-from tests.support.clearing_world import (
+from tests.support.clearing_model import (
     E8,
     ETH,
     NETWORK_ID,

@@ -11,7 +11,7 @@ from collections import Counter
 from keeper.snapshot.clearing.conservation import imbalances
 from scripts.benches._figure import at_least, figure
 from tests.properties.test_clear_insurance_laws import Table
-from tests.support.clearing_world import NETWORK
+from tests.support.clearing_model import NETWORK
 
 VIEWS = 20_000
 

@@ -33,11 +33,11 @@ from scripts.benches._nodes import (
     run,
     stamp,
 )
-from tests.support.p2p_arena import FLOOR_S, Arena
 from tests.support.p2p_attacker import Attacker
 from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_js import JsNode, missing
 from tests.support.p2p_ports import free_ports
+from tests.support.p2p_testbed import FLOOR_S, Arena
 
 BYTES = 1024
 PROPOSE, PREPARE, COMMIT = 0, 1, 2

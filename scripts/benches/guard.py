@@ -9,8 +9,8 @@ import trio
 
 from keeper.devnet.scenarios import guard as scenario
 from scripts.benches._figure import at_least, at_most, figure
+from tests.support.guard_chains import WISH
 from tests.support.guard_paths import draw, shares
-from tests.support.guard_world import WISH
 
 PATHS = 100
 

@@ -23,7 +23,7 @@ from keeper.margin.tree import STATE_TYPE, Tree
 from keeper.node.epoch.member import rules
 from scripts.benches import _books
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support.clearing_world import ETH, USD, A, B, World, address, trader
+from tests.support.clearing_model import ETH, USD, A, B, World, address, trader
 from tests.support.margin_books import state_leaves
 
 ROOT = Path(__file__).resolve().parents[2]

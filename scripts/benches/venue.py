@@ -21,7 +21,7 @@ from scripts.benches._figure import at_least, at_most, figure
 from tests.support.anvil import CACHE
 from tests.support.crowd import Crowd, user_of
 from tests.support.lending import ETHER, USD
-from tests.support.venue_desk import Keeper, keeper_at
+from tests.support.venue_runner import Keeper, keeper_at
 
 PEOPLE = 64
 LATE_S = 0.05

@@ -22,8 +22,8 @@ from keeper.transactions.request import Intent
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Ignore
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_couriers import running
 from tests.support.bridge_node import composed
+from tests.support.bridge_relayers import running
 from tests.support.ccip_contracts import (
     AWAY,
     DECIMALS,

@@ -18,7 +18,7 @@ from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.route.congestion import LaneHistory, SeenDelivery
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_couriers import running
+from tests.support.bridge_relayers import running
 from tests.support.hyperlane_contracts import (
     CHAINS,
     KEYS,

@@ -19,7 +19,7 @@ from keeper.node.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import home, keys
 from p2p.frost import keyfile
 from p2p.frost.keys import KeyShare
-from tests.support.clearing_world import NETWORK
+from tests.support.clearing_model import NETWORK
 from tests.support.p2p_ports import free_ports
 from tests.support.shared import ROOT
 

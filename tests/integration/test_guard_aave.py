@@ -19,7 +19,7 @@ from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import permit_call
 from tests.support.across_contracts import fill, make, spoke
 from tests.support.anvil import chain_of
-from tests.support.guard_world import (
+from tests.support.guard_chains import (
     KEEPER,
     WISH,
     closed,

@@ -15,7 +15,7 @@ from keeper.guard.store import GuardStore
 from keeper.venues import uniswap_v3
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.support.anvil import anvil_binary
-from tests.support.guard_world import KEEPER, closed, guard_of, mine, until
+from tests.support.guard_chains import KEEPER, closed, guard_of, mine, until
 from tests.support.lending import CACHE, ETHER, USD, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -7,7 +7,7 @@ from vyper import compile_code
 
 from keeper.devnet.contract_harness import Contract
 from keeper.guard.unwind_order import SignedOrder, permit_call
-from tests.support.guard_world import order_of, refusal, signed_by, undone
+from tests.support.guard_chains import order_of, refusal, signed_by, undone
 from tests.support.lending import ETHER, USD, Lending, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]

@@ -19,7 +19,7 @@ from keeper.settings import config
 from keeper.web.server import Server
 from policies.records.format import RecordWriter, Sealed
 from tests.support.page import Shop
-from tests.unit.test_operator_backup import FILE
+from tests.unit.node.test_backup import FILE
 
 
 def test_a_time_is_what_people_write() -> None:

@@ -11,7 +11,7 @@ from keeper.common.metrics import Metrics
 from keeper.node.dashboard.overview import LOOK_S
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
-from tests.support.clearing_world import A
+from tests.support.clearing_model import A
 from tests.support.page import Shop
 from tests.support.receiver import Receiver
 

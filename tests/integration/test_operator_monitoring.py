@@ -22,7 +22,7 @@ from keeper.node.monitoring import prometheus as monitoring
 from keeper.web.server import Server
 from tests.integration.test_alone import init
 from tests.support.anvil import chain_of
-from tests.support.clearing_world import A
+from tests.support.clearing_model import A
 from tests.support.page import Shop
 from tests.support.pages import declared
 from tests.support.waiting import fail_after

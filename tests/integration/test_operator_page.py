@@ -10,9 +10,9 @@ import trio
 from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Urgency
 from tests.support.browser import Browser, chromium
-from tests.support.clearing_world import A
+from tests.support.clearing_model import A
 from tests.support.page import Shop, served
-from tests.unit.test_operator_sums import DESK
+from tests.unit.node.dashboard.test_status_text import DESK
 
 READY = "return !document.querySelector('#rest').hidden"
 WIDTHS = (1440, 900, 390)

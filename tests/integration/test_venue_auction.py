@@ -23,7 +23,7 @@ from policies.liquidation import Liquidation, LiquidationConfig
 from tests.support.anvil import anvil_binary
 from tests.support.lending import E8, ETHER, USD
 from tests.support.mev_share import MevShare, mev_share, update
-from tests.support.venue_desk import CHAIN, Keeper, keeper_at
+from tests.support.venue_runner import CHAIN, Keeper, keeper_at
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

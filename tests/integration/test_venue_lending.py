@@ -18,7 +18,7 @@ from keeper.venues import close_contract
 from policies.api import Act, Skip
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD
-from tests.support.venue_desk import CHAIN, Keeper, keeper_at
+from tests.support.venue_runner import CHAIN, Keeper, keeper_at
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -24,7 +24,7 @@ from keeper.guard.rescue import GuardedAccount, RescueState
 from keeper.guard.store import GuardStore
 from keeper.venues.deployments import known
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.guard_world import KEEPER, closed, guard_of, mine, order_of, signed_by, until
+from tests.support.guard_chains import KEEPER, closed, guard_of, mine, order_of, signed_by, until
 from tests.support.lending import E8, ETHER, USD
 from tests.support.policy_contracts import (
     AAVE,
@@ -35,7 +35,7 @@ from tests.support.policy_contracts import (
     deploy_aave,
     list_reserve,
 )
-from tests.support.venue_desk import CHAIN, ME, Keeper
+from tests.support.venue_runner import CHAIN, ME, Keeper
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -13,7 +13,7 @@ from keeper.devnet.chains import free_port
 from keeper.flows.standing.statement import typed_data
 from tests.support.browser import chromium
 from tests.support.standing import trader
-from tests.unit.test_standing import CLAIM, SECRET
+from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 
 WALLET = """
 window.ethereum = { request: async ({ method, params }) => {

@@ -23,7 +23,7 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.snapshot.clearing import credit, outstanding, release, transfer
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_world import (
+from tests.support.clearing_model import (
     BTC,
     E8,
     ETH,

@@ -18,7 +18,7 @@ from keeper.contracts.records.positions import house_account
 from keeper.snapshot.clearing.transfer import Clearing
 from keeper.snapshot.decisions import Decision
 from tests.properties.test_clear_conservation import HARMLESS, ROUNDING, attempt
-from tests.support.clearing_world import E8, ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
+from tests.support.clearing_model import E8, ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
 
 GAMBLERS = tuple(trader(number) for number in range(1, 5))
 HOUSES = tuple(house_account(NETWORK, chain) for chain in (A, B))

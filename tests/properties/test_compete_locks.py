@@ -16,7 +16,7 @@ from keeper.snapshot.competition.state import decode
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Lacking, derive
-from tests.support.clearing_world import (
+from tests.support.clearing_model import (
     E8,
     ETH,
     UNIT,

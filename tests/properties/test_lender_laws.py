@@ -15,7 +15,7 @@ from keeper.chain.index.table import Table
 from keeper.contracts.records.house import PoolRequest, wishes
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.lenders import Lenders
-from tests.support.clearing_world import (
+from tests.support.clearing_model import (
     E8,
     ETH,
     GENESIS_MS,

@@ -16,7 +16,7 @@ from keeper.bridges.statistics import lane_now, seen_of
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
 from keeper.settings.sections import RoutingLimits
-from tests.support.warp_world import AWAY, ENDS, HOME, USDC
+from tests.support.warp_chains import AWAY, ENDS, HOME, USDC
 
 ME = b"\x0c" * 20
 PRICE = AssetPrice(3 * 10**8, 6)

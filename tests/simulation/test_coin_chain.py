@@ -16,8 +16,8 @@ from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.contracts.records.vault import balance
-from tests.support.coin_daemon import NETWORK, FakeDaemon
-from tests.support.coin_world import stranger
+from tests.support.bitcoin_daemon import NETWORK, FakeDaemon
+from tests.support.bitcoin_model import stranger
 from tests.support.coins import COINS, HUB, LTC, Hub
 from tests.support.frost import deal
 

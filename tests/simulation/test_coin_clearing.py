@@ -36,7 +36,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import clearing_sums
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
-from tests.support.clearing_world import (
+from tests.support.bitcoin_model import KEYS, OWNERS, stranger
+from tests.support.clearing_model import (
     BOND,
     E8,
     ETH,
@@ -51,7 +52,6 @@ from tests.support.clearing_world import (
     fields,
     trader,
 )
-from tests.support.coin_world import KEYS, OWNERS, stranger
 
 ALICE, PAYEE = trader(1), b"\x99" * 20
 SPEC = ledger_spec()

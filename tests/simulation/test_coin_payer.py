@@ -20,7 +20,7 @@ from keeper.snapshot.settlement.bitcoin import NAME
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.service import Channel
 from p2p.types import Committee, Member
-from tests.support.coin_world import CHAIN, COIN, CoinWorld
+from tests.support.bitcoin_model import CHAIN, COIN, CoinWorld
 from tests.support.frost import deal, seeded
 
 LEAF, PAYEE = b"\x01" * 32, b"\x99" * 20

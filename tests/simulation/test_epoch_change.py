@@ -41,7 +41,7 @@ from p2p.service import ConsensusService
 from p2p.simulated import SimulatedNetwork, SimulatedWire
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, Member
-from tests.support.agreement_cluster import ToyApplication
+from tests.support.consensus_cluster import ToyApplication
 from tests.support.p2p_contract import id_of, ids, seed_of
 
 ROOTS = (bytes(32), bytes(32), bytes(32))

@@ -3,8 +3,8 @@
 import random
 
 from keeper.guard.decision import USD, RescueMethod
+from tests.support.guard_chains import WISH
 from tests.support.guard_paths import draw, play, shares
-from tests.support.guard_world import WISH
 
 
 def test_no_position_is_lost_that_funds_and_lanes_could_save() -> None:

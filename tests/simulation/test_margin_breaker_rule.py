@@ -25,7 +25,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.clock import LEAST_LIFE_S
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.decisions import AttachedObservation, Decision
-from tests.support.clearing_world import (
+from tests.support.clearing_model import (
     ETH,
     GENESIS_MS,
     HOUSE,

@@ -11,7 +11,7 @@ from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.node.monitoring.invariants import Conservation
-from tests.support.clearing_world import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, World, trader
+from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, World, trader
 
 ALICE = trader(1)
 

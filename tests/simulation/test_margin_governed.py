@@ -8,7 +8,7 @@ import pytest
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
 from keeper.snapshot.state import book_from_bytes
-from tests.support.clearing_world import GENESIS_MS, USD, A, B, World, trader
+from tests.support.clearing_model import GENESIS_MS, USD, A, B, World, trader
 
 DELAY, EXPIRY = 100, 50
 BASE = replace(

@@ -19,7 +19,7 @@ from p2p.simulated import LinkFaults, SimulatedNetwork, SimulatedWire
 from p2p.sync import Follower, HistoryServer
 from p2p.types import Certificate, Committee, Kind, Member
 from p2p.wire import encode
-from tests.support.agreement_cluster import ToyApplication
+from tests.support.consensus_cluster import ToyApplication
 from tests.support.p2p_contract import id_of, ids, seed_of
 
 SIZE, FOLLOWER, STRANGER = 4, 8, 9

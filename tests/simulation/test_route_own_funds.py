@@ -42,7 +42,7 @@ from keeper.transactions.signer import Signer
 from policies import api
 from policies.routing import Routing, RoutingConfig
 from policies.sandbox.host import Outcome
-from tests.support.warp_world import AWAY, ENDS, HOME, USDC, WarpWorld
+from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpWorld
 
 SECRET = mnemonic_key(0)
 ME = Signer(SECRET).address

@@ -8,7 +8,7 @@ import pytest
 from keeper.margin.tree import Tree
 from keeper.snapshot.derive import Lacking, derive
 from tests.properties import test_clear_conservation
-from tests.support import campaign, clearing_world
+from tests.support import campaign, clearing_model
 
 
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
@@ -26,7 +26,7 @@ def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
 
 @pytest.fixture(autouse=True)
 def compared(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (clearing_world, campaign):
+    for module in (clearing_model, campaign):
         monkeypatch.setattr(module, "derive", both_ways)
 
 
@@ -43,15 +43,15 @@ def test_a_history_of_the_contracts() -> None:
 def test_accounts_with_a_single_unit_change_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     views: list[Any] = []
     for dust in (0, 300):
-        world = clearing_world.World()
+        world = clearing_model.World()
         for number in range(1, 20):
             world.deposit(
-                clearing_world.trader(number),
+                clearing_model.trader(number),
                 test_clear_conservation.A,
                 100 * test_clear_conservation.USD + number,
             )
         for number in range(1_000, 1_000 + dust):
-            world.deposit(clearing_world.trader(number), test_clear_conservation.A, 1 + number % 3)
+            world.deposit(clearing_model.trader(number), test_clear_conservation.A, 1 + number % 3)
         world.view()
         world.prices[test_clear_conservation.ETH] += 10**8
         views.append(world.view())

@@ -51,7 +51,7 @@ from tests.support.contracts import (
     address_of,
     make_seal,
 )
-from tests.support.council import FAULTS, QUORUM, Council, group_key, x_of
+from tests.support.solo_committee import FAULTS, QUORUM, Council, group_key, x_of
 from tests.support.swift import Swift
 
 START = 1_700_000_000

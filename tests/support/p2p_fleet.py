@@ -37,7 +37,7 @@ from p2p.service import ConsensusService
 from p2p.sync import Follower, HistoryServer
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
-from tests.support.agreement_cluster import ToyApplication
+from tests.support.consensus_cluster import ToyApplication
 from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 

@@ -31,7 +31,7 @@ from p2p.scoring import ACCEPT, Verdict
 from p2p.service import Channel, ConsensusService
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
-from tests.support.agreement_cluster import ToyApplication
+from tests.support.consensus_cluster import ToyApplication
 from tests.support.p2p_contract import PATIENCE_S, id_of, seed_of
 from tests.support.waiting import fail_after
 

@@ -43,7 +43,7 @@ from p2p.port import PeerView, Role
 from p2p.scoring import PeerStanding
 from p2p.types import Certificate, Committee, Kind, Member
 from policies.records.format import Received
-from tests.support.clearing_world import (
+from tests.support.clearing_model import (
     ETH,
     NETWORK,
     UNIT,

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.p2p_arena import Arena
+from tests.support.p2p_testbed import Arena
 
 
 @pytest.fixture(scope="package")

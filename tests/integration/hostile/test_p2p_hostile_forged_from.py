@@ -7,9 +7,9 @@ import trio
 
 from keeper.common.reasons import Reason
 from p2p.port import Role, Topic
-from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
 from tests.support.p2p_contract import id_of
+from tests.support.p2p_testbed import Arena
 from tests.support.p2p_victim import HONEST
 
 pytestmark = pytest.mark.libp2p

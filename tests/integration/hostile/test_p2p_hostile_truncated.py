@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from p2p.port import Role, StreamProtocol
-from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker
+from tests.support.p2p_testbed import Arena
 
 pytestmark = pytest.mark.libp2p
 

@@ -11,8 +11,8 @@ from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.port import Topic
 from p2p.types import Committee
 from p2p.wire import encode
-from tests.support.p2p_arena import Arena
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
+from tests.support.p2p_testbed import Arena
 from tests.support.p2p_victim import committee
 
 pytestmark = pytest.mark.libp2p

@@ -6,7 +6,7 @@ from p2p.consensus.application import candidate_of
 from p2p.consensus.signing import vote_hash
 from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
-from tests.support.agreement_cluster import Keeper, Shameless, root_of
+from tests.support.consensus_cluster import Keeper, Shameless, root_of
 
 
 @dataclass

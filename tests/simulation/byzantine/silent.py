@@ -1,7 +1,7 @@
 """Hears everything and says nothing."""
 
 from p2p.types import Message
-from tests.support.agreement_cluster import Keeper
+from tests.support.consensus_cluster import Keeper
 
 
 class Silent(Keeper):

@@ -1,0 +1,74 @@
+"""Applications that answer later: views go on, and nobody votes for what it has not judged."""
+
+import pytest
+
+from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
+from tests.support.consensus_cluster import Cluster, Keeper, ToyApplication, Weather
+
+
+class Pondering(ToyApplication):
+    """Answers a question only after it was worked on."""
+
+    def __init__(self, genesis: bytes) -> None:
+        super().__init__(genesis)
+        self.asked: set[Candidate] = set()
+        self.made: set[Candidate] = set()
+
+    def _is_made(self, candidate: Candidate) -> bool:
+        if candidate not in self.made:
+            self.asked.add(candidate)
+        return candidate in self.made
+
+    def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
+        return super().propose(candidate) if self._is_made(candidate) else NotYet("")
+
+    def validate(self, candidate: Candidate) -> Verdict:
+        return super().validate(candidate) if self._is_made(candidate) else NotYet("")
+
+
+class Slow(Keeper):
+    """Works on what was asked while it goes on, and then asks again."""
+
+    application: Pondering
+    work_s = 0.05
+
+    def make_application(self, genesis: bytes) -> ToyApplication:
+        return Pondering(genesis)
+
+    def perform(self, effects):
+        super().perform(effects)
+        asked, self.application.asked = self.application.asked, set()
+        if asked:
+            self.cluster.at(self.cluster.now + self.work_s, lambda: self._made(asked))
+
+    def _made(self, asked: set[Candidate]) -> None:
+        self.application.made |= asked
+        if self.up and self.still_until <= self.cluster.now:
+            self.retry()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_views_go_on(seed: int) -> None:
+    crash = 0.02 * (seed % 2)
+    slow = Cluster(4, seed, weather=Weather(crash=crash), keeper=Slow)
+    quick = Cluster(4, seed, weather=Weather(crash=crash))
+    for cluster in (slow, quick):
+        cluster.run(12.0)
+        assert not cluster.violations
+        assert not cluster.auditor.evidence
+    views, others = (min(max(k.finals) for k in c.keepers) for c in (slow, quick))
+    assert views > 10
+    assert views > others / 2
+
+
+class Slower(Slow):
+    """Needs longer than a tick: there is a newer one whenever something is made."""
+
+    work_s = 0.8
+
+
+def test_work_that_outlasts_a_tick_is_proposed() -> None:
+    cluster = Cluster(4, 1, keeper=Slower)
+    cluster.run(60.0)
+    assert not cluster.violations
+    assert min(max(k.finals) for k in cluster.keepers) > 10

@@ -1,0 +1,62 @@
+"""The owner's line and key, as people save them, and what is refused before anything is sent."""
+
+import pytest
+from coincurve import PrivateKey, PublicKeyXOnly
+
+from keeper.chain.bitcoin.exit import MAX_COINS, leave, read_line
+from keeper.chain.bitcoin.networks import NETWORKS
+from keeper.chain.bitcoin.transactions import CoinOutput, Outpoint
+from keeper.chain.bitcoin.vault import home, leaf_hash
+from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS
+
+SECRET = b"\x07" * 32
+OWNER = PrivateKey(SECRET).public_key.format()[1:]
+HOME = home(NETWORKS["bitcoin"], KEYS[0], ACCOUNTS[0], OWNER)
+TO = b"\x00\x14" + b"\x99" * 20
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        HOME.descriptor,
+        f" {HOME.descriptor}\r\n",
+        f"'{HOME.descriptor}'",
+        f"{HOME.descriptor}#8fhd9pwu",
+        HOME.descriptor.replace(",older", ",\n  older").upper(),
+    ],
+    ids=["clean", "with a line end", "quoted", "with a checksum", "broken, in capitals"],
+)
+def test_a_line_is_read_as_it_was_saved(saved: str) -> None:
+    found = read_line(saved)
+    assert (found.locking, found.owner) == (HOME.locking, OWNER)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "tr(abc)", HOME.descriptor[:-1], HOME.descriptor.replace("older(4209492)", "older(144)")],
+)
+def test_another_descriptor_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="no line of a deposit address"):
+        read_line(text)
+
+
+def test_what_leaves_is_signed_by_the_owner_for_its_script() -> None:
+    coins = [(Outpoint(bytes([at]) * 32, at), COIN) for at in range(3)]
+    made = leave(read_line(HOME.descriptor), coins, SECRET, TO, 10)
+    (paid,) = made.outputs
+    assert 3 * COIN - paid.value == 10 * made.vsize
+    spent = [CoinOutput(COIN, HOME.locking)] * 3
+    digests = made.sighashes(spent, leaf_hash(HOME.exit))
+    for (signature, script, control), digest in zip(made.witnesses, digests, strict=True):
+        assert (script, control) == (HOME.exit, HOME.control)
+        assert PublicKeyXOnly(OWNER).verify(signature, digest)
+
+
+def test_mistakes_cost_nothing() -> None:
+    way, coin = read_line(HOME.descriptor), (Outpoint(bytes(32), 0), COIN)
+    with pytest.raises(ValueError, match="not the one that the line names"):
+        leave(way, [coin], b"\x08" * 32, TO, 10)
+    with pytest.raises(ValueError, match="the fee would be"):
+        leave(way, [(coin[0], 2_000)], SECRET, TO, 10)
+    with pytest.raises(ValueError, match="one transaction takes out"):
+        leave(way, [coin] * (MAX_COINS + 1), SECRET, TO, 10)

@@ -1,0 +1,215 @@
+"""Payments of coins: one pure rule, dearer versions of which one is mined, and the lock on disk."""
+
+import random
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from keeper.chain.bitcoin.encoding import pay_to_key_hash
+from keeper.chain.bitcoin.ledger import NewKey
+from keeper.chain.bitcoin.payments import MAX_COINS, MAX_RAISES
+from keeper.chain.bitcoin.transactions import Transaction
+from keeper.common.store import Store
+from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
+from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
+from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinWorld
+
+PAYEE = b"\x99" * 20
+LEAF, OTHER = b"\x01" * 32, b"\x02" * 32
+
+
+def paid(transaction: Transaction) -> int:
+    """Return what a transaction pays to the payee."""
+    to = pay_to_key_hash(PAYEE)
+    return sum(one.value for one in transaction.outputs if one.locking == to)
+
+
+def test_a_payout_is_paid_in_full_and_the_rest_goes_home() -> None:
+    world = CoinWorld()
+    world.block(world.pay((0, COIN), (0, 2 * COIN), (1, COIN)))
+    world.block(asked=[NewKey(2, KEYS[1])])
+    world.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
+    moves = world.view()
+    assert [one.account for one in moves if one.leaf != LEAF] == [ACCOUNTS[1]]  # nobody else waits
+    (payment,) = [one for one in moves if one.leaf == LEAF]
+    (spend,) = world.spends(payment)
+    assert len(spend.transaction.inputs) == 2  # the small one is gathered on the way
+    assert paid(spend.transaction) == 2 * COIN
+    size = spend.transaction.signed([(bytes(64),)] * 2).vsize
+    assert spend.fee == -(-size * world.rate // 1000)
+    world.block(spend.transaction)
+    (rest,) = world.coins(0)
+    assert (rest.value, rest.committee) == (COIN - spend.fee, KEYS[1])
+    assert [one.account for one in world.view()] == [ACCOUNTS[1]]
+
+
+def test_a_rest_that_nobody_would_spend_goes_to_the_fee() -> None:
+    world = CoinWorld()
+    world.block(world.pay((0, COIN)))
+    world.decide(LEAF, "Release", 0, COIN - 1_400, PAYEE)
+    (payment,) = world.view()
+    (spend,) = world.spends(payment)
+    assert spend.fee == 1_400
+    assert len(spend.transaction.outputs) == 2  # the payout and the remark
+
+
+@pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
+def test_what_is_not_mined_becomes_dearer_and_pays_once(name: str) -> None:
+    world = CoinWorld(name, height=2_900_000)
+    world.block(world.pay((0, 30 * COIN)))
+    world.decide(LEAF, "Release", 0, COIN, PAYEE)
+    versions = set[bytes]()
+    fees = []
+    for _ in range(80):
+        (payment,) = world.view()
+        made = world.spends(payment)
+        assert [one.outpoint for one in made[0].transaction.inputs] == [
+            coin.outpoint for coin in payment.coins
+        ]
+        assert [paid(one.transaction) for one in made] == [COIN] + [0] * (len(made) - 1)
+        versions.add(made[0].transaction.txid)
+        fees.append(sum(one.fee for one in made))
+        world.block()
+    assert fees == sorted(fees)
+    assert payment.raised == MAX_RAISES
+    # Bitcoin's nodes take a dearer version; Litecoin's do not, so there a child pays for it
+    assert len(versions) == (11 if name == "bitcoin" else 1)
+    assert fees[-1] > 10 * fees[0]
+
+
+def test_coins_move_before_their_owner_may_take_them() -> None:
+    world = CoinWorld()
+    world.block(world.pay((0, COIN)))
+    world.block(passed=MOVE_AFTER_S - 1)
+    assert world.view() == ()
+    world.block(passed=1)
+    (move,) = world.view()
+    assert (move.payout, move.remark) == (None, b"")
+
+
+def test_many_coins_are_gathered_until_they_can_pay() -> None:
+    world = CoinWorld()
+    world.block(*[world.pay((0, COIN)) for _ in range(3 * MAX_COINS)])
+    world.decide(LEAF, "Release", 0, 2 * MAX_COINS * COIN, PAYEE)
+    for _ in range(6):
+        for payment in world.view():
+            assert len(payment.coins) <= MAX_COINS
+            world.block(*[one.transaction for one in world.spends(payment)])
+            if payment.leaf == LEAF:
+                return
+    pytest.fail("it was never paid")
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
+    """Miners take any version, late ones too, and the committee changes in between."""
+    draw = random.Random(seed)
+    world = CoinWorld(draw.choice(["bitcoin", "litecoin"]), height=2_900_000)
+    spent, known, epoch = set(), dict[bytes, Transaction](), 1
+    asked, total = dict[bytes, int](), 0
+    for step in range(120):
+        if draw.random() < 0.3:
+            value = draw.randrange(1, 20) * COIN
+            total += value
+            world.block(world.pay((draw.randrange(4), value), committee=epoch - 1))
+        if draw.random() < 0.3:
+            who, leaf = draw.randrange(4), step.to_bytes(32, "big")
+            free = sum(coin.value for coin in world.coins(who))
+            free -= sum(
+                asked[one.leaf] for one in world.decisions if one.fields[0] == ACCOUNTS[who]
+            )
+            if free > 2 * COIN:
+                asked[leaf] = draw.randrange(COIN // 100, free - COIN)
+                world.decide(leaf, "Release", who, asked[leaf], PAYEE)
+        if step in (40, 80):
+            epoch += 1
+            world.block(asked=[NewKey(epoch, KEYS[epoch - 1])])
+        for payment in world.view():
+            known |= {one.transaction.txid: one.transaction for one in world.spends(payment)}
+        mined = []
+        for transaction in draw.sample(sorted(known.values(), key=lambda t: t.txid), len(known)):
+            coins = {one.outpoint for one in transaction.inputs}
+            there = all(one in world.ledger._coins for one in coins)
+            if there and not coins & spent and draw.random() < 0.2:
+                mined.append(transaction)
+                spent |= coins
+        world.block(*mined)
+        served = [one for one in mined if paid(one)]
+        for one in served:
+            leaf = next(d.leaf for d in world.decisions if d.leaf in one.encode())
+            assert paid(one) == asked[leaf]  # a second payout would find no decision here
+            world.decisions = [d for d in world.decisions if d.leaf != leaf]
+    assert len(asked) > len(world.decisions)
+
+
+# ---- the lock
+
+
+def lock_of(folder: Path, name: str = "node.db") -> BitcoinLock:
+    (folder / "keys").mkdir(exist_ok=True)
+    return BitcoinLock(Store(folder / name), folder / "keys")
+
+
+COINS = [b"coin %d" % at for at in range(4)]
+
+
+def may(lock: BitcoinLock, leaf: bytes, coins: list[bytes], payout: bytes, unspent: list[bytes]):
+    (found,) = lock.acquire([Claim(leaf, tuple(coins), payout)], unspent)
+    return found
+
+
+def test_a_decision_has_one_payout_in_every_life(tmp_path: Path) -> None:
+    first = lock_of(tmp_path)
+    assert may(first, LEAF, COINS[:2], b"payout", COINS)
+    # killed here, between the lock and the signature, or between that and its broadcast
+    again = lock_of(tmp_path)
+    assert may(again, LEAF, COINS[:2], b"payout", COINS)  # the same, or a dearer version
+    assert not may(again, LEAF, COINS[:2], b"another payout", COINS)
+    assert not may(again, LEAF, COINS[2:], b"payout", COINS)
+    assert not may(again, OTHER, COINS[1:3], b"payout", COINS)
+    assert may(again, OTHER, COINS[2:], b"payout", COINS)
+
+
+def test_two_payments_of_one_view_share_no_coin(tmp_path: Path) -> None:
+    claims = [Claim(leaf, tuple(COINS[at : at + 2]), b"") for at, leaf in enumerate((LEAF, OTHER))]
+    assert lock_of(tmp_path).acquire(claims, COINS) == (True, False)
+
+
+def test_other_coins_are_free_once_one_of_the_old_ones_is_gone(tmp_path: Path) -> None:
+    lock = lock_of(tmp_path)
+    assert may(lock, LEAF, COINS[:2], b"payout", COINS)
+    left = COINS[1:]
+    assert may(lock, LEAF, COINS[1:3], b"payout", left)
+    assert not may(lock, LEAF, COINS[3:], b"payout", left)
+    lock.forget(COINS[3:])
+    assert may(lock, OTHER, COINS[3:], b"payout", COINS[3:])
+
+
+def test_a_decision_is_free_once_its_payment_can_never_be_mined(tmp_path: Path) -> None:
+    """An owner took one of two coins alone, and the decision was not due for a while."""
+    lock = lock_of(tmp_path)
+    assert may(lock, LEAF, COINS[:2], b"payout", COINS)
+    lock.forget(COINS[1:])
+    assert may(lock, LEAF, COINS[1:3], b"payout", COINS[1:])
+
+
+def test_a_keeper_that_lost_its_lock_signs_for_new_coins_only(tmp_path: Path) -> None:
+    assert may(lock_of(tmp_path), LEAF, COINS[:2], b"payout", COINS[:3])
+    lost = lock_of(tmp_path, "new.db")
+    assert not may(lost, OTHER, COINS[2:3], b"payout", COINS[:3])
+    assert not may(lock_of(tmp_path, "new.db"), LEAF, COINS[:2], b"payout", COINS)
+    assert may(lost, OTHER, COINS[3:], b"payout", COINS)
+
+
+def test_a_raise_keeps_coins_and_payout() -> None:
+    """What the lock compares is what every version of a payment has in common."""
+    world = CoinWorld()
+    world.block(world.pay((0, COIN)))
+    world.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
+    (payment,) = world.view()
+    dearer = replace(payment, raised=3)
+    first, second = world.spends(payment)[0].transaction, world.spends(dearer)[0].transaction
+    assert first.txid != second.txid
+    assert first.inputs == second.inputs
+    assert first.outputs[0] == second.outputs[0]

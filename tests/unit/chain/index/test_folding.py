@@ -1,0 +1,177 @@
+"""Tables that fold: one root, the same decisions, no growth; and the copy a start goes on from."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+import trio.testing
+
+from keeper.chain.finality import DepthFinality
+from keeper.chain.index.accounts import AccountIndex
+from keeper.chain.index.observation import SeenHead
+from keeper.chain.index.store import EVERY_BLOCKS, IndexStore
+from keeper.chain.index.table import FOLDING, IndexedLog, Table
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.port import Log as ChainLog
+from keeper.chain.simulated import SimulatedChain
+from keeper.common.hashing import keccak, type_hash
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.contracts.records.events import LEAF_USED
+from keeper.contracts.records.terminal_events import HEADS
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.derive import Lacking, Snapshot, derive
+from tests.properties import test_clear_conservation
+from tests.support.clearing_model import World, trader
+
+CHAIN, VAULT = ChainId(7), b"\xaa" * 20
+SPEC = ChainSpec(CHAIN, (("Vault", VAULT),), folds=True)
+BALANCE = type_hash("Balance(bytes32,address,uint256)")
+
+
+def used(number: int, block: int = 0) -> IndexedLog:
+    return IndexedLog(VAULT, (LEAF_USED, keccak(number.to_bytes(8, "big"))), b"", block)
+
+
+def balance(number: int, amount: int) -> IndexedLog:
+    return IndexedLog(VAULT, (BALANCE, number.to_bytes(32, "big")), amount.to_bytes(32, "big"))
+
+
+class FoldingWorld(World):
+    """Every view's cut is agreed, and what was used up to there is forgotten."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        for chain in self.chains.values():
+            chain.table, chain.number = FOLDING, chain.number - 1
+            chain.mine()
+
+    def view(self, mine: bool = True, skip: int = 0) -> Snapshot:
+        snapshot = super().view(mine, skip)
+        for chain in self.chains.values():
+            chain.table = chain.table.forget(snapshot.cut[chain.id].number)
+        return snapshot
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_keepers_that_forget_decide_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    plain = test_clear_conservation.Run(seed, still=False)
+    monkeypatch.setattr(test_clear_conservation, "World", FoldingWorld)
+    folding = test_clear_conservation.Run(seed, still=False)
+    for _ in range(100):
+        plain.step()
+        folding.step()
+        folding.check()
+        assert folding.world.snapshot.decisions == plain.world.snapshot.decisions
+        assert folding.world.snapshot.book == plain.world.snapshot.book
+    assert plain.counts["Transfer"] + plain.counts["Credit"] > 2
+
+
+def test_a_parent_older_than_what_is_remembered_is_not_built_on() -> None:
+    world = FoldingWorld()
+    world.deposit(trader(1), test_clear_conservation.A, 10)
+    before = world.view()
+    world.chains[test_clear_conservation.A].use("Vault", keccak(b"leaf"))
+    world.view()
+    world.view()
+    number = world.number + 1
+    observed = world.observed(number)
+    assert isinstance(derive(world.setting, world, before, number, number, observed, {}), Lacking)
+
+
+def test_the_root_names_what_was_folded_and_not_what_is_remembered() -> None:
+    table = FOLDING.apply([balance(1, 5), used(1), used(2)])
+    assert table.root != FOLDING.apply([balance(1, 5), used(1)]).root
+    assert table.root != FOLDING.apply([balance(1, 5), used(2), used(1)]).root
+    assert table.get(VAULT, *used(1).topics) is not None
+    forgetful = table.forget(1)
+    assert forgetful.get(VAULT, *used(1).topics) is None
+    assert forgetful.root == table.root
+    assert forgetful.apply([used(3)]).root == table.apply([used(3)]).root
+
+
+def test_an_index_does_not_grow_with_what_is_done() -> None:
+    index = AccountIndex(CHAIN, folds=True)
+    heads = sorted(HEADS)
+    for number in range(3_000):
+        posted = IndexedLog(VAULT, (heads[number % 2], number.to_bytes(32, "big")), bytes(64))
+        index.append(number, keccak(bytes([number % 256])), 0, [posted, used(number, number)])
+        index.agree(number - 2)
+    assert index.newest is not None
+    assert len(index.newest.table) == 0
+    assert sum(map(len, index.newest.table.over.values())) <= 3
+
+
+class Chain(SimulatedChain):
+    """A chain with one record a block, which counts the blocks whose logs are asked for."""
+
+    def __init__(self) -> None:
+        self.asked = 0
+        super().__init__(CHAIN, DepthFinality(0))
+
+    async def history(self, addresses, first, last, topics=()) -> tuple[ChainLog, ...]:
+        self.asked += max(0, last.number - first + 1)
+        await super().history(addresses, first, last, topics)
+        return tuple(
+            ChainLog(replace(last, number=number), at, b"", one.address, one.topics, one.data)
+            for number in range(first, last.number + 1)
+            for at, one in enumerate((balance(number % 50, number), used(number)))
+        )
+
+
+async def started(chain: Chain, kept: IndexStore) -> Table:
+    """Start a watcher, let a state agree on its newest block, and return that table."""
+    watcher = Watcher(SPEC, chain, kept=kept)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher.run)
+        while watcher.index.newest is None:
+            await watcher.moved.wait()
+        newest = watcher.index.newest
+        watcher.agree(newest.number)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()  # what is being written is written
+    return newest.table
+
+
+async def test_a_start_reads_only_what_is_new() -> None:
+    store, chain = Store(":memory:"), Chain()
+    chain.mine(2 * EVERY_BLOCKS)
+    first = await started(chain, IndexStore(store, SPEC))
+    assert chain.asked > 2 * EVERY_BLOCKS
+    chain.mine(10)
+    chain.asked = 0
+    again = await started(chain, IndexStore(store, SPEC))
+    assert chain.asked == 10
+    logs = await chain.history((), 0, (await chain.head()).ref)
+    whole = FOLDING.apply(IndexedLog(one.address, one.topics, one.data) for one in logs)
+    assert again.root == whole.root != first.root
+    assert list(again.records(VAULT, BALANCE)) == list(whole.records(VAULT, BALANCE))
+
+
+async def test_a_copy_of_a_block_that_is_gone_is_not_used() -> None:
+    store, chain, other = Store(":memory:"), Chain(), Chain()
+    chain.mine(2 * EVERY_BLOCKS)
+    await started(chain, IndexStore(store, SPEC))
+    other.mine(EVERY_BLOCKS)
+    other.reorg(5)
+    other.mine(EVERY_BLOCKS + 20)
+    assert (await started(other, IndexStore(store, SPEC))).complete_after == -1
+    assert IndexStore(store, replace(SPEC, start_block=3)).until == 2
+
+
+async def test_a_start_after_quiet_blocks_needs_no_chain() -> None:
+    store, chain = Store(":memory:"), SimulatedChain(CHAIN, DepthFinality(0))
+    chain.mine(5)
+    kept, ref, one = IndexStore(store, SPEC), (await chain.head()).ref, balance(1, 5)
+    kept.add(2, [ChainLog(replace(ref, number=2), 0, b"", VAULT, one.topics, one.data)])
+    kept.add(5, [])
+    table = kept.table(5)
+    cut = SeenHead(CHAIN, 5, ref.hash, table.root, 0)
+    assert IndexStore(store, SPEC).until == 2, "quiet blocks are not written"
+    again = Watcher(SPEC, chain, cut, IndexStore(store, SPEC))
+    again._resume()
+    assert again.index.newest is not None
+    assert again.index.newest.number == 5
+    other = Watcher(SPEC, chain, replace(cut, account_root=bytes(32)), IndexStore(store, SPEC))
+    other._resume()
+    assert other.index.newest is None

@@ -1,0 +1,95 @@
+"""`keeper coins`: amounts and addresses as people type them, and mistakes that send nothing."""
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.chain.bitcoin.encoding import address, locking_script, pay_to_taproot
+from keeper.chain.bitcoin.exit import read_line
+from keeper.chain.bitcoin.networks import NETWORKS
+from keeper.cli import coins
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId
+from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
+from keeper.flows.deposits import deposit_of
+from keeper.settings.network import ChainSpec, NetworkSpec
+from tests.support.bitcoin_model import ACCOUNTS, KEYS, CoinWorld
+from tests.support.bitcoin_model import CHAIN as CHAIN_OF_WORLD
+
+HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
+SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()))
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, ...]]:
+    """Return what would be sent on the hub; a home is a folder with a descriptor."""
+    found: list[tuple[object, ...]] = []
+    file = tmp_path / "network.json"
+    file.write_text(json.dumps(SPEC.to_json()))
+    settings = type("Settings", (), {"network_file": file})
+    monkeypatch.setattr(coins.config, "load", lambda home: settings)
+    monkeypatch.setattr(coins, "_say", lambda *asked: found.append(asked[3:6]))
+    return found
+
+
+@pytest.mark.parametrize(
+    ("typed", "units"),
+    [("0.5", 50_000_000), (" 1 ", 10**8), ("0.00100000", 100_000), ("1e1", 10**9)],
+)
+def test_amounts_are_coins(sent: list[tuple[object, ...]], typed: str, units: int) -> None:
+    coins.ask(typed, _payee(), Path("eth.key"))
+    assert sent == [(SPEC.chain(CHAIN).tokens[0].address, units, b"\x99" * 20)]
+
+
+def _payee() -> str:
+    return address(NETWORKS[LEDGER], b"\x00\x14" + b"\x99" * 20)
+
+
+@pytest.mark.parametrize(
+    ("amount", "to", "said"),
+    [
+        ("0,5", _payee(), "no amount of coins"),
+        ("0.000000001", _payee(), "no amount of coins"),
+        ("-1", _payee(), "no amount of coins"),
+        ("nan", _payee(), "no amount of coins"),
+        ("0.0009", _payee(), "not worth its fee"),
+        ("1", "bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4", "no litecoin-regtest address"),
+        ("1", _payee()[:-1] + "q", "mistyped"),
+        ("1", address(NETWORKS[LEDGER], pay_to_taproot(b"\x99" * 32)), "single key"),
+    ],
+)
+def test_mistakes_are_named(
+    sent: list[tuple[object, ...]], amount: str, to: str, said: str
+) -> None:
+    with pytest.raises(ConfigError, match=said):
+        coins.ask(amount, to, Path("eth.key"))
+    assert sent == []
+
+
+def test_a_word_that_is_no_key_is_not_registered(sent: list[tuple[object, ...]]) -> None:
+    for text in ("", "0x12", "ff" * 32, "zz" * 32):  # the third is no point of the curve
+        with pytest.raises(ConfigError, match="no public key"):
+            coins.register(text, Path("eth.key"))
+    assert sent == []
+
+
+def test_a_network_without_coins_says_so(sent: list[tuple[object, ...]]) -> None:
+    with pytest.raises(ConfigError, match="no such ledger"):
+        coins._ledger(NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,)), 0)
+
+
+def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
+    world = CoinWorld()
+    spec = world.spec
+    for account, tables in ((b"\x01" * 32, {CHAIN_OF_WORLD: world.table}), (ACCOUNTS[0], {})):
+        with pytest.raises(ConfigError, match="knows no key"):
+            deposit_of(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
+    state = SimpleNamespace(tables={CHAIN_OF_WORLD: world.table})
+    found = deposit_of(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
+    assert locking_script(world.network, found.address) == world.home(0).locking
+    assert read_line(found.line).locking == world.home(0).locking
+    world.key(KEYS[1])
+    later = deposit_of(SimpleNamespace(tables={CHAIN_OF_WORLD: world.table}), spec, ACCOUNTS[0])  # type: ignore[arg-type]
+    assert later.address != found.address  # the old one is never shown again

@@ -1,0 +1,276 @@
+"""What people get wrong at a terminal is told in a line: the cause, the place, and what to do."""
+
+import json
+import stat
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from datetime import datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli import join, main
+from keeper.cli.guard.context import GuardContext
+from keeper.cli.mcp import moment
+from keeper.cli.run import FlightRecordFiles, start_logging
+from keeper.cli.status import fetch
+from keeper.common.errors import ConfigError, LocalError, UnreachableError
+from keeper.common.units import ChainId, symbol
+from keeper.settings import config
+from keeper.settings import home as home_folder
+from p2p.frost.keyfile import QUICK
+from tests.support.clearing_model import NETWORK
+
+URL = "http://127.0.0.1:1/key-of-a-provider"
+
+
+def mode(path: Path) -> int:
+    return stat.S_IMODE(path.stat().st_mode)
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("KEEPER_PASSWORD", "word")
+    (tmp_path / "network.json").write_text(json.dumps(NETWORK.to_json()))
+    endpoints = {chain.id: (URL,) for chain in NETWORK.chains}
+    file, home = tmp_path / "network.json", tmp_path / "home"
+    home_folder.make(
+        home, file, endpoints, "word", mode="shadow", p2p_port=4001, http_port=9640, work=QUICK
+    )
+    return home
+
+
+def refused(*words: object) -> str:
+    result = CliRunner().invoke(main.app, [str(word) for word in words])
+    assert isinstance(result.exception, LocalError), result.output or repr(result.exception)
+    return str(result.exception)
+
+
+def test_a_file_that_is_not_there_is_no_traceback(
+    home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    lost = home / "no" / "folder"
+    for words in (
+        ["committee", "recover", lost],
+        ["committee", "join", "--address", "/ip4/203.0.113.7/tcp/4001", "--out", lost],
+        ["network", "new", lost, "--chain", "1=" + URL],
+        ["backup", "create", lost],
+    ):
+        at = [] if words[0] == "network" else ["--home", home]
+        monkeypatch.setattr("sys.argv", ["keeper", *map(str, [*words, *at])])
+        with pytest.raises(SystemExit, match="1"):
+            main.main()
+        said = capsys.readouterr().err
+        assert "No such file or directory; at " + str(lost) in said, words
+
+
+def test_what_may_hold_a_providers_key_is_for_its_owner_alone(home: Path, tmp_path: Path) -> None:
+    assert mode(home / "keeper.toml") == 0o600
+    plan = tmp_path / "plan.toml"
+    CliRunner().invoke(main.app, ["network", "new", str(plan), "--chain", f"1={URL}"])
+    assert URL in plan.read_text()
+    assert mode(plan) == 0o600
+    alone = tmp_path / "alone"
+    home_folder.make(
+        alone,
+        None,
+        {ChainId(1): (URL,)},
+        "word",
+        mode="off",
+        p2p_port=None,
+        http_port=1,
+        work=QUICK,
+    )
+    (alone / "keeper.toml").chmod(0o640)
+    endpoints = {chain.id: (URL,) for chain in NETWORK.chains}
+    home_folder.enrol(alone, tmp_path / "network.json", endpoints, p2p_port=4001, bootstrap=())
+    assert mode(alone / "keeper.toml") == 0o640
+
+
+def test_who_is_stopped_while_joining_a_network_repeats_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alone, file = tmp_path / "alone", tmp_path / "network.json"
+    file.write_text(json.dumps(NETWORK.to_json()))
+    first, *others = (f"{chain.id}={URL}" for chain in NETWORK.chains)
+    monkeypatch.setenv("KEEPER_PASSWORD", "word")
+    made = ["init", str(alone), "--alone", "--rpc", first, "--quick-keys"]
+    assert CliRunner().invoke(main.app, made).exit_code == 0
+    rpc = [word for one in others for word in ("--rpc", one)]
+    words = ["join", str(file), "--home", str(alone), *rpc]
+
+    def stop(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr("keeper.settings.home.shutil.copyfile", stop)
+        assert CliRunner().invoke(main.app, words).exit_code == 130
+    assert CliRunner().invoke(main.app, words).exit_code == 0
+    settings = config.load(alone)
+    assert settings.p2p.listen
+    assert settings.endpoints.keys() == {chain.id for chain in NETWORK.chains}
+    assert settings.network_file.read_text() == file.read_text()
+    assert "in a network already" in refused(*words)
+
+
+def test_a_chain_without_an_endpoint_is_no_traceback(home: Path) -> None:
+    first, file = NETWORK.chains[0].id, home / "keeper.toml"
+    file.write_text(file.read_text().replace(f"[chains.{first}]", "[chains.7]"))
+    said = refused("vault", "show", "--chain", first, "--home", home)
+    assert f"no endpoint for chain {first}; at {file}; add [chains.{first}]" in said
+
+
+def test_a_committee_is_made_in_its_home_of_what_can_be(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(home)
+    assert "not a TCP multiaddr" in refused(
+        "committee", "join", "--home", ".", "--address", "203.0.113.7:4001"
+    )
+    mine = "/ip4/203.0.113.7/tcp/4001"
+    card = ["committee", "join", "--home", ".", "--address", f" {mine}/p2p/12D3KooW"]
+    assert CliRunner().invoke(main.app, card).exit_code == 0
+    assert json.loads(Path("card.json").read_text())["listen"] == mine
+    assert "has rules 1, not 99" in refused(
+        "committee", "create", "card.json", "--home", ".", "--rules", 99
+    )
+    Path("other.bin").write_bytes(b"\0other")
+    assert "no share can be had" in refused("committee", "recover", "other.bin", "--home", ".")
+
+
+CCTP = """
+[bridges.usdc]
+kind = "cctp"
+asset = "USDC"
+fee_ppm = 200
+p95_s = 30
+"""
+END = """
+[bridges.usdc.chains.{chain}]
+domain = {domain}
+messenger = "0x{domain:040x}"
+transmitter = "0x{domain:040x}"
+token = "0x{domain:040x}"
+"""
+
+
+def test_funds_for_the_guard_are_those_that_a_lane_brings(home: Path) -> None:
+    first, second = (chain.id for chain in NETWORK.chains)
+    with pytest.raises(ConfigError, match=r"add \[bridges"):
+        GuardContext(home).check_sources([(first, symbol("USDC"))])
+    ends = END.format(chain=first, domain=3) + END.format(chain=second, domain=6)
+    with (home / "keeper.toml").open("a") as file:
+        file.write(CCTP + ends)
+    GuardContext(home).check_sources([(first, symbol("USDC"))])
+    with pytest.raises(ConfigError, match=f"no lane brings usdc .* one of {first}:USDC"):
+        GuardContext(home).check_sources([(first, symbol("usdc"))])
+    with pytest.raises(ConfigError, match="no endpoint"):
+        GuardContext(home).check_sources([(ChainId(5), symbol("USDC"))])
+
+
+def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Path) -> None:
+    words = ["devnet", "up", "--report", tmp_path / "no" / "report.json"]
+    assert "no such folder" in refused(*words)
+    # the devnet makes its own folder; what is refused next is the price
+    assert "is no move" in refused(*words, "--dir", tmp_path / "no", "--shock", "up")
+
+
+def test_the_address_of_a_member_has_a_port(tmp_path: Path) -> None:
+    found = ["network", "found", tmp_path / "plan.toml", "--key", "key", "--http"]
+    assert "'localhost' is no address" in refused(*found, "localhost")
+    (tmp_path / "plan.toml").write_text("")  # read next: the address was one
+    assert "the network's plan" in refused(*found, "http://127.0.0.1:9640/")
+
+
+def test_a_unit_may_be_named_as_systemd_does(home: Path, tmp_path: Path) -> None:
+    words = ["service", "install", "--home", home, "--name", "mine.service", "--units", tmp_path]
+    CliRunner().invoke(main.app, [str(word) for word in words])
+    assert (tmp_path / "mine.service").exists()
+
+
+def test_a_level_that_is_none_is_named() -> None:
+    with pytest.raises(ConfigError, match="no level 'loud'"):
+        start_logging("loud", as_json=False, into=None)  # type: ignore[arg-type]
+
+
+def test_a_keeper_started_again_goes_on_with_another_record(tmp_path: Path) -> None:
+    for names in (["record"], ["record.7"], ["record.7.2"]):
+        with ExitStack() as stack:
+            made = FlightRecordFiles(tmp_path / "record", stack).open(7)
+            assert [Path(made.name).name] == names
+    with ExitStack() as stack, pytest.raises(ConfigError, match="no such folder"):
+        FlightRecordFiles(tmp_path / "none" / "record", stack)
+
+
+class Page(BaseHTTPRequestHandler):
+    """Something that is no keeper, or one that has few pages."""
+
+    def do_GET(self) -> None:
+        self.send_response(404)
+        self.end_headers()
+        self.wfile.write(b"no such page; there are: /livez /readyz\n")
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Page)
+    Thread(target=server.serve_forever, daemon=True).start()
+    yield server.server_port
+    server.shutdown()
+    server.server_close()
+
+
+def test_a_keeper_without_such_a_page_says_so(port: int) -> None:
+    with pytest.raises(UnreachableError, match="there are: /livez /readyz"):
+        fetch("127.0.0.1", port, "/margins")
+
+
+def test_an_account_is_named_whole_to_be_proven(home: Path) -> None:
+    said = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
+    assert "is not 32 bytes in hex; at ACCOUNT" in said
+
+
+def test_a_day_in_winter_has_the_clock_of_winter(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+    time.tzset()
+    try:
+        july = datetime(2026, 7, 1, 12).astimezone()
+        assert moment("2026-01-05T14:02", july).isoformat() == "2026-01-05T14:02:00+01:00"
+    finally:
+        monkeypatch.undo()
+        time.tzset()
+
+
+def test_a_joiner_that_was_stopped_before_it_had_a_bond_gets_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    did: list[str] = []
+    bonded = [False, False, True]
+    keys = SimpleNamespace(address=b"\1" * 20)
+
+    def bond(*_: Any) -> None:
+        did.append("bond")
+        if len(did) == 1:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(join.control, "read", lambda _: None)
+    monkeypatch.setattr(
+        join, "_make", lambda _, home: (home.mkdir(), (home / "keeper.toml").touch())
+    )
+    monkeypatch.setattr(join, "has_bond", lambda _: bonded.pop(0))
+    monkeypatch.setattr(join, "load", lambda *_: keys)
+    monkeypatch.setattr(join.trio, "run", lambda *_: None)
+    monkeypatch.setattr(join, "join_bond", bond)
+    monkeypatch.setattr(join, "run", lambda **_: did.append("run"))
+    for _ in range(3):
+        CliRunner().invoke(main.app, ["join", str(tmp_path)])
+    assert did == ["bond", "bond", "run", "run"]

@@ -1,0 +1,173 @@
+"""What operators do: paste addresses, keep secrets, pipe tables."""
+
+import stat
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli import main, peers
+from keeper.cli.bond import address_of
+from keeper.cli.guard.options import number_of
+from keeper.cli.main import app
+from keeper.cli.policy.promote import promote_home
+from keeper.common.errors import ConfigError
+from keeper.flows.certified_state import account_id
+from keeper.settings import config
+from tests.support.clearing_model import NETWORK
+
+FILE = """[node]  # mine
+mode = 'off'
+[p2p]
+listen = "/ip4/127.0.0.1/tcp/1"
+[http]
+port = 1
+[chains.1]
+rpc = ["http://127.0.0.1:1/secret"]
+"""
+RIGHT = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
+
+
+def test_a_typo_in_a_checksummed_address_is_seen() -> None:
+    for fine in (RIGHT, RIGHT.lower(), RIGHT.removeprefix("0x").lower()):
+        assert address_of(fine, "--admin").hex() == RIGHT.lower()[2:]
+    typo = RIGHT.replace("5aAeb6", "5aAe6b")
+    with pytest.raises(ConfigError, match="has a typo"):
+        address_of(typo, "--admin")
+    assert account_id(NETWORK, RIGHT, 1) == NETWORK.account(bytes.fromhex(RIGHT[2:]), 1)
+    with pytest.raises(ConfigError, match="has a typo"):  # coins would go to another's account
+        account_id(NETWORK, typo, 1)
+
+
+def test_a_comma_is_no_decimal_point_and_never_dropped_for_one() -> None:
+    for text in ("1,250.5", "1_250.5", "$1250.5"):
+        assert number_of(text, "--max", "1", "10000") == 1_250_500_000
+    for text in ("1,5", "1,50", "0,500", "1,2,3", "12,34.5"):
+        with pytest.raises(ConfigError, match="is not possible"):
+            number_of(text, "--target", "0", "10000")
+
+
+@pytest.mark.parametrize("policies", ["", "[policies]  # mine\nliquidation = 'x'\n", "[policies]"])
+def test_a_promotion_keeps_the_file_whole_and_private(tmp_path: Path, policies: str) -> None:
+    path = tmp_path / "keeper.toml"
+    path.write_text(FILE + policies)
+    path.chmod(0o600)
+    done = promote_home(tmp_path, "liquidation", "liquidation", "shadow", lambda: "")
+    assert done["mode"] == "shadow"
+    found = config.load(tmp_path)
+    assert (found.node.mode, found.policies) == ("shadow", {"liquidation": "liquidation"})
+    assert "# mine" in path.read_text()
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+
+
+def test_a_policy_climbs_alone(tmp_path: Path) -> None:
+    def moved(kind: str, policy: str, to: str) -> tuple[str, str, dict[str, str]]:
+        done = promote_home(tmp_path, kind, policy, to, lambda: "")
+        found = config.load(tmp_path)
+        return done["was"], found.node.mode, {k: v["mode"] for k, v in found.rungs.items()}
+
+    (tmp_path / "keeper.toml").write_text(FILE.replace("off", "live"))
+    assert moved("liquidation", "closer", "shadow") == ("live", "live", {"liquidation": "shadow"})
+    both = {"liquidation": "shadow", "routing": "shadow"}
+    assert moved("routing", "routing", "shadow") == ("off", "live", both)
+    assert moved("routing", "routing", "dry")[2] == both | {"routing": "dry"}
+    assert config.load(tmp_path).modes_text == (
+        "live mode, liquidation in shadow mode, routing in dry mode"
+    )
+    with pytest.raises(ConfigError, match="shadow to live skips dry"):
+        moved("liquidation", "closer", "live")
+
+    # A node that has to go further for one policy takes no other along.
+    (tmp_path / "keeper.toml").write_text(FILE.replace("off", "shadow"))
+    assert moved("routing", "routing", "shadow") == ("off", "shadow", both)
+    assert moved("routing", "routing", "dry") == ("shadow", "dry", both | {"routing": "dry"})
+    # The node's mode is the highest there is.
+    text = (tmp_path / "keeper.toml").read_text().replace('mode = "dry"', "mode = 'off'")
+    (tmp_path / "keeper.toml").write_text(text)
+    assert config.load(tmp_path).mode_of("routing") == "off"
+
+
+def test_a_mode_that_is_none_is_named(tmp_path: Path) -> None:
+    (tmp_path / "keeper.toml").write_text(FILE + "[modes]\nrouting = 'wet'\n")
+    with pytest.raises(ConfigError, match=r"modes\.routing: 'wet' is not one of off, shadow"):
+        config.load(tmp_path)
+
+
+def test_a_file_that_cannot_be_changed_stays_as_it_was(tmp_path: Path) -> None:
+    text = FILE.replace("mode = 'off'", 'mode = """off"""')
+    (tmp_path / "keeper.toml").write_text(text)
+    with pytest.raises(ConfigError, match="as it was"):
+        promote_home(tmp_path, "liquidation", "liquidation", "shadow", lambda: "")
+    assert (tmp_path / "keeper.toml").read_text() == text
+
+
+def test_a_policy_is_checked_with_the_settings_it_will_run_with(tmp_path: Path) -> None:
+    """What an earlier policy left there would keep this one from starting."""
+    text = FILE.replace("off", "shadow") + '[policies]\nliquidation = "closer"\n'
+    (tmp_path / "keeper.toml").write_text(text + "[policy.liquidation]\nshare_ppm = 1\n")
+    words = ["policy", "promote", "closer", "--home", str(tmp_path), "--to", "dry"]
+    done = CliRunner().invoke(app, words)
+    assert "contract: schema" in str(done.exception)
+    assert "unknown field `share_ppm`" in str(done.exception)
+
+
+def test_a_password_is_the_same_however_it_is_given(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "notepad").write_bytes(b"\xef\xbb\xbfopen sesame\r\n")
+    assert config.password_given(tmp_path / "notepad") == "open sesame"
+    monkeypatch.setenv("KEEPER_PASSWORD", "open sesame\r\n")
+    assert config.password_given(None) == "open sesame"
+    monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path))
+    (tmp_path / config.CREDENTIAL).write_text("from systemd\n")
+    assert config.password_given(None) == "from systemd"
+
+
+def test_whoever_sits_at_a_terminal_is_asked_for_the_password_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "keeper.toml").write_text(FILE)
+    monkeypatch.delenv("KEEPER_PASSWORD", raising=False)
+    monkeypatch.delenv("CREDENTIALS_DIRECTORY", raising=False)
+    asked: list[str] = []
+    monkeypatch.setattr(config, "getpass", lambda text: asked.append(text) or "open sesame")
+    for there in (False, True):
+        config._asked.cache_clear()
+        monkeypatch.setattr(config.sys, "stdin", SimpleNamespace(isatty=lambda there=there: there))
+        if there:
+            assert [config.load(tmp_path).password() for _ in range(2)] == ["open sesame"] * 2
+        else:
+            with pytest.raises(ConfigError, match="no password to open the keys"):
+                config.load(tmp_path).password()
+    assert asked == [f"Password for {tmp_path / 'keys'}: "]
+    config._asked.cache_clear()
+
+
+def test_peers_can_be_told_apart_in_a_narrow_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "keeper.toml").write_text(FILE)
+    rows = [
+        {"peer": f"12D3KooW{'x' * 36}{end}", "role": "committee", "connected": True,
+         "standing": "good", "score": 0.0, "drops": {}}
+        for end in ("aaaaaaaa", "bbbbbbbb")
+    ]  # fmt: skip
+    monkeypatch.setattr(peers, "fetch", lambda *_: {"peers": rows})
+    for columns in ("80", ""):
+        if columns:
+            monkeypatch.setenv("COLUMNS", columns)
+        else:
+            monkeypatch.delenv("COLUMNS")
+        out = CliRunner().invoke(app, ["peers", "--home", str(tmp_path)]).output
+        assert "aaaaaaaa" in out
+        assert "bbbbbbbb" in out
+
+
+def test_who_stops_a_command_gets_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
+    def stopped() -> None:
+        raise BaseExceptionGroup("", [BaseExceptionGroup("", [KeyboardInterrupt()])])
+
+    monkeypatch.setattr(main, "app", stopped)
+    with pytest.raises(SystemExit, match="130"):
+        main.main()

@@ -1,0 +1,70 @@
+"""`keeper status` says what a keeper does in sentences, and who is held back until when."""
+
+import json
+import time
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli import status
+from keeper.cli.main import app
+from keeper.node.dashboard.status_text import rows
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.competition.state import AwardState, Missed
+from keeper.snapshot.state import EMPTY_BOOK
+from tests.support.clearing_model import A, B
+from tests.support.page import ME, Shop
+from tests.unit.cli.test_operator_commands import FILE
+
+DESK = {
+    "venue": "aave", "chain": 8453, "people": 1_204, "near": 3, "predicted_uusd": 31_500_000,
+    "realised_uusd": 30_250_000, "kept_uusd": 0, "acts": {"succeeded": 2, "reverted": 1},
+    "notes": "", "trouble": "",
+}  # fmt: skip
+
+
+def test_a_status_has_no_raw_amounts_and_no_nested_names(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    value = {
+        "mode": "live",
+        "health": {"ready": True, "reasons": [], "notes": [["behind", "it comes behind"]]},
+        "chains": {"8453": {"final": 1_200, "trouble": "", "calls_a_day": 9_000.4}},
+        "desks": [DESK],
+        "guards": [{"account": "0xab", "venue": "aave", "health": 1.31, "open": [], "trouble": "",
+                    "says": "at 1.25 it repays"}],
+        "peers": [{"connected": True}, {"connected": False}],
+        "prices": {"ETH-USD": 300_000_000_000},
+        "lanes": {"urgent": "0xcd"},
+        "evidence": [],
+        "policies": {"liquidation": {"policy": "closer", "mode": "shadow"}},
+    }  # fmt: skip
+    (tmp_path / "keeper.toml").write_text(FILE)
+    monkeypatch.setattr(status, "fetch", lambda *_: json.loads(json.dumps(value)))
+    monkeypatch.setenv("COLUMNS", "200")
+    said = CliRunner().invoke(app, ["status", "--home", str(tmp_path)]).output
+    for part in (
+        "it comes behind", "Read, final up to block 1,200; 9,000 calls a day.", "$30.25 earned",
+        "aave: health 1.31. At 1.25 it repays.", "1 of 2 peers linked", "ETH-USD $3,000.00",
+        "urgent account", "0xcd", "closer in shadow mode",
+    ):  # fmt: skip
+        assert part in said, part
+    assert "{" not in said
+    assert "evidence" not in dict(rows(value))
+
+
+async def test_readyz_says_until_when_a_keeper_is_held_back(tmp_path: Path) -> None:
+    shop = Shop(tmp_path)
+    shop.work.session = SimpleNamespace(committee=shop.committee, trouble="")
+    assert "behind" not in dict(shop.status.health().notes)
+    state = AwardState(missed=(Missed(ME, 2, int(time.time()), 100),))
+    book = replace(EMPTY_BOOK, rules={"award": state.encode()})
+    shop.epochs.shown = SimpleNamespace(newest=SimpleNamespace(book=book))
+    network = replace(shop.parts.network, parameters=Parameters.devnet((A, B)).encode())
+    shop.parts.network = network  # type: ignore[misc]
+    told = json.loads(shop.status.health().response().body)
+    assert [one["code"] for one in told["notes"]] == ["behind"]
+    assert "comes behind the others until 20" in told["notes"][0]["text"]

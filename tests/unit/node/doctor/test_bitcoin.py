@@ -1,0 +1,38 @@
+"""`keeper doctor` on a ledger of coins: each fault is named, with its remedy."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.node.doctor.bitcoin import daemons
+from keeper.node.doctor.finding import Grade
+from tests.support.bitcoin_daemon import NETWORK
+from tests.support.coins import COINS
+
+SPEC = replace(COINS, ledger="bitcoin-regtest")
+FIRST = NETWORK.genesis_id[::-1].hex()
+
+
+@pytest.mark.parametrize(
+    ("first", "state", "grade", "said"),
+    [
+        (FIRST, {"headers": 9, "blocks": 9}, Grade.FINE, "block 9"),
+        (FIRST, {"headers": 900, "blocks": 9}, Grade.BAD, "reading 891 blocks"),
+        ("00" * 32, {"headers": 9, "blocks": 9}, Grade.BAD, "another ledger"),
+        (FIRST, {}, Grade.BAD, "does not answer as a daemon"),
+        (None, {}, Grade.BAD, "does not answer as a daemon"),
+    ],
+)
+async def test_a_daemon_is_judged(first: str | None, state: Any, grade: Grade, said: str) -> None:
+    async def ask(url: str, method: str, params: Any) -> Any:
+        if first is None:
+            raise RemoteFault("daemon", Reason.ENDPOINT_DOWN, "no answer")
+        return first if method == "getblockhash" else state
+
+    (found,) = await daemons(SPEC, ["http://user:secret@127.0.0.1:9332"], ask)
+    assert found.grade is grade
+    assert said in found.says
+    assert "secret" not in found.says

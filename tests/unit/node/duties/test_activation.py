@@ -1,0 +1,44 @@
+"""Nobody begins a change of committee that one chain cannot follow."""
+
+from eth_abi.abi import encode
+
+from keeper.chain.index.accounts import Indexed
+from keeper.chain.index.table import EMPTY, IndexedLog
+from keeper.common.units import ChainId
+from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
+from keeper.node.duties.activation import may_begin
+from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, address
+
+EPOCH, READY_AT = 2, 50
+
+
+def seen(chain: ChainId, number: int, installed: bool = False) -> Indexed:
+    """Return a chain at a block, to which the change was proposed, or that has made it."""
+    if installed:
+        members = ["0x" + "11" * 20] * 4
+        data = encode(("uint256", "bytes32", "address[]"), (7, b"c" * 32, members))
+    else:
+        types = ("uint256", "bytes32", "bytes32", "uint64")
+        data = encode(types, (7, b"c" * 32, b"m" * 32, READY_AT))
+    topics = (EPOCH_INSTALLED if installed else CHANGE_PROPOSED, EPOCH.to_bytes(32, "big"))
+    table = EMPTY.apply((IndexedLog(address(chain, "Committee"), topics, data),))
+    return Indexed(number, b"h" * 32, 2 * number, table)
+
+
+def test_a_change_begins_when_every_chain_can_follow() -> None:
+    assert may_begin(FIRST_NETWORK, {A: seen(A, READY_AT), B: seen(B, READY_AT)}, EPOCH)
+    half = READY_AT // 2  # with two seconds a block
+    assert not may_begin(FIRST_NETWORK, {A: seen(A, half), B: seen(B, half)}, EPOCH)
+    assert may_begin(NETWORK, {A: seen(A, half), B: seen(B, half)}, EPOCH)
+
+
+def test_a_chain_that_stands_still_holds_it_back() -> None:
+    assert not may_begin(NETWORK, {A: seen(A, 10_000), B: seen(B, READY_AT // 2 - 1)}, EPOCH)
+    assert not may_begin(NETWORK, {A: seen(A, 10_000), B: None}, EPOCH)
+    unheard = Indexed(10_000, b"h" * 32, 0, EMPTY)
+    assert not may_begin(NETWORK, {A: seen(A, 10_000), B: unheard}, EPOCH)
+
+
+def test_once_begun_on_one_chain_the_others_follow() -> None:
+    here = seen(A, READY_AT, installed=True)
+    assert may_begin(NETWORK, {A: here, B: seen(B, READY_AT // 2 - 1)}, EPOCH)

@@ -1,0 +1,122 @@
+"""Members end what has waited in a vault, and move balances to the one that took over."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from keeper.chain.index.table import EMPTY, IndexedLog
+from keeper.common.units import ChainId
+from keeper.contracts.records.vault import BALANCE, QUEUED, SUCCESSOR, WITHDRAW_REQUESTED
+from keeper.node.duties import vault_upkeep
+from keeper.node.duties.vault_upkeep import AT_ONCE, LATER, VaultUpkeep
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing.veto import _CODEC, VetoRule
+from keeper.snapshot.decisions import AgreedPrice
+from tests.support.clearing_model import NETWORK, USD, USDC, A, B, address
+
+READY, VAULT = 1_000, address(A, "Vault")
+TOKEN = next(one.address for one in NETWORK.chain(A).tokens if one.asset == USDC)
+TURN_S = 4
+LEAF = b"\x08" * 32
+
+
+def log(topic: bytes, word: bytes, *rest: bytes, data: tuple[int, ...]) -> IndexedLog:
+    topics = (topic, *(one.rjust(32, b"\0") for one in (word, *rest)))
+    return IndexedLog(VAULT, topics, b"".join(n.to_bytes(32, "big") for n in data))
+
+
+def holding(*accounts: bytes, amount: int = 5 * USD) -> list[IndexedLog]:
+    return [log(BALANCE, one, TOKEN, data=(amount,)) for one in accounts]
+
+
+class Sent:
+    """An executor that only notes what it is given."""
+
+    def __init__(self) -> None:
+        self.calls: list[Any] = []
+        self.done = trio.Event()
+
+    async def submit(self, intent: Any, settled: bool = True) -> Any:
+        self.calls.append(intent)
+        await self.done.wait()
+        return SimpleNamespace(status=SimpleNamespace(value="done"), detail="")
+
+
+class Desk:
+    """A mover with a chain that says what a test wants."""
+
+    def __init__(
+        self, me: int, logs: list[IndexedLog], now: int = READY, made: bytes | None = None
+    ) -> None:
+        self.now, self.sent = 0.0, Sent()
+        table = EMPTY.apply([log(SUCCESSOR, b"\7" * 20, data=(READY,)), *logs])
+        newest = SimpleNamespace(number=9, timestamp=now, table=table)
+        seen: Any = {
+            A: SimpleNamespace(index=SimpleNamespace(newest=newest), time=now),
+            B: SimpleNamespace(index=SimpleNamespace(newest=None), time=now),
+        }
+        parameters = Parameters.devnet([ChainId(A), ChainId(B)])
+        executor: Any = self.sent
+        self.tender = VaultUpkeep(NETWORK, parameters, seen, executor, me, 4, lambda: self.now)
+        prices = {USDC: AgreedPrice(USDC, 10**8, False)}
+        made_here = VetoRule().initial() if made is None else _CODEC.encode((made,))
+        book = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": made_here})
+        final: Any = SimpleNamespace(book=book)
+        self.tender.on_final(final)
+
+    async def begun(self, at: float) -> int:
+        """Return how many calls this member has begun with by a time."""
+        self.now = at
+        async with trio.open_nursery() as nursery:
+            self.tender.look(nursery)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        return len(self.sent.calls)
+
+
+@pytest.mark.parametrize("me", range(4))
+async def test_one_member_after_the_other_tries(me: int) -> None:
+    desk = Desk(me, holding(bytes(31) + b"\1"))
+    assert await desk.begun(0) == (me == 0)
+    assert await desk.begun(me * TURN_S) == 1
+    (intent,) = desk.sent.calls
+    assert (intent.to, intent.chain) == (VAULT, A)
+
+
+async def test_nothing_moves_before_the_delay_is_over() -> None:
+    desk = Desk(0, holding(bytes(31) + b"\1"), now=READY - 1)
+    assert await desk.begun(10**6) == 0
+
+
+async def test_what_is_not_worth_a_transfer_stays() -> None:
+    desk = Desk(0, holding(bytes(31) + b"\1", amount=9_999))
+    assert await desk.begun(10**6) == 0
+
+
+async def test_who_is_to_be_paid_is_paid_first_but_not_for_ever() -> None:
+    account = bytes(31) + b"\1"
+    asked = log(WITHDRAW_REQUESTED, account, TOKEN, data=(USD, 7, 1))
+    desk = Desk(0, [*holding(account), asked])
+    assert await desk.begun(0) == 0
+    assert await desk.begun(LATER * TURN_S) == 1
+
+
+async def test_few_move_at_one_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    people = [bytes(4) + n.to_bytes(28, "big") for n in range(AT_ONCE + 5)]
+    assert await Desk(0, holding(*people)).begun(0) == AT_ONCE
+    monkeypatch.setattr(vault_upkeep, "AT_ONCE", 10**6)
+    assert await Desk(0, holding(*people)).begun(0) == len(people)
+
+
+@pytest.mark.parametrize(
+    ("made", "now", "calls"), [(LEAF, 50, 1), (LEAF, 49, 0), (bytes(32), 50, 0)]
+)
+async def test_what_the_agreed_state_made_is_finished_when_it_has_waited(
+    made: bytes, now: int, calls: int
+) -> None:
+    queued = log(QUEUED, LEAF, bytes(31) + b"\1", data=(int.from_bytes(TOKEN, "big"), 7, 50))
+    desk = Desk(int.from_bytes(LEAF[:4], "big") % 4, [queued], now, made)
+    assert await desk.begun(0) == calls

@@ -1,0 +1,42 @@
+"""While the database cannot be written, the owner is told once; the next node tells the end."""
+
+from collections import namedtuple
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from keeper.common.errors import StoreBlockedError
+from keeper.common.store import Store
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.monitoring import network_checks
+from keeper.node.monitoring.storage_outage import StorageOutage
+from tests.unit.node.test_supervisor import Settings
+
+LOCKED = StoreBlockedError("database is locked", remedy="stop the program that writes to it")
+
+
+async def told(settings: Any, store: Store) -> list[str]:
+    """Return the messages of half a minute in which nothing can be written."""
+    one, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
+    one._messenger.tell = lambda _, change: titles.append(change.trouble.means.title)  # type: ignore
+    for _ in range(15):
+        one.look()
+        await trio.sleep(2)
+    one.keep(store)
+    return titles
+
+
+async def test_it_is_told_once_and_not_again_after_a_restart(
+    tmp_path: Path, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings: Any = Settings(tmp_path, 0)
+    with closing(Store(settings.store_file)) as store:
+        assert await told(settings, store) == ["Nothing can be stored."]
+        assert [one.kind for one in EventLog(store).told()] == ["unwritten"]
+        assert await told(settings, store) == []
+        free = namedtuple("Free", "free")(0)
+        monkeypatch.setattr(network_checks.shutil, "disk_usage", lambda _: free)
+        assert await told(settings, store) == ["The disk is full."]

@@ -1,0 +1,187 @@
+"""A backup keeps what is a keeper's own, and none of its votes."""
+
+import stat
+import tarfile
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.common.errors import ConfigError
+from keeper.common.store import Store
+from keeper.node import backup
+from keeper.node.backup import restore, save
+from keeper.node.dashboard.event_log import DashboardEvent, EventLog
+from keeper.node.epoch.session import Session
+from keeper.node.monitoring.alerts import Urgency
+from keeper.settings import config
+from keeper.snapshot.archive import Archive
+from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
+from p2p.consensus.wal import Final as LoggedFinal
+from p2p.consensus.wal import OpenedLog, StoreLog
+from p2p.frost.signlock import SqliteSignLock
+from tests.support.clearing_model import NETWORK
+
+FILE = """[node]
+mode = "live"
+password_file = "password"
+[p2p]
+listen = "/ip4/127.0.0.1/tcp/1"
+[http]
+port = 1
+[chains.1]
+rpc = ["http://127.0.0.1:1"]
+"""
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Path:
+    home = tmp_path / "old"
+    (home / "keys").mkdir(parents=True)
+    (home / "records").mkdir()
+    (home / "keeper.toml").write_text(FILE)
+    (home / "password").write_text("secret")
+    (home / "keys" / "operator.key").write_bytes(b"sealed")
+    (home / "keys" / "epoch-1.voted").write_text("voted")
+    return home
+
+
+def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_path: Path) -> None:
+    store = Store(home / "keeper.db")
+    EventLog(store).tell(DashboardEvent("one", Urgency.FINE, "Your keeper liquidated 0x12…34"), 1)
+    StoreLog(store).write((OpenedLog(b"\1" * 32), LoggedFinal(1, 9, b"\2" * 32)))
+    SqliteSignLock(store).next_boot()
+    Archive(store)
+    store.hold()  # as a running node does
+    other = Store(home / "guard.db")
+    EventLog(other)
+    file = tmp_path / "keeper.tar.gz"
+    save(home, file)
+    store.close()
+    other.close()
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    with tarfile.open(file) as archive:
+        names = set(archive.getnames())
+    keys = {"keys/operator.key", "keys/epoch-1.voted"}
+    assert names == {"keeper.toml", "keeper.db", "guard.db", *keys}
+
+    new = tmp_path / "new"
+    restore(file, new)
+    assert stat.S_IMODE((new / "keys" / "operator.key").stat().st_mode) == 0o600
+    assert config.load(new).node.mode == "live"
+    again = Store(new / "keeper.db")
+    assert EventLog(again).newest(9)[0]["text"] == "Your keeper liquidated 0x12…34"
+    found = StoreLog(again).restore(1, b"\1" * 32)
+    assert (found.opened, found.final) == (False, None)
+    SqliteSignLock(again)
+    assert Archive(again).newest() is None
+    again.close()
+    with pytest.raises(ConfigError, match="not empty"):
+        restore(file, new)
+
+
+def test_a_restored_member_never_takes_an_epoch_for_new_that_its_former_self_may_know(
+    home: Path, tmp_path: Path
+) -> None:
+    save(home, tmp_path / "file")
+    new = tmp_path / "new"
+    restore(tmp_path / "file", new)
+    at_ms = int((new / "keys" / "restored").read_text()) * 1000
+
+    def never_voted(epoch: int, began_ms: int) -> bool:
+        session = Session.__new__(Session)
+        session.parts = SimpleNamespace(home=new, network=NETWORK)  # type: ignore[assignment]
+        session.committee = SimpleNamespace(epoch=epoch)  # type: ignore[assignment]
+        tick = (began_ms - NETWORK.genesis_time_ms) // NETWORK.tick_ms
+        session.begins = SimpleNamespace(tick=tick)  # type: ignore[assignment]
+        return session._never_voted()
+
+    assert not never_voted(1, at_ms + 60_000), "its marker came with the keys"
+    assert not never_voted(2, at_ms - 60_000), "it began before the backup was restored"
+    assert never_voted(3, at_ms + 60_000)
+
+
+def test_a_home_made_of_a_backup_can_be_saved_and_restored_again(
+    home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backup.time, "time", lambda: 100.0)
+    save(home, home / "keeper.tar.gz")
+    restore(home / "keeper.tar.gz", tmp_path / "second")
+    old = tmp_path / "old.tar.gz"
+    with tarfile.open(old, "w:gz") as archive:  # as releases wrote it that kept the mark
+        archive.add(tmp_path / "second" / "keeper.toml", "keeper.toml")
+        archive.add(tmp_path / "second" / "keys" / "restored", "keys/restored")
+    monkeypatch.setattr(backup.time, "time", lambda: 200.0)
+    save(tmp_path / "second", tmp_path / "new.tar.gz")
+    for number, file in enumerate((old, tmp_path / "new.tar.gz")):
+        third = tmp_path / f"third{number}"
+        restore(file, third)
+        assert (third / "keys" / "restored").read_text() == "200\n"
+    save(home, home / "next.tar.gz")
+    with tarfile.open(home / "next.tar.gz") as archive:
+        assert "keeper.tar.gz" not in archive.getnames()
+
+
+def test_what_breaks_off_leaves_no_half_backup_and_no_home_that_would_vote(
+    home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "keeper.tar.gz"
+    Store(home / "keeper.db").close()
+
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(backup, "_copy_database", full)
+        with pytest.raises(OSError, match="No space"):
+            save(home, file)
+    assert not file.exists()
+    save(home, file)
+    monkeypatch.setattr(tarfile.TarFile, "extractfile", full)
+    with pytest.raises(ConfigError, match="No space"):
+        restore(file, tmp_path / "new")
+    assert (tmp_path / "new" / "keys" / "restored").exists()
+
+
+def test_a_damaged_backup_makes_no_home(home: Path, tmp_path: Path) -> None:
+    save(home, tmp_path / "file")
+    whole = (tmp_path / "file").read_bytes()
+    for at in range(len(whole) // 4, len(whole), 7):
+        raw = bytearray(whole)
+        raw[at] ^= 0xFF
+        (tmp_path / "file").write_bytes(raw)
+        with pytest.raises(ConfigError, match="cannot read"):
+            restore(tmp_path / "file", tmp_path / "new")
+        assert not (tmp_path / "new").exists()
+
+
+def test_a_restored_member_signs_for_new_coins_only(home: Path, tmp_path: Path) -> None:
+    """The backup may be older than the last payment that it signed."""
+
+    def may(home: Path, coin: bytes) -> bool:
+        with closing(Store(home / "keeper.db")) as store:
+            (may,) = BitcoinLock(store, home / "keys").acquire(
+                [Claim(b"leaf" + coin, (coin,), b"payout")], [b"old", coin]
+            )
+        return may
+
+    assert may(home, b"first")
+    save(home, tmp_path / "file")
+    restore(tmp_path / "file", tmp_path / "new")
+    assert not may(tmp_path / "new", b"old")
+    assert may(tmp_path / "new", b"new")
+
+
+def test_another_archive_is_refused_and_writes_nothing(tmp_path: Path) -> None:
+    for name in ("notes.txt", "../keeper.toml", "keys/deep/er"):
+        file = tmp_path / f"{abs(hash(name))}.tar.gz"
+        with tarfile.open(file, "w:gz") as archive:
+            for one in ("keeper.toml", name)[name == "notes.txt" :]:
+                archive.addfile(tarfile.TarInfo(one))
+        with pytest.raises(ConfigError, match="no backup"):
+            restore(file, tmp_path / "home")
+        assert not (tmp_path / "home").exists()
+    (tmp_path / "text").write_text("x")
+    with pytest.raises(ConfigError, match="cannot read"):
+        restore(tmp_path / "text", tmp_path / "home")

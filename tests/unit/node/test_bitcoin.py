@@ -1,0 +1,70 @@
+"""A node of a network with coins has what pays them, and one without loads nothing of it."""
+
+import json
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from keeper.chain.bitcoin.client import CoinChain
+from keeper.contracts.records.committee import committee_of
+from keeper.devnet.litecoind import CHAIN, ledger_spec, with_coins
+from keeper.node.epoch.member import MemberWork
+from keeper.node.node import Node
+from keeper.settings import config, home, network
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from p2p.frost.keyfile import QUICK
+from p2p.types import Member
+from tests.support.clearing_model import NETWORK, A, B
+from tests.support.frost import deal
+from tests.support.shared import ROOT
+
+PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
+COINS = replace(
+    PLAIN,
+    chains=(*PLAIN.chains, ledger_spec()),
+    parameters=with_coins(Parameters.devnet([A, B])).encode(),
+)
+
+
+@pytest.mark.parametrize(("spec", "pays"), [(PLAIN, False), (COINS, True)])
+async def test_a_member_pays_coins_where_there_are_some(
+    tmp_path: Path, spec: NetworkSpec, pays: bool
+) -> None:
+    file = tmp_path / "network.json"
+    file.write_text(json.dumps(spec.to_json()))
+    urls = {one.id: ("http://user:word@127.0.0.1:9",) for one in spec.chains}
+    keys = home.make(
+        tmp_path / "home", file, urls, "pw", mode="live", p2p_port=4001, http_port=9640, work=QUICK
+    )
+    settings = config.load(tmp_path / "home")
+    node = Node(settings, network.load(settings.network_file), keys, QUICK)
+    assert isinstance(node.chains.get(CHAIN), CoinChain) is pays
+    me = Member(keys.address, keys.peer_id)
+    others = [Member(bytes([at]) * 20, b"peer %d" % at) for at in range(3)]
+    members = tuple(sorted((me, *others), key=lambda member: member.address))
+    committee = committee_of(node.network, 1, members, node.network.rule_set)
+    group, shares = deal(3, 4)
+    share = shares[group.identifiers[members.index(me)]]
+    epochs = node.epochs
+    work = MemberWork(node.parts, settings, committee, share, epochs.registry, epochs.calling)
+    assert (work.payer is not None) is pays
+    assert ("coins" in {rule.name for rule in work.session.setting.rules}) is pays
+    async with trio.open_nursery() as nursery:  # ends what the node has opened
+        nursery.start_soon(node.recorder.run)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    node.store.close()
+
+
+def test_others_load_nothing_of_it() -> None:
+    code = "import sys, keeper.node.node; print([m for m in sys.modules if 'bitcoin' in m])"
+    done = subprocess.run(
+        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True
+    )
+    assert done.stdout.strip() == "[]"

@@ -1,0 +1,218 @@
+"""One keeper a home, a keeper that waits where it cannot write, and a log that cannot end it."""
+
+import errno
+import os
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from keeper.chain.rpc import down
+from keeper.common.errors import ConfigError, StoreBlockedError
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.node import node, standalone, startup, supervisor
+from keeper.node.log_writer import QUEUE, LogWriter
+from keeper.settings import config
+from keeper.settings.keys import Keys
+from keeper.settings.sections import Http, Notify
+from keeper.web import client
+from tests.support.clearing_model import NETWORK, World
+from tests.support.p2p_ports import free_ports
+
+
+def test_a_home_has_one_keeper_at_a_time(tmp_path: Path) -> None:
+    with supervisor.locked(tmp_path):
+        with pytest.raises(ConfigError, match="lives in this home already") as refused:
+            supervisor.locked(tmp_path).__enter__()
+        assert "port" not in str(refused.value)
+    with supervisor.locked(tmp_path):
+        pass
+
+
+def test_a_home_is_locked_on_a_full_disk_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(file: int, raw: bytes) -> int:
+        raise OSError(errno.ENOSPC, "no room")
+
+    monkeypatch.setattr(supervisor.os, "write", full)
+    with (
+        supervisor.locked(tmp_path),
+        pytest.raises(ConfigError, match="lives in this home already"),
+    ):
+        supervisor.locked(tmp_path).__enter__()
+
+
+class Settings:
+    """What `live` reads of a configuration."""
+
+    def __init__(self, home: Path, port: int) -> None:
+        self.home, self.store_file, self.notify = home, home / "keeper.db", Notify()
+        self.http = Http(host="127.0.0.1", port=port)
+
+
+async def test_a_node_waits_while_another_program_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(supervisor, "LOOK_S", 0.01)
+    settings: Any = Settings(tmp_path, free_ports(1)[0])
+    Store(settings.store_file).close()
+    editor = sqlite3.connect(settings.store_file, isolation_level=None)
+    editor.execute("BEGIN IMMEDIATE")
+    lives = 0
+
+    class Node:
+        async def run(self) -> None:
+            nonlocal lives
+            lives += 1
+            with closing(Store(settings.store_file)) as store:
+                store.read("PRAGMA busy_timeout=0")
+                store.hold()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(supervisor.live, settings, Node, "Keeper 0")
+        answer = None
+        while answer is None:
+            answer = await client.get_json("127.0.0.1", settings.http.port, "/readyz")
+        assert "database is locked" in answer["reasons"][0]["text"]
+        editor.close()
+    assert lives == 2
+
+
+KEEPER = """[node]
+mode = "shadow"
+[http]
+port = 1
+[p2p]
+listen = "/ip4/127.0.0.1/tcp/1"
+"""
+CHAIN = """[chains.{}]
+rpc = ["http://127.0.0.1:1"]
+"""
+
+
+@pytest.mark.parametrize("module", [standalone, node])
+def test_a_node_that_could_not_be_composed_lets_go_of_its_database(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any
+) -> None:
+    """An upgrade adds a table while the disk is full: the next life must not find it locked."""
+
+    def full(store: Store) -> None:
+        raise StoreBlockedError("database or disk is full")
+
+    monkeypatch.setattr(module, "TransactionLedger", full)
+    network = replace(NETWORK, parameters=World().parameters.encode())
+    chains = [CHAIN.format(chain.id) for chain in network.chains]
+    (tmp_path / "keeper.toml").write_text(KEEPER + "".join(chains))
+    settings, keys = config.load(tmp_path), Keys(b"\1" * 32, b"\2" * 32)
+    with pytest.raises(StoreBlockedError) as kept:  # as `live` keeps it while it waits
+        standalone.StandaloneNode(settings, keys) if module is standalone else node.Node(
+            settings, network, keys
+        )
+    with closing(Store(settings.store_file)) as store:
+        store.read("PRAGMA busy_timeout=0")
+        store.hold()
+    assert kept.value.what == "database or disk is full"
+
+
+def test_other_errors_of_a_node_end_it(tmp_path: Path) -> None:
+    class Node:
+        async def run(self) -> None:
+            raise ConfigError("a person must act")
+
+    settings: Any = Settings(tmp_path, 0)
+    with pytest.raises(ConfigError, match="a person must act"):
+        trio.run(supervisor.live, settings, Node, "Keeper 0")
+
+
+def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
+    reader, writer = os.pipe()
+    metrics = Metrics()
+    with LogWriter(writer) as lines:
+        lines.count_in(metrics)
+        lines.write("heard\n")
+        assert os.read(reader, 100) == b"heard\n"
+        os.close(reader)
+        lines.write("gone\n")
+        lines.write("gone\n")
+    assert b"keeper_log_lost_lines 2.0" in metrics.exposition()
+    os.close(writer)
+
+
+def test_a_line_that_is_no_text_ends_no_log(tmp_path: Path) -> None:
+    """A file's name may be any bytes; Python keeps those that are no text as lone surrogates."""
+    with (tmp_path / "log").open("wb") as file, LogWriter(file.fileno()) as lines:
+        lines.write(f"{os.fsdecode(bytes([0xE9]))}\n")
+        lines.write("goes on\n")
+    assert (tmp_path / "log").read_text() == "\\udce9\ngoes on\n"
+
+
+def test_a_log_tells_what_it_lost_once_it_can(tmp_path: Path) -> None:
+    with (tmp_path / "log").open("wb") as file:
+        lines = LogWriter(file.fileno())
+        for number in range(QUEUE + 2):  # its thread has not begun
+            lines.write(f"{number}\n")
+        with lines:
+            pass
+    said = (tmp_path / "log").read_text().splitlines()
+    assert said[:2] == ["2 log lines were lost here", "0"]
+    assert said[-1] == str(QUEUE - 1)
+
+
+class Endpoint:
+    """Answers as its address says, from a moment on."""
+
+    def __init__(self, url: str) -> None:
+        self.name, self.answer = url, url.removeprefix("http://")
+
+    async def run(self) -> None: ...
+
+    async def aclose(self) -> None: ...
+
+    async def call(self, method: str, params: object = ()) -> str:
+        if self.answer == "late" and trio.current_time() < 30:
+            raise down(self.name, "connection refused")
+        if self.answer == "dead":
+            await trio.sleep_forever()
+        return "0x7" if self.answer == "other" else "0x5"
+
+
+@pytest.fixture
+def endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup, "connect", Endpoint)
+
+
+async def reached(*names: str) -> tuple[float, list[str]]:
+    """Return how long a chain's endpoints were waited for, and what was said."""
+    said: list[str] = []
+    began = trio.current_time()
+    await startup.until_reached(ChainId(5), [f"http://{name}" for name in names], said.append)
+    return trio.current_time() - began, said
+
+
+@pytest.mark.usefixtures("endpoints")
+async def test_a_quorum_of_endpoints_is_enough(autojump_clock: object) -> None:
+    took, said = await reached("good", "dead", "good")
+    assert took < 5
+    assert said == [""]
+
+
+@pytest.mark.usefixtures("endpoints")
+async def test_chains_that_come_later_are_waited_for(autojump_clock: object) -> None:
+    took, said = await reached("late", "dead", "good")
+    assert 30 <= took < 40
+    assert said[0].startswith("1 of 3 endpoints answer: http://")
+    assert said[-1] == ""
+
+
+@pytest.mark.usefixtures("endpoints")
+async def test_an_endpoint_of_another_chain_is_refused(autojump_clock: object) -> None:
+    with pytest.raises(ExceptionGroup) as refused:
+        await reached("good", "good", "other")
+    assert refused.group_contains(ConfigError, match="serves chain 7, not 5")

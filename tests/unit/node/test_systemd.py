@@ -1,0 +1,39 @@
+"""The systemd unit: taken as it stands by systemd's own checker, and shut in."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.common.errors import ConfigError
+from keeper.node.systemd import render
+from tests.unit.node.test_backup import FILE
+
+
+def test_systemd_takes_the_unit_and_finds_it_shut_in(tmp_path: Path) -> None:
+    home = tmp_path / "home"
+    home.mkdir()
+    (home / "keeper.toml").write_text(FILE)
+    (tmp_path / "word").write_text("x")
+    arguments = ["--home", str(home), "--units", str(tmp_path), "--password"]
+    done = CliRunner().invoke(app, ["service", "install", *arguments, str(tmp_path / "word")])
+    assert done.exit_code == 0, done.output
+    unit = tmp_path / "flowkeeper.service"
+    assert f"LoadCredential=keeper-password:{tmp_path / 'word'}" in unit.read_text()
+    if shutil.which("systemd-analyze") is None:
+        pytest.skip("no systemd-analyze on the PATH")
+    assert "fine" in done.output
+    judged = ["systemd-analyze", "security", "--offline=true", "--threshold=25", str(unit)]
+    assert subprocess.run(judged, capture_output=True, check=False).returncode == 0
+    unit.write_text(unit.read_text().replace("[Service]", "[Service]\nRestart=sometimes"))
+    control = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=False)
+    assert b"restart specifier" in control.stderr
+
+
+@pytest.mark.parametrize("name", ["a b", "a%h", 'a"b', "a\nExecStartPre=/bin/true"])
+def test_a_path_that_a_unit_reads_otherwise_is_refused(name: str) -> None:
+    with pytest.raises(ConfigError, match="cannot name this path"):
+        render(Path("/srv") / name, "keeper")

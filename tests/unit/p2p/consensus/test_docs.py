@@ -1,0 +1,24 @@
+"""docs/agreement.md shows the rules as the code has them; `pytest --update` draws them again."""
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from p2p.consensus import core, voting
+
+PAGE = Path(__file__).parents[4] / "docs" / "agreement.md"
+
+
+@pytest.mark.parametrize(("name", "draw"), [("rules", core.drawn), ("votes", voting.drawn)])
+def test_the_page_shows_the_rules_of_the_code(
+    name: str, draw: Callable[[], str], request: pytest.FixtureRequest
+) -> None:
+    text = PAGE.read_text()
+    place = re.compile(rf"(<!-- drawn: {name} -->\n).*?(<!-- end -->)", re.DOTALL)
+    drawn = place.sub(lambda found: found[1] + draw() + found[2], text)
+    assert place.search(text)
+    if request.config.getoption("--update"):
+        PAGE.write_text(drawn)
+    assert drawn == text or request.config.getoption("--update"), "run pytest --update"

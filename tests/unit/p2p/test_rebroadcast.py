@@ -1,0 +1,93 @@
+"""What is said again of others: at once to far members, to near ones only if they may lack it."""
+
+from collections.abc import Sequence
+
+from keeper.common.hashing import keccak
+from p2p.consensus.effects import Broadcast, Effect, Noted, Send
+from p2p.rebroadcast import HOLD_S, Rebroadcaster
+from p2p.types import NO_DIGEST, Certificate, Kind, Proposal, Vote
+from p2p.wire import digest_of
+from tests.support.consensus_cluster import make_committee
+
+COMMITTEE = make_committee(4)
+ME, SIGNATURE = 0, bytes(64)
+BLOCK = Proposal(1, 5, 4, NO_DIGEST, 9, b"payload", NO_DIGEST, (), (), 1, SIGNATURE)
+DIGEST, OTHER = digest_of(BLOCK), keccak(b"another block")
+
+
+def vote(kind: Kind, signer: int, digest: bytes = DIGEST) -> Vote:
+    return Vote(1, kind, 5, digest, signer, SIGNATURE)
+
+
+def certificate(kind: Kind) -> Certificate:
+    return Certificate(1, kind, 5, DIGEST, 0b111, (SIGNATURE,) * 3)
+
+
+def echoes(far: Sequence[int] = ()) -> Rebroadcaster:
+    return Rebroadcaster(COMMITTEE, ME, lambda member: member not in far)
+
+
+def told(effects: Sequence[Effect]) -> list[int]:
+    return [effect.member for effect in effects if isinstance(effect, Send)]
+
+
+def test_own_words_and_what_is_no_message_never_wait() -> None:
+    said = [Broadcast(vote(Kind.NOTARIZE, ME)), Noted(5, "entered"), Broadcast(BLOCK)]
+    held = echoes().hold(said[:2], 0.0)
+    assert list(held) == said[:2]
+
+
+def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None:
+    one, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
+    assert told(one.hold([effect], 1.0)) == [3]
+    assert one.deadline == 1.0 + HOLD_S
+    assert one.due(1.0) == []
+    assert told(one.due(1.0 + HOLD_S)) == [1, 2]
+    assert one.due(9.0) == []
+
+
+def test_where_everybody_is_far_nothing_changes() -> None:
+    effects = [Broadcast(certificate(Kind.NOTARIZE)), Send(2, vote(Kind.FINALIZE, 1))]
+    assert list(echoes(far=(1, 2, 3)).hold(effects, 0.0)) == effects
+
+
+def test_who_shows_to_have_a_certificate_is_not_told() -> None:
+    one = echoes()
+    one.heard(1, vote(Kind.FINALIZE, 1))  # which needs the certificate of N
+    one.hold([Broadcast(certificate(Kind.NOTARIZE))], 0.0)
+    one.heard(2, certificate(Kind.NOTARIZE))
+    assert told(one.due(1.0)) == [3]
+
+
+def test_nobody_is_told_what_all_members_said_themselves() -> None:
+    one = echoes()
+    for member in range(3):
+        one.heard(member, vote(Kind.FINALIZE, member))
+    one.hold([Broadcast(certificate(Kind.FINALIZE)), Send(3, vote(Kind.FINALIZE, 1))], 0.0)
+    one.heard(3, vote(Kind.FINALIZE, 3))
+    assert one.due(1.0) == []
+
+
+def test_what_a_member_says_of_another_counts_for_nothing() -> None:
+    one = echoes()
+    one.hold([Broadcast(certificate(Kind.FINALIZE))], 0.0)
+    for member in range(4):
+        one.heard(2, vote(Kind.FINALIZE, member))
+    assert told(one.due(1.0)) == [1, 2, 3]
+
+
+def test_an_honest_vote_for_another_block_keeps_the_proof_on_its_way() -> None:
+    one = echoes()
+    for member, digest in ((0, DIGEST), (1, DIGEST), (2, DIGEST), (3, OTHER)):
+        one.heard(member, vote(Kind.FINALIZE, member, digest))
+    one.hold([Broadcast(certificate(Kind.FINALIZE))], 0.0)
+    assert told(one.due(1.0)) == [1, 2, 3]
+
+
+def test_a_block_goes_to_those_that_did_not_vote_for_it() -> None:
+    one = echoes()
+    one.heard(1, BLOCK)
+    one.heard(2, vote(Kind.NOTARIZE, 2))
+    one.heard(3, vote(Kind.NOTARIZE, 3, OTHER))
+    one.hold([Send(2, BLOCK), Send(3, BLOCK)], 0.0)
+    assert told(one.due(1.0)) == [3]

@@ -1,0 +1,33 @@
+"""What a keeper asks a venue of the first release, whose answers are shorter than today's."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from keeper.chain.port import Simulation
+from keeper.policy_runtime.auction.market_view import bonuses_of
+from tests.support.clearing_model import BTC, ETH, FIRST_NETWORK, NETWORK, B, address
+
+BONUS_PPM = 25_000
+FIRST_TERMS = (1, 2, 3_600, 8, 50_000, 30_000, 500, BONUS_PPM, 10_000, 10**14)
+"""The struct `Market` of release 0.1.0."""
+
+
+class Venue:
+    """A chain whose venue knows one market, and answers garbage for another."""
+
+    id = B
+
+    async def head(self) -> Any:
+        return SimpleNamespace(ref=None)
+
+    async def calls(self, calls: Any, at: Any) -> tuple[Simulation, ...]:
+        terms = b"".join(n.to_bytes(32, "big") for n in FIRST_TERMS)
+        found = {ETH: terms, BTC: b"\1" * 31}
+        return tuple([Simulation(True, found[call.data[-32:]], 0, "") for call in calls])
+
+
+async def test_the_bonus_of_a_venue_of_the_first_release_is_read() -> None:
+    chain: Any = Venue()
+    found = await bonuses_of(FIRST_NETWORK, chain, [ETH, BTC])
+    assert found == {(B, address(B, "Perps"), ETH): BONUS_PPM}
+    assert await bonuses_of(NETWORK, chain, [ETH]) == {}, "the award names it there"

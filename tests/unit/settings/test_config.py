@@ -1,0 +1,106 @@
+"""`keeper.toml`: read as written, refused in plain words, documented as declared."""
+
+from pathlib import Path
+
+import pytest
+
+from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId
+from keeper.settings import config, template
+
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "configuration.md"
+ENDPOINTS = {
+    ChainId(1): ("http://127.0.0.1:1", "wss://x.example/#A=Bearer key"),
+    ChainId(2): ("/run/geth",),
+}
+TEXT = template.render(
+    mode="dry", password_file="~/word", p2p_port=4, bootstrap=("/ip4/1.2.3.4/tcp/5",),
+    http_port=9640, endpoints=ENDPOINTS,
+)  # fmt: skip
+
+
+def read(folder: Path, text: str) -> config.Config:
+    (folder / "keeper.toml").write_text(text)
+    return config.load(folder)
+
+
+def test_a_rendered_file_is_read_back(tmp_path: Path) -> None:
+    found = read(tmp_path, TEXT)
+    assert (found.node.mode, found.endpoints) == ("dry", ENDPOINTS)
+    assert found.password_file == Path.home() / "word"
+    assert found.policies == {"liquidation": "closer"}
+    assert template.file_text(found) == TEXT
+
+
+def test_a_chain_that_the_file_lacks_is_named(tmp_path: Path) -> None:
+    found = read(tmp_path, TEXT).endpoints
+    with pytest.raises(ConfigError, match=r"chain 5; at .*keeper.toml; add \[chains.5\]"):
+        found[ChainId(5)]
+    assert found.get(ChainId(5)) is None
+
+
+def test_every_commented_default_is_one(tmp_path: Path) -> None:
+    spoken = [line.removeprefix("# ") if " = " in line else line for line in TEXT.splitlines()]
+    assert read(tmp_path, "\n".join(spoken)) == read(tmp_path, TEXT)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "says"),
+    [
+        ("port = 9640", "port = 96400", "http.port: at most 65535"),
+        ("port = 9640", 'port = "9640"', "http.port: expected `int`, got `str`"),
+        ("port = 9640", "", "http.port is missing"),
+        ("port = 9640", "port = 1\ntypo = 1", r"unknown key 'typo' in \[http\]"),
+        ('mode = "dry"', 'mode = "Live"', "'Live' is not one of off, shadow, dry, live"),
+        ("[chains.2]", "[chains.two]", "named by the number of a chain"),
+        ('["/run/geth"]', "['/run/geth']\ncoin = ''", "'' is no symbol"),
+        ("[policies]", "[policy]\nleast = 1\n[policies]", "policy.least: expected `table`"),
+        ("[policies]", "[[light_client]]\n[policies]", "light_client: expected `table`"),
+        ('["/run/geth"]', "[]", "chains.2.rpc: at least 1"),
+        ('["/run/geth"]', '["http://h:1 /key"]', "'http://h:1 ' is no address"),
+        ('["/run/geth"]', "[\"'http://h/key'\"]", "is no address"),
+        ('["/run/geth"]', '["ftp://me:pass@h/key"]', "'ftp://h' is no address"),
+        ("[policies]", "[policies]\nobserver = 'x'", r"unknown key 'observer' in \[policies\]"),
+        ("[policies]", "[polices]", r"unknown section \[polices\]"),
+        ("[policies]", "[home]", r"unknown section \[home\]"),
+    ],
+)
+def test_what_cannot_be_is_named(tmp_path: Path, old: str, new: str, says: str) -> None:
+    assert old in TEXT
+    with pytest.raises(ConfigError, match=says):
+        read(tmp_path, TEXT.replace(old, new))
+
+
+ALONE = """[node]
+mode = "live"
+[http]
+port = 1
+[chains.1]
+rpc = ["http://127.0.0.1:1"]
+[signer]
+url = "http://127.0.0.1:9000"
+accounts = { urgent = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed" }
+"""
+"""The address is an example of ERC-55."""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "says"),
+    [
+        ("[http]", '[p2p]\nlisten = "/ip4/127.0.0.1/tcp/4"\n[http]', "signs votes and bids too"),
+        ("0x5aAeb", "0x5AAeb", "has a typo"),
+        ("urgent =", "fast =", "'fast' is not one of urgent, settlement, housekeeping"),
+        ("http://127.0.0.1:9000", "127.0.0.1:9000", "no address of a signer"),
+        ('url = "http://127.0.0.1:9000"', "", "no address of a signer"),
+    ],
+)
+def test_a_signer_that_cannot_be_is_named(tmp_path: Path, old: str, new: str, says: str) -> None:
+    assert read(tmp_path, ALONE).signer.accounts["urgent"][:2] == b"\x5a\xae"
+    with pytest.raises(ConfigError, match=says):
+        read(tmp_path, ALONE.replace(old, new, 1))
+
+
+def test_the_page_is_the_declaration(request: pytest.FixtureRequest) -> None:
+    if request.config.getoption("--update"):
+        PAGE.write_text(template.reference())
+    assert PAGE.read_text() == template.reference(), "run pytest with --update"

@@ -1,0 +1,133 @@
+"""Requests of strangers keep nobody else's out, and cost members nothing they need not pay."""
+
+import itertools
+from typing import cast
+
+import pytest
+
+from keeper.contracts.records.positions import house_account
+from keeper.snapshot.bounds import IN_FLIGHT, OF_ONE_ACCOUNT
+from keeper.snapshot.clearing import backoff
+from keeper.snapshot.decisions import Decision
+from tests.support.clearing_model import NETWORK, USD, A, B, World, fields, trader
+
+ALICE, BOB = trader(1), trader(2)
+STRANGE = b"\x66" * 20
+"""A token that the descriptor does not name: it may do anything when it is paid out."""
+
+
+def ask(world: World, account: bytes, token: bytes, amount: int = 1) -> None:
+    """Let an account hold one unit of a token and ask for it."""
+    model = world.chains[A]
+    model.set_balance(account, token, amount)
+    model.requests[account, token] = (amount, account[:20], 1)
+    world._log_request(model, account, token, amount, account[:20], 1)
+
+
+def answered(world: World, views: int, accounts: list[bytes]) -> set[bytes]:
+    """Return whose requests are answered within some views; nobody brings the others' answers."""
+    found: set[bytes] = set()
+    for _ in range(views):
+        for decision in world.view().decisions:
+            if fields(decision)[0] in accounts:
+                world.bring(decision)
+                found.add(fields(decision)[0])
+    return found
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_thousands_of_requests_that_no_vault_can_serve_keep_nobody_out(named: bool) -> None:
+    world = World()
+    # an owner may choose any index, so small account ids cost a few hashes each
+    for number in range(700):
+        ask(world, b"\0" + trader(10_000 + number)[1:], world.token(A) if named else STRANGE)
+    for _ in range(12):  # as many of them as may be are in flight
+        world.view()
+    assert len(world.snapshot.book.outstanding) == (IN_FLIGHT["Release"] if named else 0)
+    honest = [trader(number) for number in range(1, 9)]
+    for account in honest:
+        world.deposit(account, A, 100 * USD)
+        world.request_credit(account, 20 * USD)
+    kinds = [decision.kind for decision in world.view().decisions]
+    assert kinds == ["Credit"] * 8  # a full room of one kind is no other's
+    for account in honest:
+        world.request_withdraw(account, A, 10 * USD)
+    if named:  # a place is free again when the first answers have expired
+        world.chains[A].elapse(world.parameters.clearing.release_blocks - 5)
+    assert answered(world, 20, honest) == set(honest)
+
+
+def test_members_bring_nothing_that_a_stranger_makes_expensive() -> None:
+    world = World()
+    ask(world, ALICE, STRANGE, 5)
+    world.request_credit(BOB, 0)  # bob never had anything
+    assert world.view().decisions == ()
+
+
+def test_a_credit_can_be_given_back() -> None:
+    world = World()
+    world.deposit(ALICE, A, 1_000 * USD)
+    world.request_credit(ALICE, 100 * USD)
+    (credit,) = world.view().decisions
+    world.bring(credit)
+    world.request_credit(ALICE, 0)
+    (credit,) = world.view().decisions
+    assert fields(credit)[1] == 0
+
+
+def test_who_asks_again_and_again_has_few_answers_on_their_way() -> None:
+    world = World()
+    world.deposit(ALICE, A, 1_000 * USD)
+    made: list[Decision] = []
+    for _ in range(3 * OF_ONE_ACCOUNT):
+        world.request_credit(ALICE, USD)
+        made += world.view().decisions
+    assert len(made) == OF_ONE_ACCOUNT
+
+
+def test_who_wins_and_loses_again_and_again_keeps_nobody_from_being_cleared(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(cast(dict[str, int], IN_FLIGHT), "Transfer", 1)
+    world, venue = World(), house_account(NETWORK, B)
+    first = b"\0" + ALICE[1:]
+    results = {first: -2 * USD, ALICE: -USD, BOB: 3 * USD}
+    for account in (*results, venue):
+        world.deposit(account, A, 1_000 * USD)
+    cleared = set[bytes]()
+    for _ in range(120):
+        for account, amount in results.items():
+            world.chains[B].add_realised(account, amount)
+        for decision in world.view().decisions:
+            world.bring(decision)
+            if decision.kind == "Transfer":
+                cleared.update(fields(decision)[:2])
+    assert cleared == {*results, venue}
+
+
+def test_what_nobody_can_bring_is_answered_ever_more_rarely() -> None:
+    world = World()
+    world.deposit(ALICE, A, 100 * USD)
+    world.request_withdraw(ALICE, A, 10 * USD)
+    life = world.parameters.clearing.release_blocks
+    times: list[int] = []
+    while len(times) < 4:
+        if world.view().decisions:
+            times.append(world.chains[A].now)
+        world.chains[A].elapse(9)
+    waits = [after - before for before, after in itertools.pairwise(times)]
+    for wait, factor in zip(waits, (1, 2, 4), strict=True):
+        assert factor * life <= wait <= factor * life + 20
+    world.request_withdraw(ALICE, A, 10 * USD)  # a new request begins anew
+    (release,) = world.view().decisions
+    world.bring(release)
+    world.view()
+    assert world.snapshot.book.rules["release"] == b""
+
+
+def test_what_is_remembered_of_requests_is_bounded() -> None:
+    many = {number.to_bytes(16, "big"): (1 + number % 3, 7) for number in range(3_000)}
+    kept = backoff.decode(backoff.encode(many, many))
+    assert len(kept) == backoff.MAX_TRIES
+    assert sum(times == 1 for times, _ in kept.values()) == 48
+    assert backoff.encode(many, ()) == b""

@@ -1,0 +1,115 @@
+"""What keepers lend a house: never more than it is worth, and for an hour."""
+
+from keeper.common.units import PPM
+from keeper.snapshot.clearing.pool_credit import LIFE_S, RESERVE_PPM
+from tests.support.clearing_model import (
+    ETH,
+    FIRST_NETWORK,
+    HOUSE,
+    UNIT,
+    USD,
+    A,
+    B,
+    World,
+    trader,
+)
+
+ALICE = trader(1)
+
+
+def lend(world: World, views: int = 6) -> int:
+    """Bring what houses get in some views; return how many times that was."""
+    made = 0
+    for _ in range(views):
+        for decision in world.view().decisions:
+            if decision.kind == "Credit" and decision.fields[0] == HOUSE:
+                world.bring(decision)
+                made += 1
+    return made
+
+
+def limit(world: World) -> int:
+    return world.chains[B].credits.get(HOUSE, (0, 0, 0))[0]
+
+
+def less(amount: int) -> int:
+    return amount * (PPM - RESERVE_PPM) // PPM
+
+
+def with_position(world: World, size: int) -> None:
+    world.deposit(ALICE, A, 2_000 * USD)
+    world.request_credit(ALICE, 1_000 * USD)
+    for decision in world.view().decisions:
+        world.bring(decision)
+    world.increase(ALICE, size)
+
+
+def test_a_house_is_lent_what_it_is_worth_less_a_reserve() -> None:
+    world = World()
+    world.deposit(HOUSE, A, 4_000 * USD)
+    world.deposit(HOUSE, B, 1_000 * USD)
+    assert lend(world) == 1
+    assert limit(world) == less(5_000 * USD)
+    assert lend(world) == 0, "it lives for an hour"
+
+
+def test_what_traders_have_won_is_not_lent_again() -> None:
+    world = World()
+    world.deposit(HOUSE, B, 1_000 * USD)
+    with_position(world, 2 * UNIT)
+    lend(world)
+    world.prices[ETH] = 2_200 * 10**8
+    assert lend(world) == 1
+    assert limit(world) == less(600 * USD)
+    world.prices[ETH] = 2_600 * 10**8
+    lend(world)
+    assert limit(world) == 0, "it owes more than it has"
+
+
+def test_what_a_trader_cannot_pay_is_no_asset() -> None:
+    world = World()
+    world.deposit(HOUSE, B, 1_000 * USD)
+    with_position(world, 10 * UNIT)
+    world.prices[ETH] = 1_700 * 10**8  # 3,000 lost, of 2,000 there are
+    lend(world)
+    assert 2_900 * USD * 9 // 10 <= limit(world) <= less(3_000 * USD)
+
+
+def test_a_market_whose_price_is_in_doubt_takes_only_its_own_part() -> None:
+    """A feed that is retired must not end growth in all other markets."""
+    world = World()
+    world.deposit(HOUSE, B, 10_000 * USD)
+    with_position(world, UNIT // 2)
+    lend(world)
+    del world.prices[ETH]
+    assert lend(world) == 1
+    assert abs(limit(world) - less(7_000 * USD)) < 9
+
+
+def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
+    world = World()
+    world.deposit(HOUSE, B, 1_000 * USD)
+    late = [one for _ in range(4) for one in world.view().decisions]
+    world.deposit(HOUSE, B, 1_000 * USD)
+    assert lend(world) == 1
+    world.view()
+    assert len(late) == 1
+    assert world.snapshot.book.outstanding == ()
+
+
+def test_credit_of_a_house_is_renewed_at_half_time() -> None:
+    world = World()
+    world.deposit(HOUSE, B, 1_000 * USD)
+    lend(world)
+    for chain in (A, B):
+        world.chains[chain].elapse(LIFE_S // 2)
+    assert lend(world) == 1
+    _, number, expiry = world.chains[B].credits[HOUSE]
+    assert number == 2
+    assert expiry >= world.chains[B].now + LIFE_S - 10
+
+
+def test_venues_of_the_first_release_ask_for_none() -> None:
+    world = World(network=FIRST_NETWORK)
+    world.deposit(HOUSE, B, 1_000 * USD)
+    assert lend(world) == 0

@@ -1,0 +1,206 @@
+"""Missed turns count by incident, wear off, and never leave a network without competitors."""
+
+from dataclasses import replace
+
+import msgpack
+import pytest
+
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.competition.cooldown import rest_of
+from keeper.snapshot.competition.missed_turns import (
+    FORGOTTEN_S,
+    INCIDENT_S,
+    REST_S,
+    Missed,
+    behind,
+    remembered,
+)
+from keeper.snapshot.competition.state import AwardState, decode
+from keeper.snapshot.competition.task import Target
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.state import EMPTY_BOOK
+from tests.support.clearing_model import (
+    BOND,
+    ETH,
+    NETWORK,
+    UNIT,
+    USD,
+    A,
+    B,
+    World,
+    address,
+    fields,
+    trader,
+)
+from tests.unit.snapshot.competition.test_award import ALICE, K, auction, mine_to, only, sick_world
+
+NOW = 1_700_000_000
+TICKS_A_SECOND = 2
+
+
+def lapse(world: World, bids: dict[bytes, int]) -> bytes:
+    """Let the award of one auction lapse; return its winner."""
+    award = auction(world, bids)
+    assert award is not None
+    mine_to(world, award.expiry + 1)
+    world.view()
+    winner: bytes = fields(award)[6][0]
+    return winner
+
+
+def crowd(world: World, size: int) -> list[bytes]:
+    """Let so many traders become liquidatable in one moment; return their subjects."""
+    traders = [trader(10 + n) for n in range(size)]
+    world.prices[ETH] = 2_000 * 10**8
+    for who in traders:
+        world.deposit(who, A, 1_000 * USD)
+        world.request_credit(who, 400 * USD)
+    for credit in world.view().decisions:
+        world.bring(credit)
+    for who in traders:
+        world.increase(who, 4 * UNIT)
+    world.view()
+    world.prices[ETH] = 1_820 * 10**8
+    world.view()
+    return [Target(B, who, address(B, "Perps"), ETH).subject for who in traders]
+
+
+def test_what_is_missed_in_one_moment_is_one_incident_and_costs_its_largest_lock() -> None:
+    world = World()
+    world.bond(K[0])
+    subjects = crowd(world, 9)
+    world.auction({K[0]: {subject: (10 - n) * USD for n, subject in enumerate(subjects)}})
+    awards = only(world, "Award")
+    assert len(awards) == 9
+    mine_to(world, max(award.expiry for award in awards) + 1)
+    world.view()
+    ((one),) = world.competition.missed
+    assert (one.keeper, one.count) == (K[0], 1)
+    charged = sum(fields(penalty)[2] for penalty in only(world, "Penalty"))
+    assert charged == max(fields(award)[12] for award in awards)
+
+
+def test_when_every_keeper_missed_its_turn_the_next_task_still_has_a_winner() -> None:
+    world = sick_world()
+    missed = {lapse(world, {keeper: 10 * USD}) for keeper in K[:3] for _ in range(4)}
+    assert missed == set(K[:3])
+    assert auction(world, dict.fromkeys(K[:3], 10 * USD)) is not None
+
+
+def test_who_missed_a_turn_comes_behind_the_others_until_it_is_worn_off() -> None:
+    world = sick_world()
+    assert lapse(world, {K[0]: 10 * USD}) == K[0]
+    award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD})
+    assert award is not None
+    assert fields(award)[6] == (K[1], K[0])
+    mine_to(world, award.expiry + 1)
+    world.view(skip=REST_S * TICKS_A_SECOND)
+    award = auction(world, {K[0]: 8 * USD, K[1]: 10 * USD})
+    assert award is not None
+    assert fields(award)[6] == (K[0], K[1])
+
+
+def test_an_award_carried_out_in_its_turn_takes_an_incident_back() -> None:
+    world = sick_world()
+    lapse(world, {K[0]: 10 * USD})
+    award = auction(world, {K[0]: 10 * USD})
+    assert award is not None
+    mine_to(world, fields(award)[7])
+    assert world.execute(award, K[0]) == 0
+    world.view()
+    ((one),) = world.competition.missed
+    assert one.count == 0
+    assert one.behind_until(3) == 0
+
+
+def test_incidents_add_up_double_the_rest_and_are_forgotten() -> None:
+    one, first = Missed(K[0], 0).again(10, NOW)
+    assert (first, one.behind_until(3)) == (10, NOW + REST_S)
+    one, more = one.again(25, NOW + 1)
+    one, none = one.again(20, NOW + 2)
+    assert (more, none, one.count, one.cost) == (15, 0, 1, 25)
+    for count, doubled in ((2, 2), (3, 4), (4, 8), (5, 8)):
+        one, cost = one.again(10, one.began + INCIDENT_S)
+        assert (cost, one.count) == (10, count)
+        assert one.behind_until(3) - one.began == REST_S * doubled
+    assert behind({K[0]: one}, 3, one.began) == {K[0]}
+    assert remembered([one], one.began + FORGOTTEN_S - 1) == {K[0]: one}
+    assert remembered([one], one.began + FORGOTTEN_S) == {}
+    assert one.behind_until(10**9) < one.began + FORGOTTEN_S
+
+
+def test_an_operator_is_told_until_when_and_why() -> None:
+    network = replace(NETWORK, parameters=Parameters.devnet((A, B)).encode())
+    state = AwardState(missed=(Missed(K[0], 2, NOW, BOND),))
+    book = replace(EMPTY_BOOK, rules={"award": state.encode()})
+    rest = rest_of(network, book, K[0], NOW)
+    assert rest is not None
+    assert rest.until == NOW + 2 * REST_S
+    assert "2 times" in rest.why
+    assert " UTC: it missed its turn 2 times" in rest.text
+    assert rest_of(network, book, K[1], NOW) is None
+    assert rest_of(network, book, K[0], rest.until) is None
+    assert rest_of(network, EMPTY_BOOK, K[0], NOW) is None
+
+
+def test_a_state_with_counts_of_no_time_opens_and_they_are_forgotten() -> None:
+    now = replace(AwardState(), missed=(Missed(K[0], 2, NOW, BOND),), nonce=7)
+    assert decode(now.encode()) == now
+    row = msgpack.unpackb(now.encode())
+    row[6] = [[K[0], 3], [K[1], 1]]
+    old = decode(msgpack.packb(row))
+    assert (old.nonce, [one.count for one in old.missed]) == (7, [3, 1])
+    assert remembered(old.missed, NOW) == {}
+
+
+def dear_award(world: World) -> Decision:
+    """Return an award whose second bid was all of the bonus."""
+    (task,) = world.competition.tasks
+    award = auction(world, {K[0]: task.bonus, K[1]: task.bonus})
+    assert award is not None
+    return award
+
+
+def test_a_willing_winner_can_pay_although_the_market_fell_on() -> None:
+    world = sick_world()
+    award = dear_award(world)
+    size, price, ranks, start = fields(award)[4:8]
+    rate = fields(award)[-1]
+    world.prices[ETH] = world.prices[ETH] * 85 // 100
+    bonus = world.value(ETH, size) * rate // 10**6
+    assert bonus < price, "the contract takes what there is"
+    mine_to(world, start)
+    assert world.execute(award, ranks[0]) == 0
+
+
+@pytest.mark.parametrize("reduced", [True, False])
+def test_whom_the_venue_refused_is_not_blamed(reduced: bool) -> None:
+    world = sick_world()
+    award = dear_award(world)
+    ranks, start, exclusive = fields(award)[6:9]
+    if reduced:
+        world.close(ALICE, size=3 * UNIT)
+        world.prices[ETH] = world.prices[ETH] * 85 // 100  # so that she stays ill
+    mine_to(world, start)
+    mine_to(world, start + exclusive)
+    assert world.execute(award, ranks[1]) == 1
+    world.view()
+    assert len(world.competition.missed) == (not reduced)
+    assert len(only(world, "Penalty")) == (not reduced)
+
+
+def test_who_let_a_worthless_task_lapse_is_not_blamed() -> None:
+    world = sick_world()
+    award = dear_award(world)
+    world.close(ALICE, size=3 * UNIT)
+    world.prices[ETH] = world.prices[ETH] * 85 // 100
+    mine_to(world, award.expiry + 1)
+    assert not world.view().margins[ALICE].healthy
+    assert world.competition.missed == ()
+
+
+def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
+    world = sick_world()
+    world.bond(K[0], locked=BOND)
+    world.view()
+    assert auction(world, {K[0]: 10 * USD}) is not None

@@ -1,0 +1,61 @@
+"""Coins secure new credit up to what their keepers have at stake, and are old later than others."""
+
+from types import SimpleNamespace
+
+from keeper.chain.bitcoin.ledger import HELD
+from keeper.chain.index.table import IndexedLog, first_table
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import ChainId, symbol
+from keeper.contracts.records.bonds import BOND
+from keeper.settings.network import ChainSpec
+from keeper.snapshot.bitcoin import backed, least_payment, usual_age_s
+from tests.support.bitcoin_model import CHAIN, COIN, VAULT
+
+HUB = ChainId(1)
+BONDS = b"\xb0" * 20
+HUB_SPEC = ChainSpec(HUB, (("Bonds", BONDS),))
+COIN_SPEC = ChainSpec(CHAIN, (("Vault", VAULT),), finality_depth=6, ledger="bitcoin")
+MEMBERS = tuple(bytes([at]) * 20 for at in range(1, 5))
+LTC = symbol("LTC")
+
+
+def context(held: int, bonded: int):
+    """Return a view with so many coins at 100 dollars, and four members that bonded so much."""
+    bonds = [
+        IndexedLog(
+            BONDS, (BOND, who.rjust(32, b"\0")), b"".join(n.to_bytes(32, "big") for n in row)
+        )
+        for who in (*MEMBERS, b"\x99" * 20)  # who is in no committee answers for nothing
+        for row in ((bonded, 0, 1),)
+    ]
+    specs = {HUB: HUB_SPEC, CHAIN: COIN_SPEC}
+    return SimpleNamespace(
+        network=SimpleNamespace(hub=HUB, chain=specs.__getitem__),
+        tables={
+            HUB: first_table(folds=True).apply(bonds),
+            CHAIN: first_table(folds=True).apply(
+                [IndexedLog(VAULT, (HELD,), held.to_bytes(32, "big"))]
+            ),
+        },
+        members=MEMBERS,
+        prices={LTC: SimpleNamespace(price_e8=100 * 10**8)},
+        parameters=SimpleNamespace(
+            margin=SimpleNamespace(asset_of={LTC: SimpleNamespace(decimals=8)}),
+            competition=SimpleNamespace(bond_per_unit=10),
+        ),
+    )
+
+
+def test_coins_count_as_far_as_bonds_reach() -> None:
+    leg = Leg(CHAIN, VAULT, LTC, LegKind.COLLATERAL, 3 * COIN)
+    stake = 250 * 10**6 * 10  # of each: 1,000 dollars together
+    for held, counted in ((10, 3 * COIN), (20, 3 * COIN // 2), (0, 3 * COIN)):
+        assert backed(context(held * COIN, stake), leg).size == counted  # type: ignore[arg-type]
+    elsewhere = Leg(HUB, BONDS, LTC, LegKind.COLLATERAL, 3 * COIN)
+    assert backed(context(20 * COIN, stake), elsewhere) == elsewhere  # type: ignore[arg-type]
+
+
+def test_only_a_ledger_of_coins_has_terms_of_its_own() -> None:
+    assert (least_payment(HUB_SPEC), usual_age_s(HUB_SPEC)) == (0, 0)
+    assert least_payment(COIN_SPEC) == 100_000
+    assert usual_age_s(COIN_SPEC) > 9_900  # 165 minutes: one wait for 6 blocks in a thousand

@@ -1,0 +1,72 @@
+"""A decision lives from its chain's head on, and long enough, however fast the chain is."""
+
+from dataclasses import replace
+from fractions import Fraction
+
+import pytest
+
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.clock import LEAST_LIFE_S
+from tests.support.clearing_model import (
+    FIRST_NETWORK,
+    NETWORK,
+    USD,
+    A,
+    B,
+    Refused,
+    World,
+    trader,
+)
+
+ALICE = trader(1)
+TICKS_A_SECOND = 2
+
+
+def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> World:
+    """Return a world whose chain A makes so many blocks a second, seen final after a while."""
+    base = Parameters.devnet([A, B])
+    patient = replace(base.breakers, state_soft_age_s=7_200, state_hard_age_s=7_200)
+    world = World(network=network, parameters=replace(base, breakers=patient))
+    model = world.chains[A]
+    model.a_second = a_second
+    world.view(skip=lag_s * TICKS_A_SECOND)
+    for _ in range(20):
+        for _ in range(5 * a_second - 1):
+            model.mine()
+        world.view(skip=5 * TICKS_A_SECOND - 1)
+    return world
+
+
+@pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
+@pytest.mark.parametrize(("lag_s", "a_second"), [(0, 1), (1_200, 1), (1_200, 4), (10, 4)])
+def test_where_finality_lags_decisions_arrive_alive(
+    network: NetworkSpec, lag_s: int, a_second: int
+) -> None:
+    world = lagging(network, lag_s, a_second)
+    world.deposit(ALICE, A, 100 * USD)
+    world.request_withdraw(ALICE, A, 10 * USD)
+    (release,) = world.view().decisions
+    model = world.chains[A]
+    model.number += (lag_s + LEAST_LIFE_S - 20) * a_second  # the head, when a member brings it late
+    world.bring(release)
+    assert world.balance(ALICE, A) == 90 * USD
+
+
+@pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
+@pytest.mark.parametrize("a_second", [4, 1, Fraction(1, 12)])
+def test_what_keepers_forget_its_chain_refuses(
+    network: NetworkSpec, a_second: int | Fraction
+) -> None:
+    world = World(network=network)
+    for chain in world.chains.values():
+        chain.a_second = a_second
+    world.deposit(ALICE, A, 100 * USD)
+    world.request_withdraw(ALICE, A, 10 * USD)
+    (release,) = world.view().decisions
+    while release in world.snapshot.book.outstanding:
+        for chain in world.chains.values():
+            chain.elapse(7)
+        world.view()
+    with pytest.raises(Refused, match="decision expired"):
+        world.bring(release)
