@@ -1,6 +1,6 @@
 """The keeper node: what a peer sees, computes, decides, sends and settles.
 
-The packages and their import order are described in docs/architecture.md.
+The packages and their import order are described in docs/explanation/architecture.md.
 """
 
 import sys

@@ -3,7 +3,7 @@
     import policies
     results = policies.run("sample", "closer", "liquidation")
 
-docs/workbench.md shows the rest. What a policy itself imports is `policies.api`.
+docs/how-to/backtest.md shows the rest. What a policy itself imports is `policies.api`.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -40,7 +40,9 @@ def bridges_of(
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             said = f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
             raise ConfigError(
-                f"[bridges.{name}]: {said}", where=where, remedy="docs/routing.md shows a section"
+                f"[bridges.{name}]: {said}",
+                where=where,
+                remedy="docs/explanation/routing.md shows a section",
             ) from error
         found.append(bridge)
     return tuple(found)

@@ -1,4 +1,4 @@
-"""`keeper standing`: show that you stand well, not who you are (docs/standing.md).
+"""`keeper standing`: show that you stand well, not who you are (docs/how-to/prove-solvency.md).
 
 ask ─▶ FOLDER/margins.json, sign.json ─ your wallet ─▶ prove ─▶ a file ─▶ verify, by anybody
 └──▶ open, by an auditor

@@ -1,7 +1,8 @@
 """Prometheus instruments behind one registry per node, so tests and clusters never share a counter.
 
 A room asks for its instruments by name once; asking twice returns the same one. Names start with
-`keeper_`, end with their unit, and carry a help text that docs/metrics.md is generated from.
+`keeper_`, end with their unit, and carry a help text that docs/reference/metrics.md is generated
+from.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """The systemd unit of a keeper: started at boot, restarted, and shut in.
 
 It may read the system and write its home, and has no rights besides. `systemd-analyze security`
-judges it; docs/operating.md has the figure.
+judges it; docs/how-to/operate.md has the figure.
 """
 
 import sys

@@ -55,7 +55,7 @@ def graph_of(text: str, where: str) -> Graph:
         raise ConfigError(
             f"not a routing graph: {type(error).__name__} {error}",
             where=where,
-            remedy="see docs/routing.md for the fields",
+            remedy="see docs/explanation/routing.md for the fields",
         ) from error
 
 

@@ -96,14 +96,14 @@ class Config(Section, frozen=True, kw_only=True):
     venues: Annotated[
         dict[str, dict[str, Any]],
         msgspec.Meta(
-            description="[venues.NAME]: other people's markets to work on; see docs/venues.md."
+            description="[venues.NAME]: third-party markets; see docs/how-to/add-a-venue.md."
         ),
     ] = msgspec.field(default_factory=dict)
     bridges: Annotated[
         dict[str, dict[str, Any]],
         msgspec.Meta(
             description="[bridges.NAME]: bridges that this keeper uses, and whose messages it "
-            "carries; see docs/routing.md."
+            "carries; see docs/explanation/routing.md."
         ),
     ] = msgspec.field(default_factory=dict)
     routing: RoutingLimits = RoutingLimits()
@@ -264,7 +264,7 @@ def load(home: Path) -> Config:
         raise ConfigError(
             plain(str(error)),
             where=str(path),
-            remedy="docs/configuration.md lists every section and key",
+            remedy="docs/reference/configuration.md lists every section and key",
         ) from error
 
 

@@ -40,7 +40,7 @@ CONTRACTS = (
 )
 
 RULE_SETS = (1,)
-"""Sets of rules that this release has (docs/epochs.md): the present one, and the next."""
+"""The rule versions that this release supports (docs/explanation/epochs.md)."""
 
 BLOCKS, SECONDS = 1, 2
 """Generations of contracts, named after what their expiries, delays and windows are counted in."""

@@ -2,7 +2,7 @@
 
     here ─▶ config.load       what a file may say
          ─▶ template          the commented file that `keeper init` writes
-         ─▶ reference         docs/configuration.md
+         ─▶ reference         docs/reference/configuration.md
 
 To add a setting, add a field here. The first line of a section's docstring is its comment in the
 template. What a venue, a bridge or a policy lets you set is declared there.

@@ -19,10 +19,10 @@ from keeper.settings.sections import ChainSection, Http, NodeSection, P2p, Secti
 WIDTH = 100
 NEW_HOMES = "closer"
 """Who liquidates for a new keeper: the built-in policy that earned most on every real day
-(docs/workbench.md). Homes that were made before keep theirs."""
+(docs/how-to/backtest.md). Homes that were made before keep theirs."""
 HEAD = """\
 # Flowkeeper node. Every value is checked when the node starts; unknown keys are refused.
-# What begins with a # has its default. docs/configuration.md explains every section.
+# What begins with a # has its default. docs/reference/configuration.md explains every section.
 """
 
 
@@ -131,7 +131,7 @@ def _tables(row: msgspec.structs.FieldInfo, value: Mapping[Any, Any]) -> list[st
 
 
 def reference() -> str:
-    """Return docs/configuration.md: every section and key with range and default."""
+    """Return docs/reference/configuration.md: every section and key with range and default."""
     lines = [
         "# Configuration",
         "",

@@ -95,7 +95,8 @@ class Context:
         governed: state of `keeper.snapshot.governance` after this view.
         pace: state of `keeper.snapshot.block_rate` after this view.
         epoch: committee epoch.
-        rule_set: number of the rules in force; a rule that changed asks it (docs/epochs.md).
+        rule_set: number of the rules in force; a rule that changed asks it
+            (docs/explanation/epochs.md).
         view: the view being decided.
         tick: its tick.
         now_ms: unix milliseconds at which the tick starts: the only clock.

@@ -59,6 +59,6 @@ def section_of(name: str) -> dict[str, Any]:
             f"{name!r} is no known deployment",
             where="keeper venue add",
             remedy=f"{meant}`keeper venue list` shows them all; any other is written by hand into"
-            " keeper.toml (docs/venues.md)",
+            " keeper.toml (docs/how-to/add-a-venue.md)",
         )
     return {"kind": name.partition("@")[0], **places[name]}

@@ -4,8 +4,8 @@
     chain = 42161
     first_block = 0       people are found by their events from here on
 
-Contracts are named, never searched for; `keeper venue add` fills a section in. docs/venues.md shows
-a whole one of each kind.
+Contracts are named, never searched for; `keeper venue add` fills a section in.
+docs/how-to/add-a-venue.md shows a whole one of each kind.
 """
 
 from collections.abc import Mapping
@@ -46,7 +46,7 @@ def venues_of(sections: Mapping[str, Mapping[str, Any]], where: str) -> tuple[Ve
             raise ConfigError(
                 f"[venues.{name}]: {_said(error)}",
                 where=where,
-                remedy="docs/venues.md shows a whole section of each kind",
+                remedy="docs/how-to/add-a-venue.md shows a whole section of each kind",
             ) from error
     return tuple(found)
 

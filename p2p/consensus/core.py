@@ -7,8 +7,8 @@
 
 Two rules for whoever changes it. What comes in only records facts: a vote, a certificate, a block,
 that time is over. What follows from facts stands in `RULES`, and only there; after each input the
-first rule that has something to do acts, until none has. docs/agreement.md shows the rules as
-`drawn` says them.
+first rule that has something to do acts, until none has. docs/explanation/consensus.md shows the
+rules as `drawn` says them.
 
 After Simplex (Chan, Pass, eprint 2023/463) and Commonware's specification of it. A service drives
 it like this:

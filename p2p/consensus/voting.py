@@ -4,8 +4,8 @@
                    └─ two that exclude each other ─▶ Evidence   takes the culprit's bond
 
 Per view a keeper signs at most one digest over {N, F}, and never Z together with F. `AFTER` is that
-rule; `docs/agreement.md` shows it as drawn by `drawn`. What a keeper may not do is what a contract
-slashes, so a safety violation exposes at least f + 1 members by two messages each.
+rule; `docs/explanation/consensus.md` shows it as drawn by `drawn`. What a keeper may not do is what
+a contract slashes, so a safety violation exposes at least f + 1 members by two messages each.
 
 A certificate is a bitmap (bit i: member i signed) and 64 bytes a signer in the order of the bits,
 all over the same EIP-712 vote. A chain recovers each signer, for about 4.7k gas.

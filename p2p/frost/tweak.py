@@ -6,8 +6,8 @@
 
 The result is an ordinary `GroupKey` and `KeyShare`, so sessions, nonces and blame stay as they are.
 The challenge and the binding factors hash the tweaked key: nothing signed under one key is worth
-anything under another. That argument wants tweaks that are *hashes* (docs/bitcoin.md): a signer
-derives them itself, and never takes one from the wire.
+anything under another. That argument wants tweaks that are *hashes*
+(docs/how-to/deposit-bitcoin.md): a signer derives them itself, and never takes one from the wire.
 """
 
 from collections.abc import Sequence

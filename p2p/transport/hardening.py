@@ -4,7 +4,7 @@
                ─► guarded stream handler (an exception costs the peer, never the process)
 
 Each guard has a regression test that runs the stock part without it and sees it fail. The numbers
-in the docstrings are those of the list in docs/protocol.md.
+in the docstrings are those of the list in docs/reference/wire-protocol.md.
 """
 
 import errno

@@ -1,6 +1,6 @@
 """What the built-in policies earn on the real days, over three worlds each.
 
-The table of docs/workbench.md is made of these lines.
+The table of docs/how-to/backtest.md is made of these lines.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Gas of the contracts, on the committed bytecode; `--docs` writes the table of docs/contracts.md.
+"""Measure the gas of the committed bytecode; `--docs` rewrites the table in the docs.
 
 Overhead of the winner and of evidence have goals; k-of-n ECDSA in place of the seal is the peer.
 """

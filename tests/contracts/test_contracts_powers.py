@@ -8,7 +8,7 @@ from keeper.contracts import artifact
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "keeper" / "contracts"
-PAGE = ROOT / "docs" / "contracts.md"
+PAGE = ROOT / "docs" / "reference/contracts.md"
 BEGIN, END = "<!-- powers: begin -->\n", "\n<!-- powers: end -->"
 NAMES = sorted(
     path.stem

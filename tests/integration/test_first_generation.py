@@ -1,7 +1,7 @@
 """A network of release 0.1.0, its own contracts and its own keeper's home, under today's keeper.
 
 Its owners take out all that they own, to the last unit. What is left belongs to the house: nobody
-can sign for it, and contracts of that release hand over to nobody (docs/contracts.md).
+can sign for it, and contracts of that release hand over to nobody (docs/reference/contracts.md).
 """
 
 import lzma

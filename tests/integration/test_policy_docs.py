@@ -1,4 +1,4 @@
-"""The commands of docs/policies.md run as they are written."""
+"""The commands of docs/reference/policy-api.md run as they are written."""
 
 import csv
 import os
@@ -14,9 +14,9 @@ from keeper.settings.config import KINDS
 from keeper.venues.settings import venues_of
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "policies.md").read_text(encoding="utf-8")
-VENUES = (ROOT / "docs" / "venues.md").read_text(encoding="utf-8")
-WORKBENCH = (ROOT / "docs" / "workbench.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "reference/policy-api.md").read_text(encoding="utf-8")
+VENUES = (ROOT / "docs" / "how-to/add-a-venue.md").read_text(encoding="utf-8")
+WORKBENCH = (ROOT / "docs" / "how-to/backtest.md").read_text(encoding="utf-8")
 
 
 def test_the_pages_commands_run(tmp_path: Path) -> None:

@@ -357,7 +357,7 @@ def table(rows: list[Row]) -> str:
     return "\n".join(lines)
 
 
-DOCS = Path(__file__).resolve().parents[2] / "docs" / "contracts.md"
+DOCS = Path(__file__).resolve().parents[2] / "docs" / "reference/contracts.md"
 BEGIN, END = "<!-- gas: begin -->\n", "\n<!-- gas: end -->"
 
 

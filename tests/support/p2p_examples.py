@@ -1,4 +1,4 @@
-"""One example of every message, for docs/protocol.md and the test that keeps it true."""
+"""One example of every message, for the wire protocol reference and its test."""
 
 from keeper.common.hashing import keccak
 from p2p.addresses import make_record, pack_records

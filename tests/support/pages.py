@@ -17,7 +17,7 @@ EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion"
 
 
 def commands() -> str:
-    """Return docs/commands.md: every verb with its arguments and options."""
+    """Return docs/reference/cli.md: every verb with its arguments and options."""
     root = typer.main.get_command(app)
     lines = [
         "# Commands",
@@ -27,7 +27,7 @@ def commands() -> str:
         "folder without it.",
         "",
         "A verb that sends an owner's transactions may be repeated after a stop; what it does then",
-        "stands in [chains.md](chains.md#an-owners-transactions).",
+        "stands in [Configure RPC](../how-to/configure-rpc.md#an-owners-transactions).",
         "",
     ]
     for name, command in below(root, "keeper"):
@@ -79,7 +79,7 @@ def _option(option: Any) -> str:
 
 
 def reasons() -> str:
-    """Return docs/reasons.md: every code with what it means and what to do."""
+    """Return docs/reference/reason-codes.md: every code with what it means and what to do."""
     lines = [
         "# Reasons",
         "",
@@ -128,7 +128,7 @@ def _texts(nodes: Iterable[ast.expr]) -> list[str]:
 
 
 def metrics() -> str:
-    """Return docs/metrics.md: every metric, and every alert."""
+    """Return docs/reference/metrics.md: every metric, and every alert."""
     lines = [
         "# Metrics and alerts",
         "",

@@ -17,7 +17,7 @@ def _layers() -> list[set[str]]:
 
 
 def test_the_page_has_the_enforced_order() -> None:
-    page = (ROOT / "docs" / "architecture.md").read_text().partition("## Packages")[2]
+    page = (ROOT / "docs" / "explanation/architecture.md").read_text().partition("## Packages")[2]
     rows = re.findall(r"^\| (`.*?) \|", page, re.MULTILINE)
     assert [set(re.findall(r"`(.*?)`", row)) for row in rows] == _layers()
 

@@ -9,7 +9,7 @@ ROOT = Path(__file__).parents[2]
 SOURCES = ("keeper", "p2p", "policies", "scripts")
 NAMED = re.compile(r"[\w./-]*\w\.py\b")
 ELSEWHERE = {"web3.py", "half_close/half_close.py"}
-"""A library, and what a reader of docs/policies.md makes."""
+"""A library, and what a reader of docs/reference/policy-api.md makes."""
 
 
 def heads() -> Iterator[str]:

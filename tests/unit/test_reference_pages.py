@@ -1,4 +1,4 @@
-"""Reference pages say what the code says; `--update` writes them again."""
+"""The generated reference pages match the code; `--update` regenerates them."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -10,11 +10,14 @@ from tests.support import pages
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
-@pytest.mark.parametrize("make", [pages.commands, pages.reasons, pages.metrics])
-def test_a_page_is_what_the_code_says(
-    make: Callable[[], str], request: pytest.FixtureRequest
+@pytest.mark.parametrize(
+    ("name", "make"),
+    [("cli", pages.commands), ("reason-codes", pages.reasons), ("metrics", pages.metrics)],
+)
+def test_a_generated_page_is_current(
+    name: str, make: Callable[[], str], request: pytest.FixtureRequest
 ) -> None:
-    page = DOCS / f"{make.__name__}.md"
+    page = DOCS / "reference" / f"{name}.md"
     if request.config.getoption("--update"):
         page.write_text(make())
     assert page.read_text() == make(), "run pytest tests/unit/test_reference_pages.py --update"

@@ -121,14 +121,16 @@ class GuardContext:
                     f"{name} is to come from chain {chain}, and this home has no endpoint of it",
                     where="--from",
                     remedy=f"add [chains.{chain}] with rpc, and a lane that joins both"
-                    " (docs/guard.md)",
+                    " (docs/how-to/guard.md)",
                 )
             if (chain, asset) not in lanes:
                 known = ", ".join(f"{at}:{symbol_text(what)}" for at, what in sorted(lanes))
                 raise ConfigError(
                     f"no lane brings {name} from chain {chain}",
                     where="--from",
-                    remedy=f"one of {known}" if known else "add [bridges.NAME] (docs/routing.md)",
+                    remedy=f"one of {known}"
+                    if known
+                    else "add [bridges.NAME] (docs/explanation/routing.md)",
                 )
 
     @contextmanager

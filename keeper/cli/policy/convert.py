@@ -22,7 +22,8 @@ from policies.records.format import head_of
 
 def convert(
     series: Annotated[
-        Path, typer.Argument(help="Prices: CSV, packed or not, or parquet; see docs/workbench.md.")
+        Path,
+        typer.Argument(help="Prices: CSV, packed or not, or parquet; see docs/how-to/backtest.md."),
     ],
     out: Annotated[Path, typer.Argument(help="Record to write.")],
     accounts: Annotated[int, typer.Option(help="How many accounts to open.")] = 200,

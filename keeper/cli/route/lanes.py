@@ -30,7 +30,9 @@ def lanes(
     bridges = bridges_of(settings.bridges, spec.id, where)
     if not bridges:
         raise ConfigError(
-            "no bridges are configured", where=where, remedy="docs/routing.md shows a section"
+            "no bridges are configured",
+            where=where,
+            remedy="docs/explanation/routing.md shows a section",
         )
     joined = sorted({crossing.origin for bridge in bridges for crossing in bridge.crossings()})
     missing = [chain for chain in joined if chain not in settings.endpoints]

@@ -1,4 +1,4 @@
-"""Shows that one of many accounts is yours and stands well, but not which one (docs/standing.md).
+"""Prove that one of many accounts is yours and is solvent, without revealing which one.
 
     sheet      every sealed margin of a view, and the owners' public keys ─▶ whom to hide among
     statement  what is claimed, to whom; any wallet signs it

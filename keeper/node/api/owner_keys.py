@@ -1,4 +1,4 @@
-"""Which public key owns which account, so that a trader can hide among others (docs/standing.md).
+"""The public key of each account owner, which ring signatures of solvency proofs need.
 
     AccountOwner(account, owner) ─▶ its transaction ─▶ who signed it ─▶ hashes to the owner? ─▶ kept
 

@@ -129,7 +129,7 @@ def older(chain: ChainId, codes: Mapping[str, bytes]) -> Finding | None:
     return odd(
         f"chain_{chain}_release",
         f"contracts of an older release: {'; '.join(said)}",
-        "see docs/contracts.md, what is still open",
+        "see docs/reference/contracts.md, what is still open",
     )
 
 

@@ -99,7 +99,7 @@ class VenueManager:
             raise ConfigError(
                 f"[venues.{spec.name}]: auction names no key to bid with",
                 where=str(config.home / "keeper.toml"),
-                remedy='key = "FILE", with the key of an account of its own (docs/venues.md)',
+                remedy='key = "FILE", with a dedicated account (docs/how-to/add-a-venue.md)',
             )
         path = config.home / Path(auction.key).expanduser()
         account = spec.chain, SenderRole.URGENT

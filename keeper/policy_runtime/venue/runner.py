@@ -3,10 +3,10 @@
     head ─▶ new events ─▶ Roster ─▶ Venue.view ─▶ policy's process ─▶ acts ─▶ executor ─▶ receipts
                                         └──────────── record ◀─────────────────────────────┘
 
-No award binds this venue: whoever is first wins (docs/venues.md says where that is decided). The
-executor tries each call on the newest block before it signs. Venues of one chain take turns from
-view to receipt, as they spend the same account. The executor's mode decides how far an act goes: in
-shadow and dry mode nothing is sent, no allowance either.
+No award binds this venue: whoever is first wins (docs/how-to/add-a-venue.md says where that is
+decided). The executor tries each call on the newest block before it signs. Venues of one chain take
+turns from view to receipt, as they spend the same account. The executor's mode decides how far an
+act goes: in shadow and dry mode nothing is sent, no allowance either.
 """
 
 from collections import Counter

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ClearingParameters:
-    """How one margin account is kept over many chains (docs/clearing.md).
+    """How one margin account is kept over many chains (docs/explanation/clearing.md).
 
     Args:
         settlement_assets: assets that count at par for transfers, the first is used first.

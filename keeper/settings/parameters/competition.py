@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class CompetitionParameters:
-    """How keepers win tasks and what they put at stake (docs/competition.md).
+    """How keepers win tasks and what they put at stake (docs/explanation/auctions.md).
 
     Args:
         reserve_ppm: least price of a task, as a share of the bonus it pays.

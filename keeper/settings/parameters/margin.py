@@ -117,7 +117,7 @@ NEAR_PPM = 1_200_000
 
 @dataclass(frozen=True, slots=True)
 class MarginParameters:
-    """The margin model's numbers (docs/margin.md).
+    """The margin model's numbers (docs/explanation/margin.md).
 
     Args:
         positive_pnl_ppm: weight of a profit that is not realised, for the initial margin.

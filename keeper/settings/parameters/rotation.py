@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RotationParameters:
-    """How committees follow each other (docs/epochs.md); times are ticks.
+    """How committees follow each other (docs/explanation/epochs.md); times are ticks.
 
     Args:
         seats: most members of a committee.

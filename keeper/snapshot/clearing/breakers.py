@@ -18,7 +18,7 @@ its number and seals a newer one in its place.
 A curse is left alone once the chain holds it: governance lifts it there, and the board follows the
 chain. A pause of everything on the hub is a pause of the network; on another chain it is that
 chain's, as is a pause of one scope there. What a chain paused itself it is not told.
-Source: docs/margin.md.
+Source: docs/explanation/margin.md.
 """
 
 from collections.abc import Mapping

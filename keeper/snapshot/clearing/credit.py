@@ -7,7 +7,7 @@
 Who owes more than it has and holds no position has its credits taken back unasked.
 
 A request is recognised by its event and nonce: it is answered once, and again only when the answer
-expired without having arrived. Source: docs/clearing.md.
+expired without having arrived. Source: docs/explanation/clearing.md.
 """
 
 from collections import Counter

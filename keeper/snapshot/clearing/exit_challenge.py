@@ -8,7 +8,7 @@ trader closes a losing position and takes its collateral out in one transaction,
 be cleared. An exit that was interrupted has to be begun anew, and waits its whole delay again.
 
 The contract takes a sealed credit as evidence. This one is for the vault itself, which grants none,
-so it can be used for nothing else. Source: docs/clearing.md.
+so it can be used for nothing else. Source: docs/explanation/clearing.md.
 """
 
 from collections.abc import Mapping

@@ -8,7 +8,7 @@
 
 The vault sets a served request to zero, so a request is answered once; while an answer is on its
 way the same nonce is not answered again, and after one that nobody could bring ever more rarely.
-Source: docs/clearing.md.
+Source: docs/explanation/clearing.md.
 """
 
 from collections import Counter

@@ -10,7 +10,7 @@
 
 A vector may hold bids on accounts that are only near liquidation: if one of them falls before the
 reveal, it is awarded without a round of its own. Windows are by the target chain's clock.
-Source: docs/competition.md.
+Source: docs/explanation/auctions.md.
 """
 
 from collections.abc import Sequence

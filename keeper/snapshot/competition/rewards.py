@@ -6,7 +6,7 @@
 
 Participation counts the signers of certificates, or the members whose observations a payload
 carries: both are bit sets over member indices. All shares are integers that sum to the whole.
-Source: docs/competition.md.
+Source: docs/explanation/auctions.md.
 """
 
 from collections.abc import Iterable, Mapping

@@ -10,7 +10,8 @@ from final blocks, and a settler refuses fills after the deadline, so they exclu
 ever and this rule needs no state. Orders for a chain or a settler that this network does not have,
 or that give a token its descriptor does not name, are left to the settler's own escape: members
 bring every answer at their own cost, and a stranger's token could make that any cost. What a chain
-says that broke its own finality is no answer until governance lifts that. Source: docs/flows.md.
+says that broke its own finality is no answer until governance lifts that. Source:
+docs/how-to/move-collateral.md.
 """
 
 from collections.abc import Iterator

@@ -194,7 +194,7 @@ def test_limits_are_read_and_checked(tmp_path: Path) -> None:
 
 
 def test_the_pages_section_is_what_a_node_reads() -> None:
-    page = (Path(__file__).resolve().parents[3] / "docs" / "routing.md").read_text()
+    page = (Path(__file__).resolve().parents[3] / "docs" / "explanation/routing.md").read_text()
     found = [tomllib.loads(text) for text in re.findall(r"```toml\n(.*?)```", page, re.DOTALL)]
     (section,) = [row for row in found if "routing" in row]
     assert section["routing"].keys() == set(RoutingLimits.__struct_fields__)

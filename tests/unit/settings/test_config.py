@@ -8,7 +8,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.settings import config, template
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "configuration.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference/configuration.md"
 ENDPOINTS = {
     ChainId(1): ("http://127.0.0.1:1", "wss://x.example/#A=Bearer key"),
     ChainId(2): ("/run/geth",),

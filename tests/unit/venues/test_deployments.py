@@ -55,7 +55,11 @@ def test_list_shows_kinds_and_places() -> None:
     [
         (["aave_v3@bse"], "no known deployment", "did you mean aave_v3@base"),
         (["aave_v3@arbitrum"], "no endpoint of chain 42161", "add \\[chains.42161\\]"),
-        (["aave_v3@base", "--set", "pool=0x12"], "'0x12' is no address", "docs/venues.md"),
+        (
+            ["aave_v3@base", "--set", "pool=0x12"],
+            "'0x12' is no address",
+            "docs/how-to/add-a-venue.md",
+        ),
         (["aave_v3@base", "--set", "pool"], "no KEY=VALUE", "coin=WETH"),
         (["aave_v3@base", "--name", "a.b"], "cannot name a section", "letters"),
     ],

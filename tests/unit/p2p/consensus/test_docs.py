@@ -1,4 +1,4 @@
-"""docs/agreement.md shows the rules as the code has them; `pytest --update` draws them again."""
+"""The consensus page shows the rules of the code; `pytest --update` regenerates them."""
 
 import re
 from collections.abc import Callable
@@ -8,7 +8,7 @@ import pytest
 
 from p2p.consensus import core, voting
 
-PAGE = Path(__file__).parents[4] / "docs" / "agreement.md"
+PAGE = Path(__file__).parents[4] / "docs" / "explanation/consensus.md"
 
 
 @pytest.mark.parametrize(("name", "draw"), [("rules", core.drawn), ("votes", voting.drawn)])

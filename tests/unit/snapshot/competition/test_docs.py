@@ -1,10 +1,10 @@
-"""Every attack that docs/competition.md lists names tests that exist, and none is left out."""
+"""The attack table of the auction docs is complete and names tests that exist."""
 
 import ast
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[3]
-PAGE = TESTS.parent / "docs" / "competition.md"
+PAGE = TESTS.parent / "docs" / "explanation/auctions.md"
 HEAD = "| attack | answer | test | twin |"
 WANTED = (
     *("shill second bid", "selective non-reveal", "late bid", "bond used twice"),
