@@ -5,7 +5,6 @@ backtest                               what it would have saved over past prices
 order, deploy-helper                   what an owner signs, so that his collateral may be sold
 """
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -15,7 +14,6 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.cli.common.onchain import send
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -27,7 +25,8 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.context import GuardContext
-from keeper.cli.guard.options import FLOOR, MOST, TARGET, Floor, Most, Target, number_of, wish_of
+from keeper.cli.guard.options import FLOOR, MOST, TARGET, Floor, Most, Target, wish_of
+from keeper.cli.guard.order import deploy_helper, order
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, symbol, symbol_text
 from keeper.guard.decision import dollars, ratio
@@ -35,18 +34,6 @@ from keeper.guard.position import NO_DEBT
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Explained
 from keeper.guard.store import GuardStore
-from keeper.guard.unwind_order import (
-    SignedOrder,
-    UnwindOrder,
-    helper_data,
-    helper_of,
-    order_data,
-    permit_data,
-)
-from keeper.settings import keys
-from keeper.transactions.accounts import sender_of_lane
-from keeper.transactions.request import SenderRole
-from keeper.venues.close_contract import DEPLOYER
 
 app = typer.Typer(no_args_is_help=True, help="Keep borrowing positions from liquidation.")
 
@@ -58,8 +45,6 @@ VenueName = Annotated[
         help="Where it borrows: a section of [venues] or KIND@PLACE, at Morpho with /MARKET.",
     ),
 ]
-DEPLOY_GAS = 2_500_000
-DAYS = 30
 
 
 def place_of(text: str) -> tuple[ChainId, bytes]:
@@ -254,82 +239,5 @@ def remove(address: Account, venue: OneVenue = "", home: Home = Path()) -> None:
 app.command()(backtest)
 
 
-@app.command()
-def order(
-    address: Account,
-    collateral: Annotated[str, typer.Option(help="Symbol of what may be sold.")],
-    debt: Annotated[str, typer.Option(help="Symbol of what it repays.")],
-    venue: OneVenue = "",
-    below: Annotated[str, typer.Option(help="Health below which it may be sold.")] = "1.05",
-    above: Annotated[str, typer.Option(help="Health that selling must not exceed.")] = "1.2",
-    slip: Annotated[
-        str, typer.Option(help="Most percent it may cost over the venue's price.")
-    ] = "1",
-    days: Annotated[int, typer.Option(min=1, max=3650, help="How long the order stands.")] = DAYS,
-    until: Annotated[
-        int, typer.Option(help="Unix seconds of an order that was printed before.")
-    ] = 0,
-    signature: Annotated[str, typer.Option(help="The wallet's signature of the order.")] = "",
-    permit: Annotated[str, typer.Option(help="Its signature of the permit.")] = "",
-    home: Home = Path(),
-) -> None:
-    """Let an owner order that his own collateral is sold at the last, by signatures alone.
-
-    Without signatures it prints what his wallet is to sign (eth_signTypedData_v4); the same command
-    with the printed --until and both signatures takes the order in.
-    """
-    desk = GuardContext(home)
-    with _ward(desk, address, venue) as (_, ward):
-        pass
-    facts = desk.signing(ward, collateral, debt)
-    made = UnwindOrder(
-        ward.owner, facts.collateral, facts.debt, number_of(below, "--below", "1.001", "2"),
-        number_of(above, "--above", "1.01", "20"), number_of(slip, "--slip", "0", "10") // 10_000,
-        until or int(time.time()) + days * 86_400,
-    )  # fmt: skip
-    typed = order_data(made, facts.helper, facts.chain)
-    allowance = permit_data(
-        made, facts.helper, facts.chain, facts.share, facts.share_name, facts.nonce
-    )
-    if not signature:
-        print_json({"until": made.until, "order": typed, "permit": allowance})
-        return
-    signed = SignedOrder(
-        made, _hex(signature, "--signature"), facts.helper, facts.share, _hex(permit, "--permit")
-    )
-    fault = facts.fault(signed, typed, allowance)
-    if fault:
-        raise ConfigError(
-            fault, where="--signature, --permit", remedy="sign what was printed again"
-        )
-    with desk.book() as book:
-        book.take_order(ward, signed)
-    console().print(
-        "the order stands until " + datetime.fromtimestamp(made.until, UTC).isoformat(" ")
-    )
-
-
-def _hex(text: str, where: str) -> bytes:
-    try:
-        return bytes.fromhex(text.strip().removeprefix("0x"))
-    except ValueError as error:
-        raise ConfigError("a signature is hex", where=where) from error
-
-
-@app.command()
-def deploy_helper(venue: VenueName, home: Home = Path()) -> None:
-    """Deploy `Unwind` for a venue's pool, once for everybody; this keeper pays the gas."""
-    desk = GuardContext(home)
-    section = desk.section(venue)
-    row, pool = desk.venue(section), desk.pool(section)
-    payer = sender_of_lane(keys.of(desk.settings), SenderRole.URGENT)
-    from keeper.transactions.batch_sender import BatchCall
-
-    sent = send(
-        desk.settings, ChainId(int(row["chain"])), payer,
-        [BatchCall(DEPLOYER, helper_data(pool), gas=DEPLOY_GAS)],
-    )  # fmt: skip
-    print_rows(
-        "Unwind is deployed",
-        [("address", to_checksum_address(helper_of(pool))), ("transaction", sent[0])],
-    )
+app.command()(order)
+app.command()(deploy_helper)
