@@ -33,7 +33,8 @@ from p2p.frost.suite import Suite
 log = structlog.get_logger(__name__)
 
 INBOX = 512
-"""Frames and views waiting: a few views' worth at 31 members; above it the oldest work is late."""
+"""Frames waiting: a few views' worth at 31 members. Final views have as many places again, because
+a dropped frame is sent again and a dropped view is not."""
 
 
 class FrameTransport(Protocol):
@@ -78,10 +79,12 @@ class SealService:
     ) -> None:
         self._signer, self._suite, self._lock, self._road = signer, suite, lock, road
         self._on_seal, self._on_fault = on_seal, on_fault
-        self._put, self._take = trio.open_memory_channel[MemberFrame | FinalView](INBOX)
+        self._put, self._take = trio.open_memory_channel[MemberFrame | FinalView](2 * INBOX)
 
     def offer(self, item: MemberFrame | FinalView) -> bool:
         """Hand over a frame or a final view; False when the inbox is full and it was dropped."""
+        if isinstance(item, MemberFrame) and self._put.statistics().current_buffer_used >= INBOX:
+            return False
         try:
             self._put.send_nowait(item)
         except trio.WouldBlock:

@@ -15,6 +15,8 @@
 
 The first of `leaders(view)` coordinates at once, the k-th after k · fallback_s without a seal; each
 runs `p2p.frost.roast`. A nonce is promised to one coordinator, so several may work side by side. A
+leader's first attempt is free. Every retry and takeover spends from one budget, which successful
+seals refund and which otherwise refills slowly, so a backlog does not increase the traffic. A
 member signs only the digest it computes from its own final block, never one from the wire, and only
 what the sign lock allows. Drive it so (`SqliteSignLock` is the lock, members are indices from 0):
 
@@ -57,8 +59,15 @@ HELD = 4
 """Requests kept per member for views that are not final here yet."""
 ASKED_PER_S, ASKED_BURST = 4.0, 16.0
 """Batches of nonces a member may ask for: each costs us half a millisecond. An honest coordinator
-asks after a restart or lost messages, once for each view that waits, and is never refused for
-long: without nonces it can seal nothing."""
+asks after a restart or lost messages. It is never refused for long, because it cannot seal without
+nonces."""
+RETRIES_PER_S, RETRIES_BURST = 2.0, 8.0
+"""Retries and takeovers of one coordinator that have not led to a seal. The burst equals the nonces
+held ahead. The rate is what a stall of 30 s may queue and a busy peer can read in a few seconds."""
+NONCE_RETRY_S, NONCE_RETRY_MAX_S = 1.0, 8.0
+"""Longest backoff of a nonce request to a member that sends messages, and to a silent one."""
+MIN_WAIT_S = 0.001
+"""A shorter wait for the retry budget might end before the clock moves."""
 
 _SEAL = type_hash("Seal(bytes32 network,uint32 epoch,uint64 view,bytes32 root)")
 _TYPES = ("bytes32", "bytes32", "uint32", "uint64", "bytes32")
@@ -146,6 +155,10 @@ class _View:
     root: bytes
     digest: bytes
     deadline: Instant
+    rank: int
+    """This member's place among the view's leaders."""
+    spent: int = 0
+    """Retries paid for this view; its seal refunds them."""
     coordinator: Coordinator | None = None
     patience: float = 0.0
     served: dict[int, dict[int, tuple[SignRequest, Share | SigningRefusal]]] = field(
@@ -154,12 +167,20 @@ class _View:
     """Per coordinator and attempt: what was asked and answered, so a repeat gets the same bytes."""
 
 
+@dataclass(slots=True)
+class _NonceRequest:
+    """An unanswered request for nonces."""
+
+    sent_at: Instant
+    backoff_s: float
+
+
 class SealSigner:
     """One member's side of sealing.
 
     Invariants: a nonce pair gives at most one share; a share is returned only after a PersistLock
     of its view and digest, and never for a second digest of a view; all state is bounded by WINDOW,
-    HELD and the nonce pool.
+    HELD and the nonce pool; at most one nonce request per member and backoff is sent.
     """
 
     def __init__(
@@ -175,6 +196,8 @@ class SealSigner:
         self._seals: dict[int, Seal] = {}
         self._held: dict[int, list[SignRequest]] = {}
         self._asked = {member: RateLimiter(ASKED_PER_S, ASKED_BURST) for member in self.members}
+        self._retries = RateLimiter(RETRIES_PER_S, RETRIES_BURST)
+        self._nonce_requests: dict[int, _NonceRequest] = {}
         self._now = Instant(0.0)
         self.deadline: Instant | None = None
 
@@ -210,7 +233,7 @@ class SealSigner:
         leaders = list(self._setup.leaders(view))
         rank = leaders.index(self.me) if self.me in leaders else len(leaders)
         wait = rank * self._setup.timing.fallback_s
-        self._views[view] = _View(root, digest, Instant(now + wait))
+        self._views[view] = _View(root, digest, Instant(now + wait), rank)
         effects: list[Effect] = []
         for member, held in sorted(self._held.items()):
             for request in [request for request in held if request.view == view]:
@@ -230,6 +253,8 @@ class SealSigner:
             return (ShareRefused(member, Reason.NOT_A_MEMBER),)
         if message.epoch != self._setup.epoch:
             return (ShareRefused(member, Reason.OTHER_EPOCH, f"epoch {message.epoch}"),)
+        if (pending := self._nonce_requests.get(member)) is not None:
+            pending.backoff_s = min(pending.backoff_s, NONCE_RETRY_S)
         match message:
             case Nonces():
                 return self._done(self._stock(member, message))
@@ -247,11 +272,7 @@ class SealSigner:
     def tick(self, now: Instant) -> tuple[Effect, ...]:
         """Open the attempts and take over the views that are due."""
         self._now = now
-        effects: list[Effect] = []
-        for view in sorted(self._views):
-            if view in self._views and self._views[view].deadline <= now:
-                effects += self._coordinate(view)
-        return self._done(effects)
+        return self._done([])
 
     # ---- signer
 
@@ -337,10 +358,46 @@ class SealSigner:
         identifier = Identifier(member + 1)
         if nonces.points and not self._book.add(identifier, nonces.batch(identifier)):
             return [ShareRefused(member, Reason.STALE, f"nonces of life {nonces.boot}")]
+        if nonces.points and self._book.ahead(identifier) == len(nonces.points):
+            self._nonce_requests.pop(member, None)
+            for state in self._views.values():  # these waited for nonces
+                if state.coordinator and not state.coordinator.waiting:
+                    state.deadline = min(state.deadline, self._now)
+        return []
+
+    def _request_nonces(self) -> list[Effect]:
+        """Ask the members whose nonces are used up, each with its own backoff."""
         effects: list[Effect] = []
-        for view, state in sorted(self._views.items()):
-            if state.coordinator and not state.coordinator.waiting:
-                effects += self._open(view, state)
+        for member in self.members:
+            if member == self.me or self._book.ahead(Identifier(member + 1)):
+                continue
+            pending = self._nonce_requests.get(member)
+            if pending is None:
+                backoff_s = self._setup.timing.patience_s
+            elif self._now >= pending.sent_at + pending.backoff_s:
+                backoff_s = min(2 * pending.backoff_s, NONCE_RETRY_MAX_S)
+            else:
+                continue
+            self._nonce_requests[member] = _NonceRequest(self._now, backoff_s)
+            effects.append(Send(member, WantNonces(self._setup.epoch)))
+        return effects
+
+    def _retry_due(self) -> list[Effect]:
+        """Coordinate the views that are due, as far as the retry budget allows.
+
+        Views that this member leads come first, so members work on different parts of a backlog.
+        Among them the newest comes first, so sealing is current before the backlog is gone.
+        """
+        due = [(s.rank, -view) for view, s in self._views.items() if s.deadline <= self._now]
+        effects: list[Effect] = []
+        for _, negated in sorted(due):
+            if self._retries.wait(self._now):
+                break
+            state, made = self._views[-negated], self._coordinate(-negated)
+            if any(isinstance(e, Send) and isinstance(e.message, SignRequest) for e in made):
+                self._retries.take(self._now)
+                state.spent += 1
+            effects += made
         return effects
 
     def _coordinate(self, view: int) -> list[Effect]:
@@ -370,11 +427,7 @@ class SealSigner:
         assert state.coordinator is not None
         attempt = state.coordinator.open()
         state.deadline = Instant(self._now + state.patience)
-        effects: list[Effect] = [
-            Send(i - 1, WantNonces(self._setup.epoch))
-            for i in self._group.identifiers
-            if self._book.ahead(i) == 0 and i - 1 != self.me
-        ]
+        effects = self._request_nonces()
         if attempt is None:
             return effects
         request = self._request(view, state, attempt)
@@ -446,11 +499,12 @@ class SealSigner:
 
     def _finish(self, seal: Seal) -> list[Effect]:
         self._seals[seal.view] = seal
-        self._views.pop(seal.view, None)
+        if (state := self._views.pop(seal.view, None)) is not None:
+            self._retries.tokens = min(self._retries.burst, self._retries.tokens + state.spent)
         return [Sealed(seal.epoch, seal.view, seal.root, seal.signature)]
 
     def _done(self, effects: list[Effect]) -> tuple[Effect, ...]:
-        """Forget what is old, and set the deadline."""
+        """Forget what is old, retry what is due, and set the deadline."""
         if len(self._views) + len(self._seals) > WINDOW:
             oldest = self._oldest()
             for kept in (self._views, self._seals, self._locks):
@@ -458,5 +512,8 @@ class SealSigner:
                     del kept[view]
         for held in self._held.values():
             held[:] = [r for r in held if not self._is_old(r.view) and r.view not in self._seals]
+        effects += self._retry_due()
         self.deadline = min((state.deadline for state in self._views.values()), default=None)
+        if self.deadline is not None and (wait := self._retries.wait(self._now)):
+            self.deadline = max(self.deadline, Instant(self._now + max(wait, MIN_WAIT_S)))
         return tuple(effects)

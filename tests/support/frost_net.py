@@ -11,6 +11,7 @@ from p2p.frost.messages import SigningMessage
 from p2p.frost.signer import SealSigner, Setup, SigningTiming
 from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
+from p2p.scoring import RateLimiter
 from tests.support.frost import deal, seeded
 
 NETWORK = b"\x07" * 32
@@ -21,6 +22,34 @@ Filter = Callable[[int, int, SigningMessage], Sequence[SigningMessage]]
 def honest(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
     """Deliver as sent."""
     return (message,)
+
+
+@dataclass(frozen=True)
+class Recovery:
+    """Seconds after a stall until every member has the newest seal, and until it has all."""
+
+    current_s: float
+    drained_s: float
+    messages: int
+
+
+class UnboundedSigner(SealSigner):
+    """Control: every batch of nonces reopens every idle view, and each of them asks again."""
+
+    def _stock(self, member, nonces):
+        effects = super()._stock(member, nonces)
+        for view, state in sorted(self._views.items()):
+            if state.coordinator and not state.coordinator.waiting:
+                effects += self._open(view, state)
+        return effects
+
+    def _request_nonces(self):
+        self._nonce_requests.clear()
+        return super()._request_nonces()
+
+    def _retry_due(self):
+        self._retries = RateLimiter(1e9, 1e9)
+        return super()._retry_due()
 
 
 @dataclass
@@ -36,6 +65,10 @@ class Net:
     down: set[int] = field(default_factory=set)
     slow: dict[int, float] = field(default_factory=dict)
     """Extra seconds on everything a member sends."""
+    processing_s: float = 0.0
+    """Time that a member needs for each message. Later messages queue behind it."""
+    stalled_until: float = 0.0
+    """Nothing is delivered before this time, and nothing is lost."""
     through_bytes: bool = False
     kind: type[SealSigner] = SealSigner
 
@@ -45,6 +78,7 @@ class Net:
         self.now = 0.0
         self.queue: list[tuple[float, int, int, int, SigningMessage]] = []
         self.count = 0
+        self.busy_until = [0.0] * self.max_signers
         self.effects: dict[int, list[signer.Effect]] = {}
         self.sent: list[tuple[int, int, SigningMessage]] = []
         self.locks: dict[tuple[int, int], bytes] = {}
@@ -94,6 +128,10 @@ class Net:
             self.count += 1
             late = self.slow.get(sender, 0.0)
             arrival = self.now + late + self.chance.uniform(*self.delay)
+            arrival = max(arrival, self.stalled_until)
+            if self.processing_s:
+                arrival = max(arrival, self.busy_until[receiver]) + self.processing_s
+                self.busy_until[receiver] = arrival
             heapq.heappush(self.queue, (arrival, self.count, sender, receiver, altered))
 
     def final(self, view: int, root: bytes, members: Sequence[int] | None = None) -> None:
@@ -125,6 +163,22 @@ class Net:
                 self.now = max(self.now, next_tick[0])
                 ticked = self.signers[next_tick[1]]
                 self.perform(next_tick[1], ticked.tick(Instant(self.now)))
+
+    def stall(self, stall_s: float, after_s: float, view_s: float = 0.5) -> "Recovery":
+        """Finalize views at a steady rate, stall all delivery once, and measure the recovery."""
+        self.run(self.now + view_s)
+        sent, ends = len(self.sent), self.now + stall_s
+        self.stalled_until = ends
+        behind_at = incomplete_at = ends
+        for view in range(1, int((stall_s + after_s) / view_s) + 1):
+            self.final(view, view.to_bytes(32, "big"))
+            self.run(self.now + view_s)
+            for one in self.signers.values():
+                if not any(one.seal_of(recent) for recent in (view, view - 1)):
+                    behind_at = self.now
+                if not all(one.seal_of(old) for old in range(max(1, view - signer.WINDOW), view)):
+                    incomplete_at = self.now
+        return Recovery(behind_at - ends, incomplete_at - ends, len(self.sent) - sent)
 
     def deliver(
         self, sender: int, receiver: int, message: SigningMessage

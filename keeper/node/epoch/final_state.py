@@ -32,6 +32,9 @@ log = structlog.get_logger(__name__)
 
 PATIENCE_S = 2.0
 """How long one peer may take to hand over a book; also how long a lost block waits for one."""
+MAX_BACKOFF = 8
+"""Largest factor on these timeouts. It doubles after every round without a book: with a fixed
+timeout a busy peer would encode answer after answer, and each would arrive too late."""
 DIGEST = 32
 PART = 1 << 20
 """Bytes of a book in one answer: as many as a peer takes. Its registry has every account that there
@@ -101,6 +104,7 @@ class FinalState:
         """Views whose state nobody who was asked could give, and what they answered."""
         self._vain: frozenset[bytes] = frozenset()
         """Peers whose parts were no book the last time: they are asked after all others."""
+        self._backoff = 1
         self.view = 0
         self.last: Snapshot | None = None
         """The last snapshot of the epoch, once it is final here."""
@@ -218,6 +222,7 @@ class FinalState:
                     break
                 told[views[digest]] = answers
             self.missing = told
+            self._backoff = min(2 * self._backoff, MAX_BACKOFF) if told else 1
             waited = frozenset(self.application.missing)
 
     @property
@@ -246,7 +251,7 @@ class FinalState:
     async def _book(self, peer: bytes, digest: bytes, view: int) -> bytes:
         """Return the book after a block as a peer has it; one that no answer holds, in parts."""
         try:
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(self._backoff * PATIENCE_S):
                 return await self._network.request(
                     peer, StreamProtocol.STATE, view.to_bytes(8, "big")
                 )
@@ -255,7 +260,7 @@ class FinalState:
                 raise
         self._vain |= {peer}  # until all parts are here, and are the book
         raw = bytearray()
-        with trio.fail_after(PARTS_S):
+        with trio.fail_after(self._backoff * PARTS_S):
             for part in range(MOST_PARTS):
                 question = digest + part.to_bytes(4, "big")
                 more = await self._network.request(peer, StreamProtocol.STATE_PARTS, question)
