@@ -1,12 +1,12 @@
-"""Files of people: text as editors and spreadsheets save it, and JSON of somebody else's.
+"""Read text, JSON and TOML files within the limits of docs/reference/limits.md.
 
-Notepad begins a file with a mark, PowerShell writes UTF-16, an old program its own code page. What
-a file says of its encoding is followed; a code page says nothing, so there the line is named
-instead of guessed at. Everything is read within bounds.
+Text is decoded by its byte-order mark, otherwise as UTF-8. A legacy code page cannot be detected,
+so the error names the first line that is not UTF-8.
 """
 
 import json
 import re
+import tomllib
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import accumulate
@@ -17,10 +17,13 @@ from typing import Any
 from keeper.common.errors import ConfigError
 
 MAX_BYTES = 1 << 21
-"""Of a file: more than the largest plan there can be."""
+"""Default size limit of a file. The largest possible plan is smaller."""
 MAX_DEPTH = 16
-"""Of lists and objects: some times what a plan has. The parser recurses on the C stack, and how far
-it may go is whatever a library last set: it is counted before."""
+"""Nesting limit of lists, objects and dotted keys: several times the depth of a plan.
+
+Depth is counted before parsing, because the parsers recurse and any library may raise Python's
+recursion limit.
+"""
 _MARKS = (
     (b"\xef\xbb\xbf", "utf-8"),
     (b"\xff\xfe\x00\x00", "utf-32-le"),
@@ -28,35 +31,59 @@ _MARKS = (
     (b"\xff\xfe", "utf-16-le"),
     (b"\xfe\xff", "utf-16-be"),
 )
-"""Byte-order marks; UTF-32's little-endian one begins like UTF-16's, so it stands before it."""
-_FLAT = re.compile(r'"(?:[^"\\]|\\.)*+"|[^"\[\]{}]++', re.DOTALL)
-"""All of a JSON text but its brackets."""
+"""Byte-order marks. UTF-32-LE comes before UTF-16-LE because it starts with the same bytes."""
+_NOT_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[^"\[\]{}]++', re.DOTALL)
+"""Everything in JSON but its brackets. The closing quote is optional to keep the scan linear."""
+_TOML_TEXT = re.compile(
+    r'"""(?:[^"\\]++|\\.|"(?!""))*+"{0,5}'
+    r"|'''(?:[^']++|'(?!''))*+'{0,5}"
+    r'|"(?:[^"\\\n]++|\\.)*+"?'
+    r"|'[^'\n]*+'?"
+    r"|#[^\n]*+",
+    re.DOTALL,
+)
+"""The strings and comments of a TOML document."""
 _STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
 
 
-def read_text(path: Path, most: int = MAX_BYTES) -> str:
-    """Return the text of a file, without a byte-order mark; line ends are as they stand.
-
-    Args:
-        path: any readable file, a pipe too.
-        most: bytes it may have.
+def read_file(path: Path, most: int = MAX_BYTES) -> bytes:
+    """Return the bytes of a file or pipe that has at most `most` of them.
 
     Raises:
-        OSError: it cannot be opened or read.
-        ValueError: it is larger, or no text; the reason names the line, never what stands in it.
+        OSError: the file cannot be read.
+        ValueError: the file is larger.
     """
     with path.open("rb") as file:
-        raw = file.read(most + 1)
-    if len(raw) > most:
-        raise ValueError(f"more than {most} bytes")
-    return text_of(raw)
+        if path.stat().st_size <= most:
+            # `read(most)` would allocate the whole limit even for a small file.
+            parts, size = [], 0
+            while size <= most and (part := file.read(1 << 20)):
+                parts.append(part)
+                size += len(part)
+            if size <= most:
+                return b"".join(parts)
+    raise ValueError(f"more than {most} bytes")
+
+
+def read_text(path: Path, most: int = MAX_BYTES) -> str:
+    """Return the text of a file without its byte-order mark. Line endings are unchanged.
+
+    Args:
+        path: any readable file or pipe.
+        most: the size limit in bytes.
+
+    Raises:
+        OSError: the file cannot be read.
+        ValueError: the file is larger or is not text. The message never quotes its content.
+    """
+    return text_of(read_file(path, most))
 
 
 def text_of(raw: bytes) -> str:
-    """Return bytes as text, by their byte-order mark, else as UTF-8.
+    """Decode bytes by their byte-order mark, otherwise as UTF-8.
 
     Raises:
-        ValueError: they are no text in that encoding.
+        ValueError: the bytes are not text in that encoding.
     """
     mark, encoding = next(((m, e) for m, e in _MARKS if raw.startswith(m)), (b"", "utf-8"))
     if not mark and 0 in raw[:2]:  # UTF-16 without a mark, as `iconv` writes it
@@ -73,10 +100,10 @@ def text_of(raw: bytes) -> str:
 
 
 def read_password(path: Path) -> str:
-    """Return the first line of a file, without the space around it.
+    """Return the first line of a file, without surrounding whitespace.
 
     Raises:
-        ConfigError: there is no such file, it cannot be read, or it is empty.
+        ConfigError: the file is missing, unreadable or empty.
     """
     try:
         lines = read_text(path).splitlines()
@@ -92,10 +119,10 @@ def read_password(path: Path) -> str:
 
 
 def read_json(path: Path) -> Any:
-    """Return what a file says.
+    """Return the value of a JSON file whose numbers are all integers.
 
     Raises:
-        ConfigError: it cannot be read, is no JSON, has a fraction, or is too large or too deep.
+        ConfigError: the file is unreadable, is not JSON, has a fraction, or exceeds a limit.
     """
     try:
         return json_of(read_text(path))
@@ -104,29 +131,42 @@ def read_json(path: Path) -> Any:
 
 
 def json_of(text: str, figure: Callable[[str], Any] | None = None) -> Any:
-    """Return what a stranger's JSON says.
+    """Parse untrusted JSON.
 
     Args:
         text: the JSON.
-        figure: makes something of the text of every number, as `any_figure`; none: only whole ones
-            are allowed.
+        figure: converts the text of every number, for example `any_figure`. Without it, only
+            integers are allowed.
 
     Raises:
-        ValueError: it is no JSON, has a fraction, or is too deep.
+        ValueError: the text is not JSON, has a forbidden fraction, or is nested too deeply.
     """
     if not text.strip():
         raise ValueError("the file is empty")
-    if _depth(text) > MAX_DEPTH:
-        raise ValueError(f"more than {MAX_DEPTH} lists and objects in each other")
+    _check_depth(text)
     other = figure or _fraction
     try:
         return json.loads(text, parse_int=figure, parse_float=other, parse_constant=other)
     except json.JSONDecodeError as error:
-        raise ValueError(_why(error)) from None
+        raise ValueError(_explain(error)) from None
 
 
-def _why(error: json.JSONDecodeError) -> str:
-    """Return what is wrong in a JSON text; of what stands there, only signs."""
+def toml_of(text: str) -> dict[str, Any]:
+    """Parse untrusted TOML.
+
+    Raises:
+        ValueError: the text is not TOML, or is nested too deeply.
+    """
+    structure = _TOML_TEXT.sub("", text)
+    _check_depth(structure)
+    # tomllib needs memory quadratic in the number of parts of a dotted key.
+    if any(part.count(".") >= MAX_DEPTH for part in re.split(r"[=,\n]", structure)):
+        raise ValueError(f"a dotted key has more than {MAX_DEPTH} parts")
+    return tomllib.loads(text)
+
+
+def _explain(error: json.JSONDecodeError) -> str:
+    """Describe a JSON syntax error without quoting the content, which may be secret."""
     there, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
     if there.startswith(("//", "/*", "#")):
         return f"line {error.lineno} has a comment, which JSON does not know"
@@ -138,16 +178,20 @@ def _why(error: json.JSONDecodeError) -> str:
     return str(error)
 
 
-def _depth(text: str) -> int:
-    """Return how deep brackets go, those in texts not counted; exact as far as it is JSON."""
-    return max(accumulate(_STEPS.get(character, 0) for character in _FLAT.sub("", text)), default=0)
+def _check_depth(text: str) -> None:
+    """Refuse text whose brackets outside strings are nested more than `MAX_DEPTH` deep."""
+    if text.count("[") + text.count("{") <= MAX_DEPTH:
+        return
+    depths = accumulate(_STEPS[bracket] for bracket in _NOT_BRACKETS.sub("", text))
+    if any(depth > MAX_DEPTH for depth in depths):
+        raise ValueError(f"more than {MAX_DEPTH} lists and objects in each other")
 
 
 def any_figure(text: str) -> int | float:
-    """Return a number of JSON, whole or not.
+    """Return a JSON number as an integer if it is one, otherwise as a float.
 
     Raises:
-        ValueError: it has no end, which JSON knows nothing of but Python's parser takes.
+        ValueError: the number is infinite or NaN, which Python's parser accepts but JSON does not.
     """
     with suppress(ValueError):
         return int(text)

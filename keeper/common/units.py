@@ -12,6 +12,8 @@ never favours the account.
 
 from typing import NewType
 
+from keeper.common.text import printable
+
 ChainId = NewType("ChainId", int)
 """EVM chain id, the `eip155:` reference of CAIP-2."""
 BlockNumber = NewType("BlockNumber", int)
@@ -48,14 +50,14 @@ def symbol(text: str) -> bytes:
     Blanks around it are none of it.
 
     Raises:
-        ValueError: the symbol is empty, not ASCII, or longer than 32 bytes.
+        ValueError: the symbol is empty, not printable ASCII, or longer than 32 bytes.
     """
     plain = text.strip()
-    if not plain.isascii() or not 0 < len(plain) <= 32:
+    if not (plain.isascii() and plain.isprintable()) or not 0 < len(plain) <= 32:
         raise ValueError(f"{text[:80]!r} is no symbol: 1 to 32 ASCII characters")
     return plain.encode("ascii").ljust(32, b"\0")
 
 
 def symbol_text(raw: bytes) -> str:
-    """Return the text of a 32-byte symbol."""
-    return raw.rstrip(b"\0").decode("ascii")
+    """Return the text of a 32-byte symbol, with control characters escaped."""
+    return printable(raw.rstrip(b"\0").decode("ascii"))

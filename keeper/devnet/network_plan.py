@@ -9,7 +9,6 @@ blocks.
 """
 
 import dataclasses
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,7 +18,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.watcher import LATEST_ROUND
 from keeper.chain.port import Call, Level
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.files import any_figure, json_of, read_text, toml_of
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
@@ -207,7 +206,7 @@ def read(path: Path) -> NetworkPlan:
         ConfigError: it says the impossible, or lacks something.
     """
     try:
-        raw = tomllib.loads(read_text(path))
+        raw = toml_of(read_text(path))
         known = {field.name for field in dataclasses.fields(NetworkPlan)} - {"folder"}
         if set(raw) != known:
             odd = min(set(raw) ^ known)
@@ -229,7 +228,7 @@ def read(path: Path) -> NetworkPlan:
             raise ValueError("a tick has at least 100 ms, a committee 4 to 31 seats")
         if not any(chain.tokens for chain in plan.chains):
             raise ValueError("no chain takes collateral: name a token")
-    except (tomllib.TOMLDecodeError, KeyError, TypeError, ValueError, AttributeError) as error:
+    except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise ConfigError(
             f"cannot read the network's plan: {error}",
             where=str(path),
@@ -288,7 +287,7 @@ def parameters(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> Param
         return main_set(base, paces)
     path = plan.folder / plan.set
     try:
-        return parse(tomllib.loads(read_text(path)) if path.suffix == ".toml" else _json(path))
+        return parse(toml_of(read_text(path)) if path.suffix == ".toml" else _json(path))
     except ValueError as error:
         raise ConfigError(f"cannot use the set: {error}", where=str(path)) from error
 

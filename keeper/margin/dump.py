@@ -9,6 +9,7 @@ from pathlib import Path
 
 from keeper.common.codec import Codec, Spread
 from keeper.common.errors import LocalError
+from keeper.common.files import read_file
 from keeper.common.units import ChainId
 from keeper.margin import positions
 from keeper.margin.breaker import Board
@@ -18,6 +19,8 @@ from keeper.settings.parameters import Parameters
 
 MAGIC = "flowkeeper-tick"
 VERSION = 1
+MAX_BYTES = 256 << 20
+"""Size limit of a tick file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +87,9 @@ def read(path: Path) -> TickFile:
         LocalError: it cannot be read, or is no such file.
     """
     try:
-        raw = path.read_bytes()
+        raw = read_file(path, MAX_BYTES)
     except OSError as error:
         raise LocalError(f"cannot read the tick: {error.strerror}", where=str(path)) from error
+    except ValueError as error:
+        raise LocalError(f"cannot read the tick: {error}", where=str(path)) from error
     return load(raw, str(path))

@@ -121,37 +121,45 @@ def place_text(place: Place) -> str:
     return f"{place.chain}:{symbol_text(place.asset)}"
 
 
+def _integer(value: Any) -> int:
+    """Return a number that fits an EVM word, and therefore also the optimiser's floats."""
+    number = int(value)
+    if abs(number) >> 256:
+        raise ValueError("a number has more than 256 bits")
+    return number
+
+
 def _pair(row: dict[str, Any], name: str) -> tuple[int, int]:
-    first, second = map(int, row[name])
+    first, second = map(_integer, row[name])
     return first, second
 
 
 def _swap(row: dict[str, Any]) -> Swap | TickSwap:
     first, second = row["assets"]
     place = (
-        ChainId(int(row["chain"])),
+        ChainId(_integer(row["chain"])),
         read_bytes(row["venue"], 20),
         (symbol(first), symbol(second)),
     )
     if "ticks" in row:
-        return TickSwap(*place, _book(row), int(row.get("latency_ms", 0)))
+        return TickSwap(*place, _book(row), _integer(row.get("latency_ms", 0)))
     return Swap(
         *place,
         _pair(row, "reserves"),
-        int(row["fee_ppm"]),
+        _integer(row["fee_ppm"]),
         _pair(row, "weights") if "weights" in row else (1, 1),
-        int(row.get("latency_ms", 0)),
+        _integer(row.get("latency_ms", 0)),
     )
 
 
 def _book(row: dict[str, Any]) -> TickBook:
     return TickBook(
-        int(row["spacing"]),
-        int(row["fee_ppm"]),
-        int(row["sqrt_price"]),
-        int(row["tick"]),
-        int(row["liquidity"]),
-        tuple((int(tick), int(net)) for tick, net in row["ticks"]),
+        _integer(row["spacing"]),
+        _integer(row["fee_ppm"]),
+        _integer(row["sqrt_price"]),
+        _integer(row["tick"]),
+        _integer(row["liquidity"]),
+        tuple((_integer(tick), _integer(net)) for tick, net in row["ticks"]),
         *_pair(row, "words"),
     )
 
@@ -159,17 +167,17 @@ def _book(row: dict[str, Any]) -> TickBook:
 def _lane(row: dict[str, Any]) -> Lane:
     return Lane(
         read_bytes(row["bridge"], 20),
-        ChainId(int(row["origin"])),
-        ChainId(int(row["destination"])),
+        ChainId(_integer(row["origin"])),
+        ChainId(_integer(row["destination"])),
         symbol(row["asset"]),
-        int(row["fee_fixed"]),
-        int(row["fee_ppm"]),
-        int(row["p50_ms"]),
-        int(row["p95_ms"]),
-        int(row["capacity"]),
+        _integer(row["fee_fixed"]),
+        _integer(row["fee_ppm"]),
+        _integer(row["p50_ms"]),
+        _integer(row["p95_ms"]),
+        _integer(row["capacity"]),
         BridgeClass[str(row["security"]).upper()],
         read_bytes(row["verifier"], 32),
-        int(row.get("queue", 0)),
-        int(row.get("curvature", 0)),
+        _integer(row.get("queue", 0)),
+        _integer(row.get("curvature", 0)),
         bool(row.get("cursed", False)),
     )

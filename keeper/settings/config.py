@@ -11,7 +11,6 @@ share (committee, parameters) comes from the network, never from here.
 import os
 import re
 import sys
-import tomllib
 from collections.abc import Mapping
 from functools import cache
 from getpass import getpass
@@ -21,7 +20,7 @@ from typing import Annotated, Any
 import msgspec
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_password, read_text
+from keeper.common.files import read_password, read_text, toml_of
 from keeper.common.units import ChainId, symbol
 from keeper.settings.sections import (
     KINDS,
@@ -249,7 +248,7 @@ def load(home: Path) -> Config:
     """
     path = home / "keeper.toml"
     try:
-        raw = tomllib.loads(read_text(path))
+        raw = toml_of(read_text(path))
     except FileNotFoundError as error:
         raise ConfigError(
             "there is no keeper here", where=str(path), remedy="make one with `keeper init`"

@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 
 from keeper.common.units import symbol, symbol_text
-from policies.data.accounts import Own, book_with
+from policies.data.accounts import MAX_ACCOUNTS, Own, book_with
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_book
 from policies.data.series import Bar, Reading, Rows, Series, read, usual_step
 from policies.records.format import (
@@ -192,6 +192,8 @@ def write_ticks(
     Raises:
         ValueError: there is no tick, none of the accounts can be opened, or they are too many.
     """
+    if isinstance(accounts, int) and accounts > MAX_ACCOUNTS:
+        raise ValueError(f"{accounts:,} accounts are too many; the limit is {MAX_ACCOUNTS:,}")
     first = next(market, None)
     if first is None:
         raise ValueError("there is no time at which all markets have prices")

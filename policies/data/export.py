@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from keeper.common.text import printable
 from policies.backtest.score import AwardResult, ReportedDecision, Score
 
 Columns = dict[str, list[Any]]
@@ -71,9 +72,19 @@ def save(columns: Columns, path: Path) -> None:
         return
     with path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
-        writer.writerow(columns)
+        writer.writerow(map(_csv_cell, columns))
         for row in zip(*columns.values(), strict=True):
-            writer.writerow(one.isoformat() if isinstance(one, datetime) else one for one in row)
+            writer.writerow(map(_csv_cell, row))
+
+
+def _csv_cell(value: object) -> object:
+    """Return a value for a CSV file. A spreadsheet never evaluates the text as a formula."""
+    if isinstance(value, datetime):
+        return value.isoformat()
+    if not isinstance(value, str):
+        return value
+    text = printable(value)
+    return f"'{text}" if text.lstrip().startswith(("=", "+", "-", "@")) else text
 
 
 def _parquet() -> Any:

@@ -11,14 +11,15 @@ from decimal import Decimal
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
-from unicodedata import normalize
 
 from keeper.common.files import json_of, read_text
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT, USDC
+from policies.data.json_rows import MAX_JSON
 from policies.data.parsing import MARKS, decimal_mark, number
+from policies.data.table import TextTable, cell_text, cells_of, check_size
 
 MAX_AMOUNT = 10**15
 """Of an asset; more is counted in its smallest unit."""
@@ -257,13 +258,13 @@ def _held(
     return AccountHolding(account, market, kind, whole, quote, int(price * PRICE_UNIT))
 
 
-def _json(path: Path) -> table_reader.TextTable | None:
+def _json(path: Path) -> TextTable | None:
     """Return the rows of a JSON file, however deep they stand; None where it is something else."""
     with path.open("rb") as file:
         head = file.read(64).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
     if head[:1] not in (b"[", b"{"):
         return None
-    text = normalize("NFC", read_text(path, table_reader.MAX_JSON))
+    text = read_text(path, MAX_JSON)
     try:
         value = json_of(text, str)
     except ValueError as error:
@@ -271,10 +272,14 @@ def _json(path: Path) -> table_reader.TextTable | None:
             value = [json_of(line, str) for line in text.splitlines() if line.strip()]
         except ValueError:
             raise ValueError(f"cannot be read as JSON: {error}") from None
-    rows = list(_flat(value, {}))
-    header = tuple(dict.fromkeys(name for row in rows for name in row))
-    cells = [[row.get(name, "") for name in header] for row in rows]
-    return table_reader.TextTable(header or ("nothing",), lambda: enumerate(cells, 1))
+    names = tuple(dict.fromkeys(name for row in _flat(value, {}) for name in row))
+    check_size(columns=len(names))
+
+    def rows() -> Iterator[tuple[int, Sequence[str]]]:
+        for line, row in enumerate(_flat(value, {}), 1):
+            yield line, [row.get(name, "") for name in names]
+
+    return TextTable(tuple(cells_of(names)) or ("nothing",), rows)
 
 
 def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:
@@ -285,11 +290,8 @@ def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:
         return
     if not isinstance(value, dict):
         raise ValueError(f"{str(value)[:40]!r} stands where a holding should")
-    own = {
-        name: "" if one is None else str(one).strip()
-        for name, one in value.items()
-        if not isinstance(one, dict | list)
-    }
+    own = {name: cell_text(one) for name, one in value.items() if not isinstance(one, dict | list)}
+    check_size(columns=len(own))
     inner = {name: one for name, one in value.items() if isinstance(one, dict | list)}
     if not inner:
         yield {**above, **own}
@@ -302,7 +304,7 @@ def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:
             here["kind"] = word
             one = _by_asset(one)
         elif word not in ("position", "balance", "holding", "account", "leg", "data", "result"):
-            here["account"] = name
+            here["account"] = cell_text(name)
         yield from _flat(one, here)
 
 

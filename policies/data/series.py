@@ -31,6 +31,11 @@ from policies.data.parsing import MARKS, day_first, decimal_mark, moment, number
 
 MAX_PRICE = 900_000
 """USD: above it a leg's value no longer fits the columns of a backtest."""
+WICK_PERCENT = 25
+"""A low or high this far from the prices around it is reported. The worst one-minute fall of
+eight recorded crash days without such a spike was 10.8 %."""
+WICK_MAX_STEP_MS = 3_600_000
+"""Longer candles can have such a range in an ordinary crash, so they are not checked."""
 Rows = np.ndarray[Any, np.dtype[np.int64]]
 
 _TIMES = [
@@ -50,6 +55,10 @@ _TIMES = [
     "zeitstempel",
     "snappedat",
     "day",
+    "start",
+    "starttime",
+    "ts",
+    "t",
 ]
 _NAMES: Mapping[str, Sequence[str]] = {
     "open": ["open", "o", "openprice", "first", "eröffnung", "openusd"],
@@ -247,6 +256,8 @@ def _read(path: Path, how: Reading) -> tuple[Series, ...]:
     layout, header = _layout(table.header), table.header
     if layout.time is None and how.timed:
         raise ValueError(f"no column of times among {', '.join(header)}; name one `timestamp`")
+    bare = _is_bare(header)
+    names = [f"column {at + 1}" for at in range(len(header))] if bare else header
     columns = [at for _, places in layout.prices for at in places]
     mark = MARKS.get(how.decimal) or decimal_mark(
         ((line, row[at]) for line, row in table.rows() for at in columns if at < len(row)),
@@ -261,7 +272,7 @@ def _read(path: Path, how: Reading) -> tuple[Series, ...]:
     bars, skipped, sums = _Bars(), 0, 0
     named: dict[str, str] = {}
     rows = table.rows()
-    if _is_bare(header):
+    if bare:
         rows = chain([(table.line, header)], rows)
     for line, row in rows:
         if table_reader.is_sum(row):
@@ -275,7 +286,7 @@ def _read(path: Path, how: Reading) -> tuple[Series, ...]:
                 if layout.name is not None:
                     text = row[layout.name] if layout.name < len(row) else ""
                     market = named.get(text) or named.setdefault(text, market_in(text, how.market))
-                prices = [_price(header, row, at, layout, mark) for at in places]
+                prices = [_price(names, row, at, layout, mark) for at in places]
                 if layout.ticks:
                     prices[1:3] = sorted(prices[1:3])
                 bars.add(market, at_ms, prices)
@@ -291,7 +302,7 @@ def _read(path: Path, how: Reading) -> tuple[Series, ...]:
         bars.found,
         notes,
         single=len(layout.prices[0][1]) == 1,
-        bare=_is_bare(header),
+        bare=bare,
     )
 
 
@@ -306,9 +317,9 @@ def _time(row: Sequence[str], layout: _Layout, days: bool) -> int:
         raise ValueError(f"its time {error}") from None
 
 
-def _price(header: Sequence[str], row: Sequence[str], at: int, layout: _Layout, mark: str) -> int:
+def _price(names: Sequence[str], row: Sequence[str], at: int, layout: _Layout, mark: str) -> int:
     text = row[at] if at < len(row) else ""
-    name = f"column {at + 1}" if _is_bare(header) else header[at]
+    name = names[at]
     try:
         value = number(text, mark)
     except ValueError as error:
@@ -345,8 +356,31 @@ def _of_market(
         name = wished or market or told()
         rows = np.frombuffer(flat, dtype=np.int64).reshape(-1, 5)
         rows, more = _ordered(_in_order(rows) if bare else rows, single=single)
-        series.append(Series(name, rows, (*notes, *more), straight=single))
+        series.append(Series(name, rows, (*notes, *more, *_wick_warnings(rows)), straight=single))
     return tuple(series)
+
+
+def _wick_warnings(rows: Rows) -> list[str]:
+    """Return a warning if a candle's low or high is implausibly far from the prices around it."""
+    if usual_step(rows) > WICK_MAX_STEP_MS:
+        return []
+    before = rows[:, 1]
+    after = np.append(rows[1:, 4], rows[-1, 4])
+    moves = np.stack(
+        (rows[:, 2] / np.minimum(before, after) - 1, rows[:, 3] / np.maximum(before, after) - 1)
+    )
+    sizes = moves * [[-100], [100]]
+    count = np.count_nonzero(sizes.max(0) >= WICK_PERCENT)
+    if not count:
+        return []
+    side, at = np.unravel_index(sizes.argmax(), sizes.shape)
+    when = datetime.fromtimestamp(rows[at, 0] / 1000, UTC).strftime("%Y-%m-%d %H:%M")
+    others = f" (the largest of {count})" if count > 1 else ""
+    return [
+        f"implausible wick at {when} UTC{others}: {rows[at, 2 + side] / PRICE_UNIT:g} is"
+        f" {sizes[side, at]:.0f} % {'above' if side else 'below'} the prices around it. It is"
+        " replayed as published, but an oracle would probably not have reported it"
+    ]
 
 
 def _in_order(rows: Rows) -> Rows:

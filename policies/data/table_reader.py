@@ -1,118 +1,106 @@
-"""Rows of cells out of a table file, whichever program saved it and however it is packed.
+"""Read a table file as rows of text cells, whichever program saved it.
 
-    bytes ─ gz, xz, bz2, zip ─▶ text ─ separator found with the header ─▶ (line, cells) …
-          └ parquet (the extra `data`), JSON lists ─────────────────────▶
+    bytes ─ gz, xz, bz2, zip ─┬▶ CSV, with the separator that gives a header
+                              ├▶ JSON or JSON Lines (json_rows.py)
+                              └▶ Parquet or Feather (columnar.py)
 
-Titles above the header, empty lines and a trailing separator are no data; names of columns may
-stand on three lines, as yfinance has them. A file is read within
-`MAX_BYTES`, packed and unpacked, so that no archive grows beyond it.
+The format is detected from the content, not from the file name. Titles above the header, empty
+lines and trailing separators are ignored. The header may span three lines, as yfinance writes it.
 """
 
 import bz2
 import csv
 import gzip
 import lzma
-import re
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
-from datetime import date, datetime
+from dataclasses import replace
 from functools import partial
+from io import BytesIO
 from itertools import islice
 from pathlib import Path
-from typing import Any
-from unicodedata import normalize
+from typing import IO, Any
 
-from keeper.common.files import json_of, text_of
+from keeper.common.files import read_file, text_of
+from policies.data import columnar, json_rows
+from policies.data.table import HeaderTest, TextTable, cells_of, check_size, lines_of
 
 MAX_BYTES = 256 << 20
-"""Of a file and of what it unpacks to: four million rows of prices, held in memory once."""
-MAX_JSON = 32 << 20
-"""Of a JSON file, whose rows are all held at once."""
-_ROWS = re.compile(r"\s*\[\s*[\[{]")
+"""Size limit of a file and of its decompressed content: about four million candles as CSV."""
 SEPARATORS = ",;\t|"
 MAX_TITLES = 40
-"""Lines above the header: notes, a source, an empty line."""
-_PACKED: tuple[tuple[bytes, Callable[[Path], Any]], ...] = (
+"""The header must be among this many first lines."""
+_COMPRESSED: tuple[tuple[bytes, Callable[[IO[bytes]], Any]], ...] = (
     (b"\x1f\x8b", gzip.open),
     (b"\xfd7zXZ\x00", lzma.open),
     (b"BZh", bz2.open),
 )
-
-
 _SUMS = frozenset(["total", "totals", "sum", "summe", "gesamt", "average", "mean", "mittelwert"])
 
 
 def is_sum(cells: Sequence[str]) -> bool:
-    """Return whether a row is a spreadsheet's sum of those above."""
+    """Return whether a row is a spreadsheet's total of the rows above it."""
     return not _SUMS.isdisjoint(cell.casefold() for cell in cells[:2])
 
 
-@dataclass(frozen=True, slots=True)
-class TextTable:
-    """A header, how to go through the rows below it, each with its line, and what is above it."""
-
-    header: tuple[str, ...]
-    rows: Callable[[], Iterator[tuple[int, Sequence[str]]]]
-    separator: str = ","
-    line: int = 0
-    titles: tuple[str, ...] = ()
-
-
-def read(
-    path: Path, is_header: Callable[[Sequence[str], int], bool], what: str = "prices"
-) -> TextTable:
+def read(path: Path, is_header: HeaderTest, what: str = "prices") -> TextTable:
     """Return the table of a file.
 
     Args:
         path: the file.
-        is_header: whether cells of a line are the names of columns.
-        what: those columns hold, for the message where there are none.
+        is_header: recognises the column names.
+        what: what the columns hold, for error messages.
 
     Raises:
-        OSError: it cannot be read.
-        ValueError: it is too large, damaged, or no table with such a header.
+        OSError: the file cannot be read.
+        ValueError: the file exceeds a limit, is damaged, or has no such header.
     """
-    if path.stat().st_size > MAX_BYTES:
-        raise ValueError(f"more than {MAX_BYTES >> 20} MiB; split it")
-    with path.open("rb") as file:
-        magic = file.read(8)
-    if magic.startswith(b"PAR1"):
-        return _parquet(path)
-    raw = _unpacked(path, magic)
+    try:
+        raw = read_file(path, MAX_BYTES)
+    except ValueError:
+        raise ValueError(f"more than {MAX_BYTES >> 20} MiB; split it") from None
+    raw = _decompressed(raw)
     if len(raw) > MAX_BYTES:
         raise ValueError(f"unpacks to more than {MAX_BYTES >> 20} MiB; split it")
+    if raw.startswith((columnar.PARQUET, columnar.FEATHER, columnar.FEATHER_V1)):
+        return columnar.read(raw)
     try:
         text = text_of(raw)
     except ValueError:
         if b"\0" in raw[:4096]:
             raise
-        # An old code page: only names and signs differ from UTF-8, the digits do not.
+        # A legacy code page differs from UTF-8 only in names and signs, not in digits.
         text = raw.decode("cp1252", "replace")
-    # Macs write an accent as a sign of its own: one name would be two.
-    text = normalize("NFC", text)
-    return (_json if _ROWS.match(text) else _table)(text, is_header, what)
+    del raw
+    return (json_rows.read if json_rows.is_json(text) else _csv)(text, is_header, what)
 
 
-def _unpacked(path: Path, magic: bytes) -> bytes:
+def _decompressed(raw: bytes) -> bytes:
     try:
-        for mark, opened in _PACKED:
-            if magic.startswith(mark):
-                with opened(path) as file:
-                    return bytes(file.read(MAX_BYTES + 1))
-        if magic.startswith(b"PK\x03\x04"):
-            return _member(path)
-    except (EOFError, lzma.LZMAError, zlib.error, zipfile.BadZipFile, gzip.BadGzipFile) as error:
+        for magic, opened in _COMPRESSED:
+            if raw.startswith(magic):
+                with opened(BytesIO(raw)) as file:
+                    return _bounded(file)
+        return _zip_member(raw) if raw.startswith(b"PK\x03\x04") else raw
+    except (EOFError, OSError, OverflowError, lzma.LZMAError, zlib.error, zipfile.error) as error:
         raise ValueError(f"the archive is damaged: {error}") from error
-    except RuntimeError as error:  # a password, or a way to pack that is not known here
+    except RuntimeError as error:  # a password, or an unknown compression method
         raise ValueError(f"the archive cannot be unpacked: {error}") from error
-    with path.open("rb") as file:
-        return file.read(MAX_BYTES + 1)
+    except MemoryError:  # an xz header can ask for a dictionary of 4 GiB
+        raise ValueError("the archive needs more memory than there is; unpack it first") from None
 
 
-def _member(path: Path) -> bytes:
-    with zipfile.ZipFile(path) as archive:
+def _bounded(file: IO[bytes]) -> bytes:
+    """Return the content of a stream, stopping soon after `MAX_BYTES`."""
+    content = BytesIO()
+    while content.tell() <= MAX_BYTES and (part := file.read(1 << 16)):
+        content.write(part)
+    return content.getvalue()
+
+
+def _zip_member(raw: bytes) -> bytes:
+    with zipfile.ZipFile(BytesIO(raw)) as archive:
         names = [name for name in archive.namelist() if not name.endswith("/")]
         if "xl/workbook.xml" in names:
             raise ValueError("an Excel workbook; save its sheet as CSV")
@@ -122,32 +110,35 @@ def _member(path: Path) -> bytes:
         if len(names) != 1:
             raise ValueError(f"an archive of {len(names)} files; unpack it and name one")
         with archive.open(names[0]) as file:
-            return file.read(MAX_BYTES + 1)
+            return _bounded(file)
 
 
-def _table(text: str, is_header: Callable[[Sequence[str], int], bool], what: str) -> TextTable:
+def _csv(text: str, is_header: HeaderTest, what: str) -> TextTable:
     if "\n" not in text:
         text = text.replace("\r", "\n")
-    head = [line for line, _ in zip(_lines(text), range(MAX_TITLES), strict=False)]
+    check_size(rows=text.count("\n") - MAX_TITLES)
+    head = list(islice(lines_of(text), MAX_TITLES))
     for number, line in enumerate(head, 1):
         for separator in SEPARATORS:
             try:
-                cells = _cells(next(csv.reader([line], delimiter=separator), []))
-            except csv.Error:  # a cell without an end: it is no table, or its separator is another
+                found = next(csv.reader([line], delimiter=separator), [])
+            except csv.Error:  # an unterminated cell: this is not the header or the separator
                 continue
-            if is_header(cells, number):
-                rows, titles = partial(_rows, text, separator, number), tuple(head[: number - 1])
-                return _on_one_line(TextTable(tuple(cells), rows, separator, number, titles))
+            check_size(columns=len(found))
+            if is_header(cells := cells_of(found), number):
+                rows = partial(_rows, text, separator, number)
+                titles = tuple(" ".join(title.split()) for title in head[: number - 1])
+                return _one_header(TextTable(tuple(cells), rows, separator, number, titles))
     shown = next(((at, line) for at, line in enumerate(head, 1) if line.strip()), None)
     if shown is None:
         raise ValueError("the file is empty")
     raise ValueError(f"row {shown[0]} names no columns of {what}: {shown[1].strip()[:120]!r}")
 
 
-def _on_one_line(table: TextTable) -> TextTable:
-    """Return the table with one line of names: Price, Ticker and Date begin one each in yfinance's.
+def _one_header(table: TextTable) -> TextTable:
+    """Merge yfinance's three header lines (Price, Ticker, Date) into one.
 
-    Of several tickers the closes are named after them.
+    If the file has several tickers, each close column is named after its ticker.
     """
     above = [table.header, *(cells for _, cells in islice(table.rows(), 2))]
     names = {cells[0].casefold(): cells[1:] for cells in above}
@@ -166,67 +157,12 @@ def _on_one_line(table: TextTable) -> TextTable:
     )
 
 
-def _json(text: str, is_header: Callable[[Sequence[str], int], bool], what: str) -> TextTable:
-    """Return what an exchange's API answers: lists without names, or objects with the same ones."""
-    if len(text) > MAX_JSON:
-        raise ValueError(f"more than {MAX_JSON >> 20} MiB of JSON; save it as CSV, or split it")
-    found = json_of(text, str)
-    if all(isinstance(one, dict) for one in found):
-        names = list(found[0])
-        found = [names, *([one.get(name) for name in names] for one in found)]
-    if not all(isinstance(one, list) for one in found):
-        raise ValueError("its rows are of different kinds")
-    header, *rows = (_cells([_plain(cell) for cell in row]) for row in found)
-    if not is_header(header, 1):
-        raise ValueError(f"its rows name no columns of {what}: {', '.join(header)[:120]!r}")
-    return TextTable(tuple(header), lambda: enumerate(rows, 2), line=1)
-
-
-def _lines(text: str) -> Iterator[str]:
-    """Yield lines without a second copy of the text."""
-    start = 0
-    while end := text.find("\n", start) + 1:
-        yield text[start:end]
-        start = end
-    if start < len(text):
-        yield text[start:]
-
-
 def _rows(text: str, separator: str, header: int) -> Iterator[tuple[int, Sequence[str]]]:
-    reader = csv.reader(_lines(text), delimiter=separator)
+    reader = csv.reader(lines_of(text), delimiter=separator)
     try:
         for cells in reader:
+            check_size(columns=len(cells))
             if reader.line_num > header and any(cell.strip() for cell in cells):
-                yield reader.line_num, _cells(cells)
+                yield reader.line_num, cells_of(cells)
     except csv.Error as error:
         raise ValueError(f"row {reader.line_num}: {error}") from error
-
-
-def _cells(cells: Sequence[str]) -> Sequence[str]:
-    return [cell.strip() for cell in cells]
-
-
-def _parquet(path: Path) -> TextTable:
-    try:
-        import pyarrow.parquet
-    except ImportError:
-        raise ValueError(
-            "parquet needs pyarrow: install flowkeeper with its extra `data`"
-        ) from None
-    file = pyarrow.parquet.ParquetFile(path)
-    names = tuple(str(name) for name in file.schema_arrow.names)
-
-    def rows() -> Iterator[tuple[int, Sequence[str]]]:
-        number = 0
-        for batch in file.iter_batches():
-            for cells in zip(*(column.to_pylist() for column in batch.columns), strict=True):
-                number += 1
-                yield number, [_plain(cell) for cell in cells]
-
-    return TextTable(names, rows)
-
-
-def _plain(cell: object) -> str:
-    if cell is None:
-        return ""
-    return cell.isoformat() if isinstance(cell, (date, datetime)) else str(cell)

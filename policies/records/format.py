@@ -19,6 +19,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
+from keeper.common.files import any_figure, json_of
 from policies.api import Decision, MarketView, Price, Task, Term, decoder, encoder
 
 MAGIC = b"FKRECORD"
@@ -28,6 +29,8 @@ OWN = "accounts_of"
 """In the head of a record for backtests: the file that its accounts came from, if they did."""
 NOTES = "notes"
 """There too: what was mended in its prices and accounts."""
+MAX_HEAD = 2 << 20
+"""Size limit of the JSON header, which holds a few names and notes."""
 MAX_BODY = 64 << 20
 """Longest entry: a snapshot of half a million watched accounts."""
 
@@ -198,11 +201,15 @@ def _read_head(file: BinaryIO, where: str) -> tuple[dict[str, object], bytes]:
     if version != VERSION:
         raise RecordError(f"{where}: version {version}, this program reads {VERSION}")
     size = int.from_bytes(file.read(4), "big")
+    if size > MAX_HEAD:
+        raise RecordError(f"{where}: its head is damaged: it claims more than {MAX_HEAD} bytes")
     raw = file.read(size)
     try:
-        head: dict[str, object] = json.loads(raw)
+        head = json_of(raw.decode(), any_figure)
     except ValueError as error:
         raise RecordError(f"{where}: its head is damaged") from error
+    if not isinstance(head, dict):
+        raise RecordError(f"{where}: its head is damaged")
     return head, _link(MAGIC, raw)
 
 

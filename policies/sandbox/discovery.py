@@ -12,7 +12,6 @@ import importlib.util
 import json
 import subprocess
 import sys
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from importlib.machinery import PathFinder
@@ -20,7 +19,7 @@ from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
-from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.files import any_figure, json_of, read_text, toml_of
 from policies.sandbox.process import PolicyFault, PolicySpec, search_path
 
 GROUP = "keeper.policies"
@@ -132,7 +131,7 @@ def value_of(text: str) -> Any:
     with contextlib.suppress(ValueError):
         return int(text)
     try:
-        return json.loads(text)
+        return json_of(text, any_figure)
     except ValueError:
         return text
 
@@ -149,7 +148,7 @@ def read_settings(path: Path) -> dict[str, Any]:
         if not text.strip():
             raise ValueError("the file is empty")
         is_json = text.lstrip()[0] == "{" or path.suffix.lower() == ".json"
-        found = json_of(text, any_figure) if is_json else tomllib.loads(text)
+        found = json_of(text, any_figure) if is_json else toml_of(text)
     except ValueError as error:
         raise ValueError(f"{path}: no settings in JSON or TOML: {error}") from error
     if not isinstance(found, dict):

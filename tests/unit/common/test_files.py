@@ -10,7 +10,17 @@ from pathlib import Path
 import pytest
 
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.common.files import MAX_BYTES, MAX_DEPTH, read_json, read_password, read_text
+from keeper.common.files import (
+    MAX_BYTES,
+    MAX_DEPTH,
+    json_of,
+    read_json,
+    read_password,
+    read_text,
+    toml_of,
+)
+from keeper.common.text import printable
+from keeper.common.units import symbol
 from keeper.devnet import network_plan
 from keeper.route.files import read_graph
 from keeper.settings import config, network
@@ -174,3 +184,39 @@ def test_a_setting_is_read_or_its_fault_named(tmp_path: Path, raw: bytes, why: s
     (tmp_path / "keeper.toml").write_bytes(raw)
     with pytest.raises(ConfigError, match=why):
         config.load(tmp_path)
+
+
+def test_an_unterminated_string_is_scanned_once():
+    # A scan that restarts at every quote would need hours for this input.
+    with pytest.raises(ValueError, match="Unterminated string"):
+        json_of("[" + "[]," * 20 + '"' + '\\"' * 1_000_000)
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("a = " + "[" * 5_000 + "]" * 5_000, "more than 16 lists"),
+        ("a = " + "{b = " * 5_000, "more than 16 lists"),
+        ("a" + ".a" * 30_000 + " = 1", "more than 16 parts"),
+        ("[a" + '."a=,"' * 30_000 + "]", "more than 16 parts"),
+    ],
+    ids=range(4),
+)
+def test_deeply_nested_toml_is_refused(text, why):
+    with pytest.raises(ValueError, match=why):
+        toml_of(text)
+
+
+def test_brackets_and_dots_in_toml_strings_and_comments_do_not_count():
+    noise = "[." * 40
+    text = (
+        f"a = \"{noise}\\\"\" # {noise}\nb = '{noise}'\nc = '''\n{noise}''''\nd = [{'1.5,' * 40}]"
+    )
+    assert toml_of(text) == {"a": noise + '"', "b": noise, "c": noise + "'", "d": [1.5] * 40}
+
+
+def test_control_characters_are_escaped_and_other_text_is_kept():
+    assert printable("a\x1b[2J\nb\u202e\ud800") == r"a\x1b[2J\nb\u202e\ud800"
+    assert printable("Börse\u00a0€") == "Börse\u00a0€"
+    with pytest.raises(ValueError, match="is no symbol"):
+        symbol("\x1b]0;title\x07")
