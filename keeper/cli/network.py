@@ -29,7 +29,7 @@ from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
-from keeper.contracts import artifact
+from keeper.contracts import releases
 from keeper.devnet import network_plan
 from keeper.devnet.deploy import (
     Delays,
@@ -53,8 +53,6 @@ Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 
 
 WAIT_S = 600.0
 """For the contracts of one chain to be mined: fifty blocks of the slowest."""
-_TAIL = 512
-"""Bytes by which code may differ from its artefact: immutables and the compiler's mark."""
 
 
 @app.command()
@@ -114,47 +112,44 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
     made = _descriptor(path)
     if made.exists():
         spec = descriptor.load(made)
-        odd = trio.run(_other_code, plan, spec)
-        if odd:
-            raise LocalError(f"other code than this release's: {', '.join(odd)}", where=str(made))
+        versions = trio.run(_versions, plan, spec)
         rows["contracts"] = f"{sum(len(chain.contracts) for chain in spec.chains)}, as released"
+        for chain, found in versions.items():
+            if known := releases.defects(found):
+                rows[f"defects on chain {chain}"] = releases.describe(known)
     if as_json:
         print_json(rows)
     else:
         print_rows(plan.name, rows.items())
 
 
-async def _other_code(plan: NetworkPlan, spec: NetworkSpec) -> list[str]:
-    """Return the contracts whose code is not what this release deploys."""
-    odd = []
-    for chain in plan.chains:
+async def _versions(plan: NetworkPlan, spec: NetworkSpec) -> dict[ChainId, dict[str, int]]:
+    """Return chain → contract name → contract version.
 
-        async def codes(port: EvmChain) -> dict[str, str]:
-            return {
-                name: await port.endpoints.call("eth_getCode", [to_checksum_address(at), "latest"])
-                for name, at in spec.chain(port.id).contracts
-            }
-
-        for name, code in (await over(chain.rpc, chain.id, codes)).items():
-            if not same_code(artifact(name).bytecode, bytes.fromhex(code[2:])):
-                odd.append(f"{name} on chain {chain.id}")
-    return odd
-
-
-def same_code(creation: bytes, code: bytes) -> bool:
-    """Return whether code on a chain is what this creation code leaves there.
-
-    A constructor appends its immutables, so that the two differ at their ends only.
+    Raises:
+        LocalError: a contract's code belongs to no release.
     """
-    at = creation.find(code[:64]) if code else -1
-    if at < 0:
-        return False
-    rest = creation[at:]
-    equal = next(
-        (n for n, (a, b) in enumerate(zip(rest, code, strict=False)) if a != b),
-        min(len(rest), len(code)),
-    )
-    return len(rest) - equal <= _TAIL and len(code) - equal <= _TAIL
+    versions, unknown = dict[ChainId, dict[str, int]](), []
+
+    async def codes(port: EvmChain) -> dict[str, str]:
+        return {
+            name: await port.endpoints.call("eth_getCode", [to_checksum_address(at), "latest"])
+            for name, at in spec.chain(port.id).contracts
+        }
+
+    for chain in plan.chains:
+        for name, code in (await over(chain.rpc, chain.id, codes)).items():
+            version = releases.release_of(name, bytes.fromhex(code[2:]))
+            if version is None:
+                unknown.append(f"{name} on chain {chain.id}")
+            else:
+                versions.setdefault(chain.id, {})[name] = version
+    if unknown:
+        raise LocalError(
+            f"the code of {', '.join(unknown)} belongs to no known release",
+            remedy="check the descriptor and the endpoints, or install a newer release",
+        )
+    return versions
 
 
 def _descriptor(path: Path) -> Path:

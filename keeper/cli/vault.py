@@ -31,10 +31,10 @@ from keeper.cli.common.output import (
     print_sent,
     print_table,
 )
-from keeper.cli.network import WAIT_S, same_code
+from keeper.cli.network import WAIT_S
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts import artifact, decode_result, encode_call
+from keeper.contracts import decode_result, encode_call, releases
 from keeper.contracts.records.events import address, unsigned
 from keeper.contracts.records.vault import BALANCE
 from keeper.devnet.deploy import VaultRules, deploy_vault
@@ -251,7 +251,7 @@ def _check(place: _Place, old: VaultStatus, to: bytes) -> None:
         found: str = await port.endpoints.call("eth_getCode", [where, "latest"])
         return found
 
-    if not same_code(artifact("Vault").bytecode, bytes.fromhex(place.visit(code)[2:])):
+    if releases.release_of("Vault", bytes.fromhex(place.visit(code)[2:])) != releases.CURRENT:
         remedy = "upgrade this keeper to the release that the vault is of, or ask who deployed it"
         raise LocalError("this is no vault of this release", where=where, remedy=remedy)
     before = (*place.ask(old.vault, "delays"), old.delay)

@@ -1,0 +1,129 @@
+"""Recognise which release deployed a contract, and list the known defects of that release.
+
+Deployed Vyper code is the compiled runtime code followed by the constructor's immutable values.
+A contract is recognised by the hash of the first part and the length of the second, so comments
+and constructor arguments do not matter. `releases.json` holds the fingerprints of past releases;
+those of the current release are computed from its artifacts. Before a released contract is
+changed, its `fingerprint` must be added to that file.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache
+from importlib.resources import files
+
+from keeper.common.hashing import keccak
+from keeper.contracts import artifact
+
+CURRENT = 3
+"""Contract version that this release deploys. Versions 1 and 2 were both released as 0.1.0."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fingerprint:
+    """Identifies deployed code: length and hash of the runtime code, and bytes of immutables."""
+
+    length: int
+    digest: str
+    immutables: int
+
+    def matches(self, code: bytes) -> bool:
+        """Return whether deployed code has this fingerprint."""
+        if len(code) != self.length + self.immutables:
+            return False
+        return keccak(code[: self.length]).hex() == self.digest
+
+
+@dataclass(frozen=True, slots=True)
+class Defect:
+    """A defect of one contract in every version below `fixed_in`."""
+
+    contract: str
+    fixed_in: int
+    loses_funds: bool
+    text: str
+
+
+DEFECTS = (
+    Defect("Committee", 2, True, "a stolen group key can install its own committee"),
+    Defect("Vault", 2, True, "a stolen group key can empty it despite the hourly limit"),
+    Defect("Vault", 2, True, "it cannot migrate, so pool and insurance funds are locked in"),
+    Defect("Perps", 2, True, "traders can front-run the oracle, and pool losses are unbounded"),
+    Defect("Bonds", 3, True, "a stolen group key can take every bond at once"),
+    Defect("Bonds", 3, True, "a finality failure of the hub chain slashes honest members"),
+    Defect("Intents", 3, True, "a stolen group key can take every open order undetected"),
+    Defect("Escrow", 3, True, "a stolen group key can settle every open flow undetected"),
+    Defect("Perps", 3, True, "anyone can liquidate a healthy account that exceeds its credit"),
+    Defect("Perps", 3, False, "a forged credit can be made permanent"),
+    Defect("Perps", 3, False, "members get no share of the trading fee"),
+    Defect("Breaker", 3, False, "a stolen group key can stop releases and liquidations for good"),
+    Defect("Awards", 3, False, "a short chain halt makes the winner miss its turn"),
+    Defect("Committee", 3, False, "seals stop if a key rotation takes longer than the grace"),
+    Defect("Vault", 3, False, "Amsterdam gas prices can leave deposits uncounted"),
+)
+
+
+def _unsigned(data: bytes, at: int) -> tuple[int, int]:
+    """Return the value or length in the CBOR head at an offset, and the offset after that head."""
+    small = data[at] & 31
+    if small < 24:
+        return small, at + 1
+    end = at + 1 + (1 << (small - 24))
+    return int.from_bytes(data[at + 1 : end], "big"), end
+
+
+def _layout(creation: bytes) -> tuple[bytes, int]:
+    """Return the runtime code in Vyper creation code, and the size of its immutables.
+
+    The compiler ends creation code with the CBOR list (source hash, code size, sizes of the data
+    sections, size of the immutables, version) and two bytes that hold the length of this trailer.
+    """
+    end = len(creation) - int.from_bytes(creation[-2:], "big")
+    hashed, at = _unsigned(creation, end + 1)
+    length, at = _unsigned(creation, at + hashed)
+    sections, at = _unsigned(creation, at)
+    for _ in range(sections):
+        size, at = _unsigned(creation, at)
+        length += size
+    return creation[end - length : end], _unsigned(creation, at)[0]
+
+
+def fingerprint(creation: bytes) -> Fingerprint:
+    """Return the fingerprint of the code that this creation code deploys."""
+    runtime, immutables = _layout(creation)
+    return Fingerprint(len(runtime), keccak(runtime).hex(), immutables)
+
+
+def sample_code(creation: bytes) -> bytes:
+    """Return the code that this creation code deploys, with all immutables zero."""
+    runtime, immutables = _layout(creation)
+    return runtime + bytes(immutables)
+
+
+@cache
+def _fingerprints(name: str) -> dict[int, Fingerprint]:
+    past = json.loads((files("keeper.contracts") / "releases.json").read_text()).get(name, {})
+    found = {int(version): Fingerprint(**row) for version, row in past.items()}
+    if (files("keeper.contracts") / "artifacts" / f"{name}.json").is_file():
+        found[CURRENT] = fingerprint(artifact(name).bytecode)
+    return found
+
+
+def release_of(name: str, code: bytes) -> int | None:
+    """Return the newest version whose contract of this name has this code, or None."""
+    known = _fingerprints(name).items()
+    return max((version for version, one in known if one.matches(code)), default=None)
+
+
+def defects(versions: Mapping[str, int]) -> list[Defect]:
+    """Return the known defects of a deployment, given contract name → version."""
+    return [one for one in DEFECTS if versions.get(one.contract, CURRENT) < one.fixed_in]
+
+
+def describe(found: list[Defect]) -> str:
+    """Return one line that lists defects and states whether real money is at risk."""
+    listed = "; ".join(f"{one.contract}: {one.text}" for one in found)
+    if any(one.loses_funds for one in found):
+        return f"older contracts that must not hold real money. {listed}"
+    return f"older contracts with no known defect that loses funds. {listed}"

@@ -1,0 +1,47 @@
+"""Check which release deployed a chain's contracts. Deployed contracts cannot be upgraded."""
+
+from collections.abc import Iterator, Mapping
+
+from keeper.common.units import ChainId
+from keeper.contracts.releases import defects, describe, release_of
+from keeper.node.doctor.finding import Finding, odd
+
+_PAGE = "docs/how-to/upgrade-contracts.md"
+_AMSTERDAM_SAFE = 3
+"""The first vault version that reports deposits to the breaker without a gas limit."""
+
+
+def check_releases(
+    chain: ChainId, codes: Mapping[str, bytes], amsterdam: bool
+) -> Iterator[Finding]:
+    """Report unknown code, known defects, and vaults that Amsterdam gas prices can break.
+
+    Args:
+        chain: the chain's id.
+        codes: contract name → deployed code, with the vault that currently takes deposits.
+        amsterdam: whether the chain has already activated that fork.
+    """
+    found = {name: release_of(name, code) for name, code in sorted(codes.items()) if code}
+    versions = {name: version for name, version in found.items() if version is not None}
+    if unknown := sorted(found.keys() - versions.keys()):
+        yield odd(
+            f"chain_{chain}_code",
+            f"the code of {', '.join(unknown)} belongs to no known release",
+            "check network.json with the network's founders, or install a newer release",
+        )
+    if known := defects(versions):
+        yield odd(f"chain_{chain}_release", describe(known), f"see {_PAGE}")
+    vault = versions.get("Vault", _AMSTERDAM_SAFE)
+    if vault < _AMSTERDAM_SAFE:
+        when = "since this chain activated" if amsterdam else "once this chain activates"
+        way_out = (
+            "move the balances to a new vault: keeper vault new, guard, then hand-over (14 days)"
+            if vault > 1
+            else "this vault cannot migrate: owners must withdraw or exit"
+        )
+        yield odd(
+            f"chain_{chain}_amsterdam",
+            f"{when} the Amsterdam fork, the vault can fail to count deposits of a token that it"
+            " does not hold yet, and releases of that token then revert",
+            f"{way_out}; see {_PAGE}",
+        )

@@ -1,0 +1,28 @@
+"""Creation code of past releases, read from the repository's history."""
+
+import json
+import subprocess
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from keeper.contracts.releases import sample_code
+
+ROOT = Path(__file__).resolve().parents[2]
+COMMITS = {1: "e64771d", 2: "57c5806"}
+
+
+@cache
+def released_creation(name: str, version: int) -> bytes:
+    """Return a released contract's creation code; skip the test in a clone without history."""
+    path = f"{COMMITS[version]}:keeper/contracts/artifacts/{name}.json"
+    done = subprocess.run(["git", "show", path], cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        pytest.skip(f"needs {path} in the git history")
+    return bytes.fromhex(json.loads(done.stdout)["bytecode"][2:])
+
+
+def released_code(name: str, version: int) -> bytes:
+    """Return the code that a released contract has on chain, with all immutables zero."""
+    return sample_code(released_creation(name, version))
