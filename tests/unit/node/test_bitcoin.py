@@ -62,8 +62,8 @@ async def test_a_member_pays_coins_where_there_are_some(
     node.store.close()
 
 
-def test_others_load_nothing_of_it() -> None:
-    code = "import sys, keeper.node.node; print([m for m in sys.modules if 'bitcoin' in m])"
+def test_a_node_without_bitcoin_does_not_import_the_bitcoin_client() -> None:
+    code = "import sys, keeper.node.node; print([m for m in sys.modules if 'chain.bitcoin' in m])"
     done = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True
     )

@@ -244,7 +244,7 @@ def test_a_book_survives_its_bytes_and_bad_bytes_are_refused() -> None:
     book = newest(keeper).book
     assert book_from_bytes(book.encode()) == book
     assert newest(keeper).header.book_hash == book.hash()
-    with pytest.raises(ValueError, match="Book"):
+    with pytest.raises(ValueError, match="SnapshotState"):
         book_from_bytes(book.encode() + b"\0")
 
 
