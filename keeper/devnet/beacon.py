@@ -1,18 +1,17 @@
-"""A simulated beacon chain: real containers, real BLS, a synthetic state, following a local chain.
+"""A simulated beacon chain over a local chain, with real containers and BLS signatures.
 
-    execution block ─▶ beacon block: body ─▶ execution header (25)
-                                     state ─▶ committees (86, 87), finalized checkpoint (169)
+    execution block ─▶ beacon block: body ─▶ execution header, or its hash from Gloas on
+                                     state ─▶ committees, finalized checkpoint
     the next block's committee signs it ─▶ bootstrap, update, finality update, optimistic update
 
-Only what a light client can see is real: the other fields of state and body are zero, and the two
-lists in the execution header carry the execution layer's roots. One person holds all keys of a
-committee, so a signature is one multiplication by their sum. Finality follows two epochs behind, as
-on a healthy chain. `Faults` makes it misbehave.
+Only the fields that a light client can see are real. The rest of the state and body is zero, and
+the two list roots in the execution header are those of the execution layer. The simulator holds all
+keys of a committee, so it signs with their sum. Finality follows two epochs behind the head, as on
+a healthy chain. `Faults` makes the chain misbehave.
 """
 
 import hashlib
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
@@ -20,13 +19,13 @@ from py_arkworks_bls12381 import G1Point, G2Point, Scalar
 
 from keeper.chain.evm import codec
 from keeper.chain.light_client.bls import DST
-from keeper.chain.light_client.spec import BeaconSpec
+from keeper.chain.light_client.merkle import sha256, uint
+from keeper.chain.light_client.spec import EXECUTION_HEADER_GINDEX, BeaconSpec
 from keeper.chain.light_client.ssz import (
-    EMPTY_HEADER,
+    ELECTRA,
     EXECUTION_SIZE,
+    GLOAS,
     MAX_COMMITTEE,
-    NO_BRANCH,
-    NO_FINALITY,
     BeaconHeader,
     Bootstrap,
     ExecutionHeader,
@@ -34,18 +33,14 @@ from keeper.chain.light_client.ssz import (
     SyncAggregate,
     SyncCommittee,
     Update,
-    merkleize,
     no_committee,
-    sha256,
-    uint,
 )
 
 FORK_VERSION = bytes.fromhex("0500007e")
+GLOAS_VERSION = bytes.fromhex("0700007e")
 KEPT_BLOCKS = 8_192
 _ORDER = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 """Order of the BLS12-381 groups."""
-_FINALIZED, _CURRENT, _NEXT = 20, 22, 23
-"""Positions in Electra's BeaconState of 37 fields."""
 
 
 @dataclass(slots=True)
@@ -87,14 +82,22 @@ class CommitteeKeys:
         return (G2Point.hash_to_curve(message, DST) * secret).to_compressed_bytes()
 
 
-def _siblings(leaves: Sequence[bytes], depth: int, index: int) -> tuple[bytes, ...]:
-    """Return the Merkle branch of a leaf, lowest sibling first."""
-    layer, found = [*leaves, *[bytes(32)] * (2**depth - len(leaves))], []
-    for _ in range(depth):
-        found.append(layer[index ^ 1])
-        layer = [sha256(layer[at] + layer[at + 1]) for at in range(0, len(layer), 2)]
-        index //= 2
-    return tuple(found)
+class _SparseTree:
+    """A Merkle tree with leaves at given generalized indices and zero in every other subtree."""
+
+    def __init__(self, leaves: dict[int, bytes]) -> None:
+        self._nodes = dict(leaves)
+        inner = {index >> up for index in leaves for up in range(1, index.bit_length())}
+        for index in sorted(inner, reverse=True):
+            self._nodes[index] = sha256(self._node(2 * index) + self._node(2 * index + 1))
+        self.root = self._nodes[1]
+
+    def _node(self, index: int) -> bytes:
+        return self._nodes.get(index, bytes(32))
+
+    def branch(self, index: int) -> tuple[bytes, ...]:
+        """Return the siblings of a node, lowest first."""
+        return tuple(self._node((index >> up) ^ 1) for up in range(index.bit_length() - 1))
 
 
 def execution_header(block: dict[str, Any]) -> ExecutionHeader:
@@ -126,47 +129,57 @@ class BeaconBlock:
     current: SyncCommittee
     next: SyncCommittee
     finalized: "BeaconBlock | None" = field(repr=False)
-    epochs: int
+    spec: BeaconSpec = field(repr=False)
 
     @cached_property
-    def _checkpoint(self) -> tuple[bytes, bytes]:
-        if self.finalized is None:
-            return bytes(32), bytes(32)
-        return uint(self.epochs), self.finalized.root
+    def _state(self) -> _SparseTree:
+        at = self.spec.indices(self.slot)
+        return _SparseTree(
+            {
+                at.finalized_root: self.finalized.root if self.finalized else bytes(32),
+                at.current_committee: self.current.root,
+                at.next_committee: self.next.root,
+            }
+        )
 
     @cached_property
-    def _state(self) -> list[bytes]:
-        leaves = [bytes(32)] * 37
-        leaves[2] = uint(self.slot)
-        leaves[_FINALIZED] = merkleize(self._checkpoint, 1)
-        leaves[_CURRENT], leaves[_NEXT] = self.current.root, self.next.root
-        return leaves
+    def _body(self) -> _SparseTree:
+        if self.spec.is_gloas(self.slot):
+            return _SparseTree({self.spec.indices(self.slot).block_hash: self.execution.block_hash})
+        fields = [*self.execution.fields(), *[bytes(32)] * 15]
+        return _SparseTree(dict(enumerate(fields, EXECUTION_HEADER_GINDEX * len(fields))))
 
     @cached_property
-    def _body(self) -> list[bytes]:
-        leaves = [bytes(32)] * 13
-        leaves[9] = self.execution.root
-        return leaves
+    def _beacon(self) -> BeaconHeader:
+        return BeaconHeader(self.slot, 0, self.parent, self._state.root, self._body.root)
 
-    @cached_property
+    @property
     def header(self) -> LightHeader:
-        """The light-client header of this block."""
-        state, body = merkleize(self._state, 6), merkleize(self._body, 4)
-        beacon = BeaconHeader(self.slot, 0, self.parent, state, body)
-        return LightHeader(beacon, self.execution, _siblings(self._body, 4, 9))
+        """The light-client header of this block, in the layout of its own fork."""
+        return self.header_for(self.slot)
+
+    def header_for(self, slot: int) -> LightHeader:
+        """Return the light-client header in the layout of a container of the given slot."""
+        if not self.spec.is_gloas(slot):
+            branch = self._body.branch(EXECUTION_HEADER_GINDEX)
+            return LightHeader(self._beacon, self.execution, branch)
+        branch = self._body.branch(self.spec.indices(self.slot).block_hash)
+        padded = (*GLOAS.no_header.branch[len(branch) :], *branch)
+        return LightHeader(self._beacon, self.execution.block_hash, padded)
 
     @cached_property
     def root(self) -> bytes:
-        """The name of this block."""
-        return self.header.beacon.root()
+        """The block root."""
+        return self._beacon.root()
 
     def committee_branch(self, *, following: bool) -> tuple[bytes, ...]:
         """Return the branch of the current or the next committee."""
-        return _siblings(self._state, 6, _NEXT if following else _CURRENT)
+        at = self.spec.indices(self.slot)
+        return self._state.branch(at.next_committee if following else at.current_committee)
 
     def finality_branch(self) -> tuple[bytes, ...]:
         """Return the branch of the finalized root."""
-        return (self._checkpoint[0], *_siblings(self._state, 6, _FINALIZED))
+        return self._state.branch(self.spec.indices(self.slot).finalized_root)
 
 
 class SimulatedBeacon:
@@ -178,6 +191,7 @@ class SimulatedBeacon:
         size: members of a sync committee.
         slots_per_epoch, epochs_per_period: small values make finality and committees quick.
         seconds_per_slot: length of a slot.
+        gloas_epoch: the first epoch of Gloas, or None for a chain that stays before it.
     """
 
     def __init__(
@@ -189,16 +203,18 @@ class SimulatedBeacon:
         slots_per_epoch: int = 4,
         epochs_per_period: int = 64,
         seconds_per_slot: int = 1,
+        gloas_epoch: int | None = None,
     ) -> None:
         self.genesis_time, self.seconds_per_slot = genesis_time, seconds_per_slot
         self.faults = Faults()
         self.blocks: list[BeaconBlock] = []
         self.spec = BeaconSpec(
             hashlib.sha256(seed).digest(),
-            ((0, FORK_VERSION),),
+            ((0, FORK_VERSION), *([] if gloas_epoch is None else [(gloas_epoch, GLOAS_VERSION)])),
             size,
             slots_per_epoch,
             epochs_per_period,
+            gloas_epoch=gloas_epoch,
         )
         self._seed, self._answers = seed, 0
         self._parents: dict[bytes, bytes] = {}
@@ -208,7 +224,7 @@ class SimulatedBeacon:
     # the chain -------------------------------------------------------------------------------
 
     def committee(self, period: int, kind: bytes = b"") -> CommitteeKeys:
-        """Return the committee of a period; another `kind` is one that nobody elected."""
+        """Return the committee of a period; a non-empty `kind` gives one that was never elected."""
         seed = self._seed + kind + uint(period, 8)
         if seed not in self._committees:
             self._committees[seed] = CommitteeKeys(seed, self.spec.committee_size)
@@ -269,7 +285,7 @@ class SimulatedBeacon:
             self.committee(period).public,
             self.committee(period + 1, kind).public,
             older[0] if older else None,
-            max(epoch, 0),
+            self.spec,
         )
 
     # what a node serves ----------------------------------------------------------------------
@@ -313,10 +329,8 @@ class SimulatedBeacon:
         """Return another block of the same slot, with another state of the execution chain."""
         raw = bytearray(block.execution.raw)
         raw[52:84] = hashlib.sha256(raw[52:84]).digest()
-        twin = ExecutionHeader(bytes(raw))
-        return BeaconBlock(
-            block.slot, block.parent, twin, block.current, block.next, block.finalized, block.epochs
-        )
+        raw[472:504] = hashlib.sha256(raw[472:504]).digest()
+        return replace(block, execution=ExecutionHeader(bytes(raw)))
 
     def _update(self, attested: BeaconBlock, signature_slot: int) -> Update:
         """Return the update for a block, signed in a later slot."""
@@ -327,13 +341,16 @@ class SimulatedBeacon:
         aggregate = SyncAggregate(
             tuple([at < count for at in range(size)]), signers.sign(message, count)
         )
-        teaches, final = self.spec.period(attested.slot) == period, attested.finalized
+        with_committee, final = self.spec.period(attested.slot) == period, attested.finalized
+        layout = GLOAS if self.spec.is_gloas(attested.slot) else ELECTRA
         return Update(
             attested.header,
-            attested.next if teaches else no_committee(size),
-            attested.committee_branch(following=True) if teaches else NO_BRANCH,
-            final.header if final else EMPTY_HEADER,
-            attested.finality_branch() if final else NO_FINALITY,
+            attested.next if with_committee else no_committee(size),
+            attested.committee_branch(following=True)
+            if with_committee
+            else layout.no_committee_branch,
+            final.header_for(attested.slot) if final else layout.no_header,
+            attested.finality_branch() if final else layout.no_finality_branch,
             aggregate,
             signature_slot,
         )

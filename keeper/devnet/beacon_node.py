@@ -27,8 +27,9 @@ from urllib.parse import parse_qsl
 import trio
 
 from keeper.chain.http import HttpRpc
+from keeper.chain.light_client.merkle import sha256, uint
 from keeper.chain.light_client.rest import SSZ
-from keeper.chain.light_client.ssz import Update, sha256, uint
+from keeper.chain.light_client.ssz import Update
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.devnet.beacon import FORK_VERSION, SimulatedBeacon

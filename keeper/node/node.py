@@ -272,7 +272,7 @@ class Node:
                 }
                 await reach(self.config.endpoints, told, nursery)
                 for client in self.light_clients.values():
-                    nursery.start_soon(client.run)
+                    nursery.start_soon(client.run, self.chains[client.chain].block)
                 for watcher in self.watchers.values():
                     nursery.start_soon(watcher.run)
                 nursery.start_soon(self.executor.run)

@@ -162,7 +162,7 @@ class StandaloneNode:
                 told = {chain: partial(self._unreached, chain) for chain in self.followed}
                 await reach(self.config.endpoints, told, nursery)
                 for client in self.light_clients.values():
-                    nursery.start_soon(client.run)
+                    nursery.start_soon(client.run, self.chains[client.chain].block)
                 for pulse in self.followed.values():
                     nursery.start_soon(pulse.run)
                 nursery.start_soon(self.executor.run)

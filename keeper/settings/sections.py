@@ -198,6 +198,18 @@ class LightClientConfig(Section, frozen=True):
     epochs_per_period: Annotated[
         int, msgspec.Meta(ge=1, description="How long one sync committee serves.")
     ] = 256
+    gloas_epoch: Annotated[
+        int,
+        msgspec.Meta(
+            ge=-1,
+            description="The first epoch of Gloas, which must also be a key of `forks`. "
+            "-1 means that the fork is not scheduled.",
+        ),
+    ] = -1
+
+    def __post_init__(self) -> None:
+        if self.gloas_epoch >= 0 and self.gloas_epoch not in self.forks:
+            raise ValueError(f"add the fork version of gloas_epoch {self.gloas_epoch} to forks")
 
 
 class Notify(Section, frozen=True):

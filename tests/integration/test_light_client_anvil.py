@@ -39,6 +39,10 @@ STORE_CODE = "0x602035600035" + "5500"
 DEV = bytes.fromhex("f39fd6e51aad88f6f4ce6ab8827279cfffb92266")
 
 
+async def _no_header(block_hash: bytes) -> None:
+    raise AssertionError("before Gloas the update contains the execution header")
+
+
 @dataclass
 class Line:
     """A chain, its beacon, and the light client that follows it over REST."""
@@ -57,7 +61,7 @@ class Line:
     async def mine(self, blocks: int) -> None:
         await _mine(self.anvil, blocks)
         await self.node.follow()
-        await self.service.step()
+        await self.service.step(_no_header)
 
     def final(self) -> Header:
         """The final block as the light client knows it, with nothing from an endpoint."""
@@ -83,7 +87,7 @@ async def _line(binary: Path, size: int = 32, blocks: int = 20) -> AsyncIterator
         root = bytes.fromhex(found["data"]["root"][2:])
         book = TrustStore(Store(":memory:"), CHAIN, beacon.spec, root)
         line.service = LightClientService(CHAIN, BeaconRest(url), beacon.spec, root, line.now, book)
-        await line.service.step()
+        await line.service.step(_no_header)
         assert line.service.trouble == ""
         yield line
         nursery.cancel_scope.cancel()
@@ -223,7 +227,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             source = BeaconRest(f"http://127.0.0.1:{port}")
             book = TrustStore(Store(":memory:"), CHAIN, spec, root)
             service = LightClientService(CHAIN, source, spec, root, lambda: now, book)
-            await service.step()
+            await service.step(_no_header)
             assert service.trouble == ""
             before = service.anchor()
             assert before is not None
@@ -232,7 +236,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             await _mine(anvil, 12)
 
             async def refused() -> bool:
-                await service.step()
+                await service.step(_no_header)
                 return service.health().reason is Reason.LOW_PARTICIPATION
 
             await _wait(refused)
@@ -241,7 +245,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             await _mine(anvil, 1)
 
             async def moved() -> bool:
-                await service.step()
+                await service.step(_no_header)
                 return service.anchor() != before
 
             await _wait(moved)

@@ -1,4 +1,4 @@
-"""Official light-client vectors: Snappy, steps, and the client they start from."""
+"""The official light-client vectors, and a simulated beacon chain without sockets."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -6,7 +6,7 @@ from typing import Any
 
 import yaml  # type: ignore[import-untyped]  # its stubs are another package
 
-from keeper.chain.evm.codec import header_rlp
+from keeper.chain.evm.codec import header, header_rlp
 from keeper.chain.light_client.beacon import LightClient
 from keeper.chain.light_client.spec import BeaconSpec
 from keeper.chain.light_client.ssz import (
@@ -17,11 +17,14 @@ from keeper.chain.light_client.ssz import (
     decode_update,
 )
 from keeper.chain.light_client.trust import from_bootstrap
+from keeper.chain.port import Header
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
+from keeper.common.units import ChainId
 from keeper.devnet.beacon import BeaconBlock, SimulatedBeacon
 
+CHAIN = ChainId(31501)
 SIZE = 32
 """Members of a sync committee in the minimal preset."""
 
@@ -75,10 +78,19 @@ class Case:
 
     def spec(self) -> BeaconSpec:
         meta, config = self.load("meta.yaml"), self.load("config.yaml")
-        version = config["ELECTRA_FORK_VERSION"].to_bytes(4, "big")
-        root = from_hex(meta["genesis_validators_root"])
+        forks = {
+            config[f"{name}_FORK_EPOCH"]: config[f"{name}_FORK_VERSION"].to_bytes(4, "big")
+            for name in ("ELECTRA", "FULU", "GLOAS")
+            if f"{name}_FORK_EPOCH" in config
+        }
         return BeaconSpec(
-            root, ((0, version),), SIZE, slots_per_epoch=8, epochs_per_period=8, trusting_slots=512
+            from_hex(meta["genesis_validators_root"]),
+            tuple(sorted(forks.items())),
+            SIZE,
+            slots_per_epoch=8,
+            epochs_per_period=8,
+            trusting_slots=512,
+            gloas_epoch=config.get("GLOAS_FORK_EPOCH"),
         )
 
     def client(self) -> LightClient:
@@ -122,10 +134,18 @@ class World:
     name = "world"
 
     def __init__(
-        self, size: int = SIZE, slots_per_epoch: int = 8, epochs_per_period: int = 8
+        self,
+        size: int = SIZE,
+        slots_per_epoch: int = 8,
+        epochs_per_period: int = 8,
+        gloas_epoch: int | None = None,
     ) -> None:
         self.beacon = SimulatedBeacon(
-            0, size=size, slots_per_epoch=slots_per_epoch, epochs_per_period=epochs_per_period
+            0,
+            size=size,
+            slots_per_epoch=slots_per_epoch,
+            epochs_per_period=epochs_per_period,
+            gloas_epoch=gloas_epoch,
         )
         self.now = 0
         self.blocks: dict[bytes, dict[str, Any]] = {}
@@ -158,6 +178,10 @@ class World:
         update = self.beacon.newest()
         assert update is not None
         return update
+
+    async def header(self, block_hash: bytes) -> Header | None:
+        block = self.blocks.get(block_hash)
+        return None if block is None else header(CHAIN, block)
 
     async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
         found = self.beacon.bootstrap(root)

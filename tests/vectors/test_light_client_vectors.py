@@ -1,60 +1,116 @@
-"""The consensus specification's light-client vectors: every step, every check, every file."""
+"""The light-client vectors of the consensus specification, and answers of a mainnet node."""
 
 from typing import Any
 
 import pytest
 
 from keeper.chain.light_client.beacon import LightClient
+from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate
 from keeper.chain.light_client.ssz import (
+    BadEncoding,
     LightHeader,
     decode_bootstrap,
     decode_finality_update,
     decode_optimistic_update,
     decode_update,
 )
+from keeper.chain.light_client.trust import from_bootstrap
+from keeper.common.reasons import Reason
 from tests.support.light_client import SIZE, Case, from_hex
-from tests.support.shared import ROOT, shared_path
+from tests.support.shared import shared_path
 
-NAMES = ("advance_finality_without_sync_committee", "light_client_sync")
+ELECTRA = ("advance_finality_without_sync_committee", "light_client_sync")
+GLOAS = (*ELECTRA, "light_client_sync_no_force_update", "supply_sync_committee_from_past_update")
+FULU = (*GLOAS, "gloas_fork", "gloas_store_with_legacy_data")
+CASES = [
+    f"{fork}/{name}"
+    for fork, names in (("electra", ELECTRA), ("fulu", FULU), ("gloas", GLOAS))
+    for name in names
+]
+MAINNET = BeaconSpec(
+    from_hex("0x4b363db94e286120d76eb905340fdd4e54bfe9f06bf33ff6cf5ad27f511bfe95"),
+    ((364_032, from_hex("0x05000000")),),
+)
 
 
-def _same(header: LightHeader, expected: dict[str, Any]) -> None:
+def _same(header: LightHeader, expected: dict[str, Any], spec: BeaconSpec) -> None:
     assert header.beacon.slot == expected["slot"]
     assert header.beacon.root() == from_hex(expected["beacon_root"])
-    assert header.execution.root == from_hex(expected["execution_root"])
+    if spec.is_gloas(header.beacon.slot):
+        assert header.block_hash == from_hex(expected["execution_root"])
+    elif not header.is_gloas:
+        assert header.execution.root == from_hex(expected["execution_root"])
 
 
-def _step(case: Case, client: LightClient, step: dict[str, Any]) -> None:
-    (name, body), *rest = step.items()
-    assert not rest
-    if name == "process_update":
-        client.process(decode_update(case.raw(body["update"]), SIZE), body["current_slot"])
-    elif name == "force_update":
-        client.force(body["current_slot"])
-    else:
-        raise AssertionError(f"unknown step {name}")
-    _same(client.finalized, body["checks"]["finalized_header"])
-    _same(client.optimistic, body["checks"]["optimistic_header"])
+def _altered(raw: bytes) -> list[bytes]:
+    """Return copies with one changed bit, spread over all fields."""
+    places = range(0, len(raw), len(raw) // 24)
+    return [raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :] for at in places]
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_every_step_of_the_official_vectors(name: str) -> None:
-    case = Case(shared_path(f"vectors/beacon/electra/{name}"))
+def _rejects_altered_updates(client: LightClient, raw: bytes, now: int) -> None:
+    before = client.trusted, client.optimistic, client.best
+    for altered in _altered(raw[:-8]):  # the last field, the signature slot, is not signed
+        try:
+            update = decode_update(altered + raw[-8:], client.spec.committee_size)
+        except BadEncoding:
+            continue
+        assert client.process(update, now).reason not in (None, Reason.LOW_PARTICIPATION)
+    assert (client.trusted, client.optimistic, client.best) == before
+
+
+def _rejects_altered_bootstraps(spec: BeaconSpec, raw: bytes) -> None:
+    root = decode_bootstrap(raw, spec.committee_size).header.beacon.root()
+    for altered in _altered(raw):
+        with pytest.raises((BadEncoding, ForbiddenUpdate)):
+            from_bootstrap(spec, root, decode_bootstrap(altered, spec.committee_size))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_every_step_passes_and_altered_copies_are_rejected(name: str) -> None:
+    case = Case(shared_path(f"vectors/beacon/{name}"))
     client, steps = case.client(), case.load("steps.yaml")
+    _rejects_altered_bootstraps(client.spec, case.raw("bootstrap"))
     assert steps
     for step in steps:
-        _step(case, client, step)
+        ((kind, body),) = step.items()
+        if kind == "process_update":
+            raw, now = case.raw(body["update"]), body["current_slot"]
+            _rejects_altered_updates(client, raw, now)
+            verdict = client.process(decode_update(raw, SIZE), now)
+            assert verdict.reason in (None, Reason.LOW_PARTICIPATION), verdict
+        elif kind == "force_update":
+            client.force(body["current_slot"])
+        else:
+            assert kind == "upgrade_store", "the client holds both layouts, so this is a no-op"
+        _same(client.finalized, body["checks"]["finalized_header"], client.spec)
+        _same(client.optimistic, body["checks"]["optimistic_header"], client.spec)
+
+
+@pytest.mark.parametrize("period", [1422, 1428])
+def test_mainnet_answers_pass_and_altered_copies_are_rejected(period: int) -> None:
+    folder = shared_path("vectors/beacon/mainnet")
+    first = (folder / f"bootstrap_{period}.ssz").read_bytes()
+    raw = (folder / f"updates_{period}.ssz").read_bytes()[12:]  # after length and fork digest
+    bootstrap, update = decode_bootstrap(first, 512), decode_update(raw, 512)
+    now = max(update.signature_slot, bootstrap.header.beacon.slot)
+    trusted = from_bootstrap(MAINNET, bootstrap.header.beacon.root(), bootstrap)
+    client = LightClient(MAINNET, trusted, now)
+    _rejects_altered_bootstraps(MAINNET, first)
+    _rejects_altered_updates(client, raw, now)
+    assert client.process(update, now).reason is None
+    assert client.next == update.next_committee
 
 
 def test_no_vector_is_left_out() -> None:
-    shared_path("vectors/beacon")
-    folders = ROOT.parent / "shared" / "vectors" / "beacon" / "electra"
-    assert sorted(each.name for each in folders.iterdir()) == sorted(NAMES)
+    folder = shared_path("vectors/beacon")
+    found = [str(path.parent.relative_to(folder)) for path in folder.rglob("steps.yaml")]
+    assert sorted(found) == sorted(CASES)
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", CASES)
 def test_every_file_decodes_and_encodes_to_the_same_bytes(name: str) -> None:
-    case = Case(shared_path(f"vectors/beacon/electra/{name}"))
+    case = Case(shared_path(f"vectors/beacon/{name}"))
     raw = case.raw("bootstrap")
     assert decode_bootstrap(raw, SIZE).encode() == raw
     files = sorted(each.name.split(".")[0] for each in case.folder.glob("update_*"))

@@ -1,6 +1,7 @@
-"""Light clients: what a chain's own consensus signed, checked here; no endpoint is believed.
+"""An Ethereum light client, which derives finality from sync committee signatures.
 
-    ssz, bls ─▶ beacon        Ethereum: sync committee ─▶ finalized header ─▶ execution block hash
+    sync committee ─▶ finalized beacon header ─▶ execution block hash
 
-Everything here is pure but `rest` and `service`, which fetch from a beacon node's REST endpoint.
+All modules are pure except `rest` and `service`, which call a beacon node, and the store in
+`trust`.
 """

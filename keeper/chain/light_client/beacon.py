@@ -1,22 +1,24 @@
-"""The Ethereum light client: a sync committee of 512 signs headers, two thirds make one final.
+"""The light-client state machine: two thirds of a sync committee of 512 finalize a header.
 
     trusted block root ─▶ bootstrap ─▶ TrustedState ─▶ LightClient(finalized, current committee)
     update ─ decode ─ branches ─ signature ─▶ best update │ optimistic header │ finalized header
                                                           └ the next committee, one period ahead
 
-`process` returns a verdict and never raises for what a source sent. Beyond the specification:
+`process` returns a verdict and never raises on input from a beacon node. The client adds two rules
+to the specification:
 
-- two headers of one slot, each signed by two thirds, are an equivocation: the client stops for good
-  and keeps both, because whoever did that may have made anything final;
-- a client whose finalized header is older than the trusting period refuses updates: members that
-  left may sign what they like.
+- Two headers for one slot, each signed by two thirds, are an equivocation. The client stops
+  permanently and keeps both, because that committee could have finalized any header.
+- The client rejects updates once its finalized header is older than the trusting period, because
+  validators that have exited can sign anything without being slashed.
 
-Source: consensus-specs, altair and electra light-client/sync-protocol.md (Electra and Fulu).
+Source: consensus-specs, light-client/sync-protocol.md of Altair, Electra and Gloas.
 """
 
 from dataclasses import replace
 
 from keeper.chain.light_client.bls import BadKey, DecodedKeys
+from keeper.chain.light_client.merkle import is_valid_branch, sha256
 from keeper.chain.light_client.spec import (
     BeaconSpec,
     ForbiddenUpdate,
@@ -24,20 +26,13 @@ from keeper.chain.light_client.spec import (
     need,
     supermajority,
 )
-from keeper.chain.light_client.ssz import (
-    FINALIZED_ROOT_GINDEX,
-    NEXT_COMMITTEE_GINDEX,
-    SyncCommittee,
-    Update,
-    branch_root,
-    sha256,
-)
+from keeper.chain.light_client.ssz import SyncCommittee, Update
 from keeper.chain.light_client.trust import Equivocation, TrustedState
 from keeper.common.reasons import Reason
 
 MIN_PARTICIPANTS = 1
 _REMEMBERED_SLOTS = 64
-"""Signed slots kept to see an equivocation: two epochs, as long as a header takes to be final."""
+"""The signed slots kept to detect an equivocation: the two epochs that finality takes."""
 
 
 class LightClient:
@@ -48,15 +43,15 @@ class LightClient:
     """
 
     def __init__(self, spec: BeaconSpec, trusted: TrustedState, now: int) -> None:
-        """Start from what is trusted: a checked bootstrap, or what was proven before a restart.
+        """Start from a verified bootstrap, or from the state stored before a restart.
 
         Args:
-            spec: of the chain.
-            trusted: where to start.
-            now: the present slot.
+            spec: the beacon chain's constants.
+            trusted: the starting state.
+            now: the current slot.
 
         Raises:
-            Refused: its header is too old to build on.
+            ForbiddenUpdate: the header is older than the trusting period.
         """
         self.spec = spec
         self.finalized = self.optimistic = trusted.finalized
@@ -70,7 +65,7 @@ class LightClient:
 
     @property
     def trusted(self) -> TrustedState:
-        """Return what a restart may start from."""
+        """Return the state to store for a restart."""
         return TrustedState(self.finalized, self.current, self.next, self.equivocation)
 
     @property
@@ -79,11 +74,11 @@ class LightClient:
         return self.spec.period(self.finalized.beacon.slot)
 
     def process(self, update: Update, now: int) -> UpdateVerdict:
-        """Take an update as of the present slot; a refused one changes nothing.
+        """Process an update at the current slot. A rejected update changes nothing.
 
         Args:
-            update: from any source.
-            now: the present slot, by this node's clock.
+            update: an untrusted update.
+            now: the current slot, by this node's clock.
         """
         try:
             need(self.equivocation is None, Reason.EQUIVOCATION, "the committee signed twice")
@@ -91,15 +86,16 @@ class LightClient:
             self._validate(update, now)
         except ForbiddenUpdate as refusal:
             return UpdateVerdict(refusal.reason, refusal.detail)
-        if self._is_second(update):
+        if self._is_equivocation(update):
             slot = update.attested.beacon.slot
             return UpdateVerdict(Reason.EQUIVOCATION, f"two headers of slot {slot} are signed")
         return self._take(update)
 
     def force(self, now: int) -> bool:
-        """Take the best update though nothing was final for a period; return whether it moved.
+        """Apply the best update after a period without finality; return whether it was applied.
 
-        It gives up finality for progress, so no service calls it: an operator may, who knows why.
+        This is the specification's forced update. It gives up finality for progress, so the service
+        never calls it.
         """
         best = self.best
         if best is None or now <= self.finalized.beacon.slot + self.spec.period_slots:
@@ -115,26 +111,26 @@ class LightClient:
     def _need_trust(self, now: int) -> None:
         age = now - self.finalized.beacon.slot
         need(
-            age <= self.spec.trusting_slots,
+            age <= self.spec.max_age(now),
             Reason.TRUST_EXPIRED,
-            f"the finalized header is {age} slots old",
+            f"the finalized header is {age} slots old: configure a recent trusted_root",
         )
 
     def _validate(self, update: Update, now: int) -> None:
         """Check everything the specification asserts of an update (validate_light_client_update).
 
         Raises:
-            Refused: something is wrong with it.
+            ForbiddenUpdate: a check fails.
         """
         spec, attested = self.spec, update.attested.beacon.slot
         participants = update.aggregate.participants
         need(
             len(update.aggregate.bits) == update.next_committee.size == spec.committee_size,
             Reason.MALFORMED,
-            "another committee size",
+            f"the committee does not have {spec.committee_size} members",
         )
-        need(participants >= MIN_PARTICIPANTS, Reason.LOW_PARTICIPATION, "nobody signed")
-        need(update.attested.is_consistent(), Reason.BAD_PROOF, "execution of the signed header")
+        need(participants >= MIN_PARTICIPANTS, Reason.LOW_PARTICIPATION, "no member signed")
+        spec.validate_header(update.attested, "attested header")
         need(now >= update.signature_slot, Reason.TOO_FAR_AHEAD, f"slot {update.signature_slot}")
         need(
             update.signature_slot > attested >= update.finalized.beacon.slot,
@@ -148,9 +144,11 @@ class LightClient:
             Reason.TOO_FAR_AHEAD,
             f"signed in period {signed_in}, the committee of {self.period + known} is the newest",
         )
-        teaches = not known and update.has_committee and spec.period(attested) == self.period
+        proves_committee = (
+            not known and update.has_committee and spec.period(attested) == self.period
+        )
         need(
-            attested > self.finalized.beacon.slot or teaches,
+            attested > self.finalized.beacon.slot or proves_committee,
             Reason.STALE,
             f"slot {attested} is not after the finalized slot {self.finalized.beacon.slot}",
         )
@@ -158,9 +156,8 @@ class LightClient:
         self._validate_committee(update)
         self._validate_signature(update, self.current if signed_in == self.period else self.next)
 
-    @staticmethod
-    def _validate_finality(update: Update) -> None:
-        finalized = update.finalized
+    def _validate_finality(self, update: Update) -> None:
+        finalized, attested = update.finalized, update.attested.beacon
         if not update.has_finality:
             need(finalized.is_empty, Reason.BAD_PROOF, "finalized header without a branch")
             return
@@ -168,10 +165,11 @@ class LightClient:
         if finalized.beacon.slot == 0:
             need(finalized.is_empty, Reason.BAD_PROOF, "finalized header of genesis")
         else:
-            need(finalized.is_consistent(), Reason.BAD_PROOF, "execution of the finalized header")
+            self.spec.validate_header(finalized, "finalized header")
             leaf = finalized.beacon.root()
-        root = branch_root(leaf, update.finality_branch, FINALIZED_ROOT_GINDEX)
-        need(root == update.attested.beacon.state_root, Reason.BAD_PROOF, "finality branch")
+        index = self.spec.indices(attested.slot).finalized_root
+        valid = is_valid_branch(leaf, update.finality_branch, index, attested.state_root)
+        need(valid, Reason.BAD_PROOF, "invalid finality branch")
 
     def _validate_committee(self, update: Update) -> None:
         committee, beacon = update.next_committee, update.attested.beacon
@@ -184,8 +182,9 @@ class LightClient:
                 Reason.WRONG_COMMITTEE,
                 f"another committee for period {self.period + 1}",
             )
-        root = branch_root(committee.root, update.next_branch, NEXT_COMMITTEE_GINDEX)
-        need(root == beacon.state_root, Reason.BAD_PROOF, "next committee's branch")
+        index = self.spec.indices(beacon.slot).next_committee
+        valid = is_valid_branch(committee.root, update.next_branch, index, beacon.state_root)
+        need(valid, Reason.BAD_PROOF, "invalid branch of the next committee")
 
     def _validate_signature(self, update: Update, committee: SyncCommittee | None) -> None:
         assert committee is not None
@@ -204,7 +203,7 @@ class LightClient:
         )
 
     def _decoded(self, committee: SyncCommittee) -> DecodedKeys:
-        """Return a committee's points; those of two committees are kept."""
+        """Return a committee's decoded keys, cached for the current and the next committee."""
         keys = self._keys.get(committee.raw)
         if keys is None:
             kept = {self.current.raw, self.next.raw if self.next else b""}
@@ -214,7 +213,7 @@ class LightClient:
 
     # state -----------------------------------------------------------------------------------
 
-    def _is_second(self, update: Update) -> bool:
+    def _is_equivocation(self, update: Update) -> bool:
         """Return whether two thirds signed another header of the same slot before."""
         if not supermajority(update.aggregate.participants, self.spec.committee_size):
             return False
@@ -238,7 +237,7 @@ class LightClient:
         attested, final = update.attested.beacon.slot, update.finalized.beacon.slot
         if count > threshold and attested > self.optimistic.beacon.slot:
             self.optimistic, optimistic = update.attested, True
-        teaches = (
+        proves_committee = (
             self.next is None
             and update.has_committee
             and update.has_finality
@@ -247,13 +246,13 @@ class LightClient:
         if not supermajority(count, spec.committee_size):
             detail = f"{count} of {spec.committee_size} signed slot {attested}"
             return UpdateVerdict(Reason.LOW_PARTICIPATION, detail, optimistic=optimistic)
-        if final > self.finalized.beacon.slot or teaches:
+        if final > self.finalized.beacon.slot or proves_committee:
             self._apply(update)
             self.best = None
         return UpdateVerdict(finalized=self.finalized != before, optimistic=optimistic)
 
     def _apply(self, update: Update) -> None:
-        """Make an update's finalized header ours (apply_light_client_update)."""
+        """Adopt an update's finalized header (apply_light_client_update)."""
         committee = update.next_committee if update.has_committee else None
         slot = update.finalized.beacon.slot
         if self.next is None:
@@ -268,7 +267,7 @@ class LightClient:
 
 
 def _better(spec: BeaconSpec, new: Update, old: Update) -> bool:
-    """Return whether an update is worth more than another (is_better_update)."""
+    """Return whether an update is better than another (is_better_update)."""
 
     def rank(update: Update) -> tuple[int, ...]:
         count, attested = update.aggregate.participants, update.attested.beacon.slot

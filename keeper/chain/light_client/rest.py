@@ -29,7 +29,7 @@ MAX_BODY = 4 << 20
 """128 updates, the most a node answers, are 3.5 MiB."""
 _LIGHT = "/eth/v1/beacon/light_client"
 _CONTEXT = 4
-"""Bytes of fork digest before each update; the signature's domain is what counts."""
+"""The fork digest before each update. It is skipped, because the length selects the layout."""
 
 
 class BeaconRest:

@@ -1,15 +1,16 @@
-"""Follows a beacon node and anchors a chain's finality to what its consensus signed.
+"""Poll a beacon node and anchor a chain's finality to the headers that the light client proves.
 
-    kept state, or bootstrap ─▶ updates, period by period ─▶ every poll: finality update
-                                                      └▶ LightClient ─▶ anchor() ─▶ Anchored
-                                                                  └▶ kept for the next start
+    stored state or bootstrap ─▶ one update per period ─▶ a finality update at every poll
+                                                       └▶ LightClient ─▶ anchor() ─▶ Anchored
+                                                                   └▶ stored for the next start
 
-The node is asked, never believed; a dead or lying node can delay finality and nothing else. What
-is wrong now is in `trouble`, for the health page.
+The beacon node is untrusted: a dead or Byzantine node can only delay finality. From Gloas on, the
+committee proves only the execution block's hash, so the service fetches that header from the RPC
+endpoints, which can then delay finality too. `trouble` holds the current error for the status page.
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import structlog
@@ -19,7 +20,7 @@ from keeper.chain.finality import Anchored
 from keeper.chain.light_client.beacon import LightClient
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, UpdateVerdict
-from keeper.chain.light_client.ssz import BadEncoding, Bootstrap, Update
+from keeper.chain.light_client.ssz import BadEncoding, Bootstrap, ExecutionHeader, Update
 from keeper.chain.light_client.trust import TrustedState, TrustStore, from_bootstrap
 from keeper.chain.port import BlockRef, Header
 from keeper.common.errors import RemoteFault
@@ -31,15 +32,20 @@ from keeper.settings.sections import LightClientConfig
 log = structlog.get_logger(__name__)
 
 ANSWER_S = 10.0
-"""A node that takes longer for one answer is as good as down."""
+"""The timeout of one poll, after which the beacon node counts as down."""
 STALL_EPOCHS = 5
 """A healthy chain makes headers final two epochs behind, rarely three."""
 TRUSTING_S = 14 * 86_400
-"""Well within the time in which validators can leave with their stake."""
+"""Inside the weak subjectivity period of 15.7 days before Gloas."""
+GLOAS_TRUSTING_S = 5 * 86_400
+"""Inside the weak subjectivity period of about 7 days that EIP-8061 leaves."""
 _PERIODS = 16
 """Updates asked for at once: a client 18 days behind catches up with one request."""
 _KEEP_SLOTS = 32
-"""How far the final header moves until it is kept again: an epoch of Ethereum."""
+"""The state is stored again after the finalized header has advanced by one Ethereum epoch."""
+
+FetchHeader = Callable[[bytes], Awaitable[Header | None]]
+"""Return the execution header that hashes to the given value, or None if no endpoint has it."""
 
 
 class UpdateSource(Protocol):
@@ -47,7 +53,7 @@ class UpdateSource(Protocol):
 
     @property
     def name(self) -> str:
-        """The address, fit for a log line."""
+        """The address without secrets, for logs."""
         ...
 
     async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
@@ -73,12 +79,12 @@ def configured(
 
     Args:
         chain: the execution chain's id.
-        settings: its section.
+        settings: the chain's `[light_client]` section.
         store: where the trusted state is kept.
-        clock: tells unix seconds; slots are counted by it.
+        clock: returns unix seconds, from which the current slot follows.
 
     Raises:
-        ConfigError: the beacon's address is none.
+        ConfigError: the beacon node's address is not an HTTP URL.
     """
     spec = BeaconSpec(
         settings.genesis_validators_root,
@@ -86,6 +92,8 @@ def configured(
         slots_per_epoch=settings.slots_per_epoch,
         epochs_per_period=settings.epochs_per_period,
         trusting_slots=TRUSTING_S // settings.seconds_per_slot,
+        gloas_epoch=settings.gloas_epoch if settings.gloas_epoch >= 0 else None,
+        gloas_trusting_slots=GLOAS_TRUSTING_S // settings.seconds_per_slot,
     )
     return LightClientService(
         chain,
@@ -106,11 +114,11 @@ class LightClientService:
         chain: the execution chain's id.
         source: the beacon node.
         spec: the beacon chain's constants.
-        trusted_root: block root to start from, from somebody the operator trusts.
-        now_slot: tells the present slot.
-        book: where the trusted state outlives the process.
-        poll_s: how often to ask.
-        stall_slots: older than this, the newest final header counts as stalled.
+        trusted_root: the trusted block root to start from.
+        now_slot: returns the current slot.
+        store: keeps the trusted state across restarts.
+        poll_s: the polling interval.
+        stall_slots: the age of the finalized header at which the chain counts as stalled.
     """
 
     def __init__(
@@ -120,7 +128,7 @@ class LightClientService:
         spec: BeaconSpec,
         trusted_root: bytes,
         now_slot: Callable[[], int],
-        book: TrustStore,
+        store: TrustStore,
         *,
         poll_s: float = 6.0,
         stall_slots: int = 160,
@@ -130,16 +138,20 @@ class LightClientService:
         self.refusal = UpdateVerdict()
         self.fault = UpdateVerdict()
         self.finality = Anchored(self.anchor)
-        self._source, self._root, self._now, self._book = source, trusted_root, now_slot, book
+        self._source, self._root, self._now, self._store = source, trusted_root, now_slot, store
         self._poll_s, self._stall_slots = poll_s, stall_slots
         self._last: Update | None = None
         self._kept: TrustedState | None = None
+        self._fetched: Header | None = None
 
     def anchor(self) -> Header | None:
         """Return the header of the newest execution block that is proven final."""
         if self.client is None:
             return None
         execution = self.client.finalized.execution
+        return self._header(execution) if isinstance(execution, ExecutionHeader) else self._fetched
+
+    def _header(self, execution: ExecutionHeader) -> Header:
         return Header(
             BlockRef(self.chain, BlockNumber(execution.number), execution.block_hash),
             execution.parent_hash,
@@ -153,12 +165,12 @@ class LightClientService:
 
     @property
     def trouble(self) -> str:
-        """What an operator should know, or nothing."""
+        """The current error for the operator, or an empty string."""
         verdict = self.health()
         return f"{verdict.reason.value}: {verdict.detail}" if verdict.reason else ""
 
     def health(self) -> UpdateVerdict:
-        """Return the source's fault, the last refusal, or that nothing is final for too long."""
+        """Return the beacon node's fault, the last rejection, or a stall of finality."""
         for verdict in (self.fault, self.refusal):
             if verdict.reason is not None:
                 return verdict
@@ -169,14 +181,14 @@ class LightClientService:
             return UpdateVerdict(Reason.STALLED, f"the newest final header is {age} slots old")
         return UpdateVerdict()
 
-    async def run(self) -> None:
-        """Follow until cancelled."""
+    async def run(self, fetch_header: FetchHeader) -> None:
+        """Poll until cancelled."""
         while True:
-            await self.step()
+            await self.step(fetch_header)
             await trio.sleep(self._poll_s)
 
-    async def step(self) -> None:
-        """Ask once for what is new."""
+    async def step(self, fetch_header: FetchHeader) -> None:
+        """Poll the beacon node once, and fetch the finalized execution header if necessary."""
         before, self.fault = self.trouble, UpdateVerdict()
         try:
             with trio.fail_after(ANSWER_S):
@@ -185,8 +197,35 @@ class LightClientService:
             self.fault = UpdateVerdict(fault.reason, f"{fault.culprit}: {fault.detail}")
         except trio.TooSlowError:
             self.fault = UpdateVerdict(Reason.ENDPOINT_DOWN, f"{self._source.name} does not answer")
+        await self._fetch_anchor(fetch_header)
         if self.trouble != before:
             log.warning("light_client", chain=self.chain, trouble=self.trouble)
+
+    async def _fetch_anchor(self, fetch_header: FetchHeader) -> None:
+        """Fetch the header of a finalized block whose hash alone is proven.
+
+        The previous anchor stays in force until the header arrives.
+        """
+        if self.client is None:
+            return
+        final = self.client.finalized
+        if isinstance(final.execution, ExecutionHeader):
+            self._fetched = self._header(final.execution)
+        if self._fetched is not None and self._fetched.ref.hash == final.block_hash:
+            return
+        header, cause = None, "no RPC endpoint has it"
+        try:
+            with trio.fail_after(ANSWER_S):
+                header = await fetch_header(final.block_hash)
+        except RemoteFault as fault:
+            cause = f"{fault.culprit}: {fault.detail}"
+        except trio.TooSlowError:
+            cause = f"the RPC endpoints did not answer within {ANSWER_S:.0f} s"
+        if header is not None and header.ref.hash == final.block_hash:
+            self._fetched = header
+        elif self.fault.reason is None:
+            detail = f"cannot fetch the finalized block 0x{final.block_hash.hex()}: {cause}"
+            self.fault = UpdateVerdict(Reason.ENDPOINT_DOWN, detail)
 
     async def _advance(self) -> None:
         size = self.spec.committee_size
@@ -207,18 +246,18 @@ class LightClientService:
         if update != self._last:
             self._take(client, update)
             early = self.refusal.reason is Reason.TOO_FAR_AHEAD
-            self._last = None if early else update  # by a clock that is slow it is due later
+            self._last = None if early else update  # retry it: the local clock may be slow
         await self._keep(client.trusted)
 
     async def _started(self) -> LightClient:
-        """Return the client: from what was kept, else from the trusted root.
+        """Return a client that starts from the stored state, or else from the trusted root.
 
         Raises:
-            Refused: the block to start from is too old, or the bootstrap is another block's.
-            RemoteFault: the node does not give the bootstrap.
+            ForbiddenUpdate: the starting block is too old, or the bootstrap is invalid.
+            RemoteFault: the beacon node does not return the bootstrap.
         """
         try:
-            self._kept = await trio.to_thread.run_sync(self._book.load)
+            self._kept = await trio.to_thread.run_sync(self._store.load)
         except BadEncoding as error:
             log.warning("light_client_starts_anew", chain=self.chain, because=str(error))
         if self._kept is not None:
@@ -228,7 +267,7 @@ class LightClientService:
         return LightClient(self.spec, trusted, self._now())
 
     async def _keep(self, state: TrustedState) -> None:
-        """Write what a restart should start from, if it is worth a write."""
+        """Store the state when a committee changes or the header has advanced by an epoch."""
         kept = self._kept
         if (
             kept is None
@@ -236,7 +275,7 @@ class LightClientService:
             or state.equivocation != kept.equivocation
             or state.finalized.beacon.slot >= kept.finalized.beacon.slot + _KEEP_SLOTS
         ):
-            await trio.to_thread.run_sync(self._book.keep, state)
+            await trio.to_thread.run_sync(self._store.keep, state)
             self._kept = state
 
     def _take(self, client: LightClient, update: Update) -> None:
@@ -246,5 +285,5 @@ class LightClientService:
                 "finalized",
                 chain=self.chain,
                 slot=client.finalized.beacon.slot,
-                number=client.finalized.execution.number,
+                block="0x" + client.finalized.block_hash.hex(),
             )

@@ -1,15 +1,29 @@
-"""What a beacon chain's light client knows beforehand, and how it answers: constants and verdicts.
-
-BeaconSpec   the chain's lengths, forks and name: signature domains and periods follow from them
-Verdict      what an update did        Refused   what the rules forbid
-"""
+"""The constants of a beacon chain, the proof positions of each fork, and update verdicts."""
 
 from dataclasses import dataclass
 
-from keeper.chain.light_client.ssz import MAX_COMMITTEE, sha256
+from keeper.chain.light_client.merkle import is_valid_branch, sha256
+from keeper.chain.light_client.ssz import MAX_COMMITTEE, LightHeader
 from keeper.common.reasons import Reason
 
 DOMAIN_SYNC_COMMITTEE = bytes.fromhex("07000000")
+EXECUTION_HEADER_GINDEX = 25
+"""The position of the whole execution header in a block body before Gloas."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProofIndices:
+    """The generalized indices of one fork: three in the beacon state, one in the block body."""
+
+    current_committee: int
+    next_committee: int
+    finalized_root: int
+    block_hash: int
+
+
+ELECTRA_INDICES = ProofIndices(86, 87, 169, 812)
+"""Fulu uses the same indices."""
+GLOAS_INDICES = ProofIndices(2945, 2946, 735, 2856)
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,11 +31,13 @@ class BeaconSpec:
     """The constants of one beacon chain.
 
     Args:
-        genesis_validators_root: names the chain in every signature.
+        genesis_validators_root: identifies the chain in every signature.
         forks: (first epoch, fork version) from Electra on, ascending.
         committee_size: members of a sync committee.
         slots_per_epoch, epochs_per_period: lengths; a committee serves one period.
-        trusting_slots: how old a finalized header may be and still be built on.
+        trusting_slots: the maximum age of the finalized header that updates may build on.
+        gloas_epoch: the first epoch of Gloas, or None if the fork is not scheduled.
+        gloas_trusting_slots: replaces `trusting_slots` from that epoch on.
     """
 
     genesis_validators_root: bytes
@@ -30,6 +46,8 @@ class BeaconSpec:
     slots_per_epoch: int = 32
     epochs_per_period: int = 256
     trusting_slots: int = 14 * 7_200
+    gloas_epoch: int | None = None
+    gloas_trusting_slots: int = 5 * 7_200
 
     def __post_init__(self) -> None:
         if not self.forks or self.forks != tuple(sorted(self.forks)):
@@ -39,12 +57,44 @@ class BeaconSpec:
 
     @property
     def period_slots(self) -> int:
-        """How long a committee serves, in slots."""
+        """The length of a sync committee period, in slots."""
         return self.slots_per_epoch * self.epochs_per_period
 
     def period(self, slot: int) -> int:
         """Return the sync committee period of a slot."""
         return slot // self.period_slots
+
+    def is_gloas(self, slot: int) -> bool:
+        """Return whether a slot is at or after the Gloas fork."""
+        return self.gloas_epoch is not None and slot // self.slots_per_epoch >= self.gloas_epoch
+
+    def indices(self, slot: int) -> ProofIndices:
+        """Return the proof positions in the block and state of a slot."""
+        return GLOAS_INDICES if self.is_gloas(slot) else ELECTRA_INDICES
+
+    def max_age(self, now: int) -> int:
+        """Return the trusting period at the current slot."""
+        return self.gloas_trusting_slots if self.is_gloas(now) else self.trusting_slots
+
+    def validate_header(self, header: LightHeader, name: str) -> None:
+        """Check that the header's execution block is part of its beacon block.
+
+        Raises:
+            ForbiddenUpdate: the proof fails, or the chain is at Gloas and the settings are not.
+        """
+        slot, body, execution = header.beacon.slot, header.beacon.body_root, header.execution
+        if isinstance(execution, bytes):
+            need(
+                self.gloas_epoch is not None,
+                Reason.MALFORMED,
+                "the beacon node serves Gloas data: add the fork to `forks` and set `gloas_epoch`",
+            )
+            valid = is_valid_branch(execution, header.branch, self.indices(slot).block_hash, body)
+        else:
+            valid = not self.is_gloas(slot) and is_valid_branch(
+                execution.root, header.branch, EXECUTION_HEADER_GINDEX, body
+            )
+        need(valid, Reason.BAD_PROOF, f"invalid execution branch in the {name} of slot {slot}")
 
     def fork_version(self, epoch: int) -> bytes:
         """Return the version in force; before the first known fork, the first one."""
@@ -60,11 +110,11 @@ class BeaconSpec:
 
 @dataclass(frozen=True, slots=True)
 class UpdateVerdict:
-    """What an update did.
+    """The result of processing an update.
 
     Args:
-        reason: why it was refused, or why it made nothing final; None if all is well.
-        detail: the values that show it.
+        reason: why the update was rejected or finalized nothing; None on success.
+        detail: the values behind the reason.
         finalized: the finalized header moved.
         optimistic: the newest signed header moved.
     """
@@ -76,7 +126,7 @@ class UpdateVerdict:
 
 
 class ForbiddenUpdate(ValueError):
-    """What the rules forbid: raised for a bootstrap; for an update it becomes the verdict."""
+    """A bootstrap or update breaks the protocol. For an update it becomes the verdict."""
 
     def __init__(self, reason: Reason, detail: str) -> None:
         super().__init__(f"{reason.value}: {detail}")
@@ -90,5 +140,5 @@ def need(condition: bool, reason: Reason, detail: str) -> None:
 
 
 def supermajority(participants: int, size: int) -> bool:
-    """Return whether two thirds took part."""
+    """Return whether at least two thirds of the committee signed."""
     return participants * 3 >= size * 2

@@ -1,28 +1,27 @@
-"""SimpleSerialize of the light-client containers: one spelling per value, roots and branches.
+"""The SimpleSerialize (SSZ) encoding of the light-client containers of Electra, Fulu and Gloas.
 
     LightClientUpdate = attested header │ next sync committee + branch │ finalized header + branch
                       │ sync aggregate (bits, signature) │ signature slot
-    LightClientHeader = beacon header (112 bytes) │ execution header (584 + extra data) │ branch (4)
+    header in Electra and Fulu = beacon header │ execution header (584 + extra data) │ branch (4)
+    header in Gloas            = beacon header │ execution block hash │ branch (11)
 
-A decoder refuses every other length and offset, so two byte strings never decode alike. Generalized
-indices are Electra's (state: 86, 87, 169; body: 25), the same in Fulu. Source: consensus-specs,
-ssz/simple-serialize.md, ssz/merkle-proofs.md, electra/light-client/sync-protocol.md.
+Every Gloas container has a fixed size that is smaller than its shortest Electra encoding, so the
+length selects the layout and no fork digest is needed. The decoders reject every other length and
+offset, so each value has one encoding. Source: consensus-specs, ssz/simple-serialize.md and the
+light-client/sync-protocol.md of Electra and Gloas.
 """
 
-import hashlib
-from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import pairwise
 
-CURRENT_COMMITTEE_GINDEX = 86
-NEXT_COMMITTEE_GINDEX = 87
-FINALIZED_ROOT_GINDEX = 169
-EXECUTION_GINDEX = 25
+from keeper.chain.light_client.merkle import merkleize, sha256, uint
 
 BEACON_SIZE = 112
 EXECUTION_SIZE = 584
 MAX_EXTRA = 32
 HEADER_SIZE = BEACON_SIZE + 4 + 4 * 32
+GLOAS_HEADER_SIZE = BEACON_SIZE + 32 + 11 * 32
 PUBKEY_SIZE = 48
 SIGNATURE_SIZE = 96
 MAX_COMMITTEE = 512
@@ -30,49 +29,7 @@ MAX_COMMITTEE = 512
 
 
 class BadEncoding(ValueError):
-    """The bytes are not the one encoding of any value."""
-
-
-def sha256(raw: bytes) -> bytes:
-    """Return the hash of SSZ."""
-    return hashlib.sha256(raw).digest()
-
-
-def _zeros() -> list[bytes]:
-    found = [bytes(32)]
-    for _ in range(16):
-        found.append(sha256(found[-1] * 2))
-    return found
-
-
-ZERO = _zeros()
-"""ZERO[d] is the root of a tree of depth d whose leaves are zero."""
-
-
-def merkleize(chunks: Sequence[bytes], depth: int) -> bytes:
-    """Return the root over at most 2**depth chunks, the rest being zero."""
-    layer = list(chunks)
-    for level in range(depth):
-        if len(layer) & 1:
-            layer.append(ZERO[level])
-        layer = [sha256(layer[at] + layer[at + 1]) for at in range(0, len(layer), 2)]
-    return layer[0] if layer else ZERO[depth]
-
-
-def branch_root(leaf: bytes, branch: Sequence[bytes], gindex: int) -> bytes:
-    """Return the root that a leaf at a generalized index has under its siblings, lowest first."""
-    depth = gindex.bit_length() - 1
-    if len(branch) != depth:
-        raise BadEncoding(f"branch has {len(branch)} nodes, not {depth}")
-    node = leaf
-    for level, sibling in enumerate(branch):
-        node = sha256(sibling + node if gindex >> level & 1 else node + sibling)
-    return node
-
-
-def uint(number: int, size: int = 32) -> bytes:
-    """Return a little-endian integer, as a whole chunk by default."""
-    return number.to_bytes(size, "little")
+    """The bytes are not the canonical encoding of the container."""
 
 
 def _number(raw: bytes) -> int:
@@ -94,7 +51,7 @@ class BeaconHeader:
     body_root: bytes
 
     def root(self) -> bytes:
-        """Return hash_tree_root: the name of the block."""
+        """Return the block root (hash_tree_root)."""
         fields = (uint(self.slot), uint(self.proposer))
         return merkleize([*fields, self.parent_root, self.state_root, self.body_root], 3)
 
@@ -119,12 +76,12 @@ class ExecutionHeader:
 
     @property
     def parent_hash(self) -> bytes:
-        """Hash of the block before."""
+        """The hash of the parent block."""
         return self.raw[0:32]
 
     @property
     def state_root(self) -> bytes:
-        """Root of the accounts after this block."""
+        """The state root after this block."""
         return self.raw[52:84]
 
     @property
@@ -139,12 +96,12 @@ class ExecutionHeader:
 
     @property
     def gas_limit(self) -> int:
-        """Gas that fits into this block."""
+        """The block's gas limit."""
         return _number(self.raw[412:420])
 
     @property
     def gas_used(self) -> int:
-        """Gas that was used."""
+        """The gas that the block used."""
         return _number(self.raw[420:428])
 
     @property
@@ -165,13 +122,17 @@ class ExecutionHeader:
     @cached_property
     def root(self) -> bytes:
         """hash_tree_root."""
+        return merkleize(self.fields(), 5)
+
+    def fields(self) -> list[bytes]:
+        """Return the root of each field, in order."""
         raw, extra = self.raw, self.raw[EXECUTION_SIZE:]
         extra_root = sha256(extra.ljust(32, b"\0") + uint(len(extra)))
         bloom = merkleize(_nodes(raw[116:372]), 3)
         numbers = [raw[at : at + 8].ljust(32, b"\0") for at in (404, 412, 420, 428, 568, 576)]
         fields = [raw[0:32], raw[32:52].ljust(32, b"\0"), raw[52:84], raw[84:116], bloom]
         fields += [raw[372:404], *numbers[:4], extra_root]
-        return merkleize([*fields, *_nodes(raw[440:568]), *numbers[4:]], 5)
+        return [*fields, *_nodes(raw[440:568]), *numbers[4:]]
 
 
 _EMPTY_EXECUTION = bytes(436) + uint(EXECUTION_SIZE, 4) + bytes(EXECUTION_SIZE - 440)
@@ -179,46 +140,56 @@ _EMPTY_EXECUTION = bytes(436) + uint(EXECUTION_SIZE, 4) + bytes(EXECUTION_SIZE -
 
 @dataclass(frozen=True, slots=True)
 class LightHeader:
-    """LightClientHeader: a beacon header with its execution header and the branch between them."""
+    """LightClientHeader: a beacon header, its execution block, and the branch between them.
+
+    `execution` is the whole execution header in Electra's layout and only its hash in Gloas's.
+    """
 
     beacon: BeaconHeader
-    execution: ExecutionHeader
+    execution: ExecutionHeader | bytes
     branch: tuple[bytes, ...]
 
-    def is_consistent(self) -> bool:
-        """Return whether the execution header stands in the beacon block's body."""
-        root = branch_root(self.execution.root, self.branch, EXECUTION_GINDEX)
-        return root == self.beacon.body_root
+    @property
+    def is_gloas(self) -> bool:
+        """Whether the header has the Gloas layout. Its slot may still precede the fork."""
+        return isinstance(self.execution, bytes)
 
-    def encode(self) -> bytes:
-        """Return the SSZ bytes."""
-        offset = uint(HEADER_SIZE, 4)
-        return self.beacon.encode() + offset + b"".join(self.branch) + self.execution.raw
+    @property
+    def block_hash(self) -> bytes:
+        """The hash of the execution block."""
+        return self.execution if isinstance(self.execution, bytes) else self.execution.block_hash
 
     @property
     def is_empty(self) -> bool:
-        """Whether this is the default value, which stands for no header."""
-        return self == EMPTY_HEADER
+        """Whether this is the default value, which means that the header is absent."""
+        return self in (EMPTY_HEADER, EMPTY_GLOAS_HEADER)
+
+    def encode(self) -> bytes:
+        """Return the SSZ bytes."""
+        beacon, branch = self.beacon.encode(), b"".join(self.branch)
+        if isinstance(self.execution, bytes):
+            return beacon + self.execution + branch
+        return beacon + uint(HEADER_SIZE, 4) + branch + self.execution.raw
 
 
-EMPTY_HEADER = LightHeader(
-    BeaconHeader(0, 0, bytes(32), bytes(32), bytes(32)),
-    ExecutionHeader(_EMPTY_EXECUTION),
-    (bytes(32),) * 4,
-)
+_EMPTY_BEACON = BeaconHeader(0, 0, bytes(32), bytes(32), bytes(32))
+EMPTY_HEADER = LightHeader(_EMPTY_BEACON, ExecutionHeader(_EMPTY_EXECUTION), (bytes(32),) * 4)
+EMPTY_GLOAS_HEADER = LightHeader(_EMPTY_BEACON, bytes(32), (bytes(32),) * 11)
 
 
 def decode_header(raw: bytes) -> LightHeader:
-    """Return a LightClientHeader.
+    """Decode a LightClientHeader of either layout.
 
     Raises:
-        BadEncoding: it is none.
+        BadEncoding: the length or an offset is wrong.
     """
-    if len(raw) < HEADER_SIZE + EXECUTION_SIZE or _number(raw[112:116]) != HEADER_SIZE:
-        raise BadEncoding("light-client header: length or offset")
     beacon = BeaconHeader(
         _number(raw[0:8]), _number(raw[8:16]), raw[16:48], raw[48:80], raw[80:112]
     )
+    if len(raw) == GLOAS_HEADER_SIZE:
+        return LightHeader(beacon, raw[112:144], _nodes(raw[144:]))
+    if len(raw) < HEADER_SIZE + EXECUTION_SIZE or _number(raw[112:116]) != HEADER_SIZE:
+        raise BadEncoding(f"a light-client header of {len(raw)} bytes has a wrong length or offset")
     return LightHeader(beacon, ExecutionHeader(raw[HEADER_SIZE:]), _nodes(raw[116:HEADER_SIZE]))
 
 
@@ -230,12 +201,12 @@ class SyncCommittee:
 
     @property
     def size(self) -> int:
-        """How many members it has."""
+        """The number of members."""
         return len(self.raw) // PUBKEY_SIZE - 1
 
     @property
     def is_empty(self) -> bool:
-        """Whether this is the default value, which stands for no committee."""
+        """Whether this is the default value, which means that the committee is absent."""
         return not any(self.raw)
 
     def keys(self) -> list[bytes]:
@@ -254,14 +225,14 @@ class SyncCommittee:
 
 @dataclass(frozen=True, slots=True)
 class SyncAggregate:
-    """Who signed, and the sum of their signatures."""
+    """One participation bit per member, and the aggregate signature."""
 
     bits: tuple[bool, ...]
     signature: bytes
 
     @property
     def participants(self) -> int:
-        """How many signed."""
+        """The number of members that signed."""
         return sum(self.bits)
 
     def encode(self) -> bytes:
@@ -285,13 +256,12 @@ class Bootstrap:
 
     def encode(self) -> bytes:
         """Return the SSZ bytes."""
-        head = uint(4 + len(self.committee.raw) + 32 * len(self.branch), 4)
-        return head + self.committee.raw + b"".join(self.branch) + self.header.encode()
+        return _container(self.header, self.committee.raw, *self.branch)
 
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """LightClientUpdate; a finality or optimistic update is one whose other parts are empty."""
+    """LightClientUpdate. Finality and optimistic updates leave the other fields empty."""
 
     attested: LightHeader
     next_committee: SyncCommittee
@@ -303,41 +273,44 @@ class Update:
 
     @property
     def has_committee(self) -> bool:
-        """Whether it claims to carry the next committee."""
+        """Whether the update claims to prove the next committee."""
         return any(map(any, self.next_branch))
 
     @property
     def has_finality(self) -> bool:
-        """Whether it claims to carry a finalized header."""
+        """Whether the update claims to prove a finalized header."""
         return any(map(any, self.finality_branch))
 
-    def _tail(self) -> bytes:
+    def _signature(self) -> bytes:
         return self.aggregate.encode() + uint(self.signature_slot, 8)
 
     def encode(self) -> bytes:
         """Return the SSZ bytes of a LightClientUpdate."""
-        attested, finalized = self.attested.encode(), self.finalized.encode()
-        middle = self.next_committee.raw + b"".join(self.next_branch)
-        end = b"".join(self.finality_branch) + self._tail()
-        first = 8 + len(middle) + len(end)
-        offsets = uint(first, 4), uint(first + len(attested), 4)
-        return offsets[0] + middle + offsets[1] + end + attested + finalized
+        committee = self.next_committee.raw, *self.next_branch
+        return _container(
+            self.attested, *committee, self.finalized, *self.finality_branch, self._signature()
+        )
 
     def encode_finality(self) -> bytes:
         """Return the SSZ bytes of a LightClientFinalityUpdate."""
-        attested, finalized = self.attested.encode(), self.finalized.encode()
-        end = b"".join(self.finality_branch) + self._tail()
-        first = 8 + len(end)
-        return uint(first, 4) + uint(first + len(attested), 4) + end + attested + finalized
+        return _container(self.attested, self.finalized, *self.finality_branch, self._signature())
 
     def encode_optimistic(self) -> bytes:
         """Return the SSZ bytes of a LightClientOptimisticUpdate."""
-        tail = self._tail()
-        return uint(4 + len(tail), 4) + tail + self.attested.encode()
+        return _container(self.attested, self._signature())
 
 
-NO_BRANCH = (bytes(32),) * 6
-NO_FINALITY = (bytes(32),) * 7
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The default values, and therefore the sizes, of the fields that differ between forks."""
+
+    no_header: LightHeader
+    no_committee_branch: tuple[bytes, ...]
+    no_finality_branch: tuple[bytes, ...]
+
+
+ELECTRA = Layout(EMPTY_HEADER, (bytes(32),) * 6, (bytes(32),) * 7)
+GLOAS = Layout(EMPTY_GLOAS_HEADER, (bytes(32),) * 11, (bytes(32),) * 9)
 
 
 def no_committee(size: int) -> SyncCommittee:
@@ -345,81 +318,83 @@ def no_committee(size: int) -> SyncCommittee:
     return SyncCommittee(bytes(PUBKEY_SIZE * (size + 1)))
 
 
-def _tail_size(size: int) -> int:
-    return size // 8 + SIGNATURE_SIZE + 8
+def _container(*fields: bytes | LightHeader) -> bytes:
+    """Encode a container. An Electra header has a variable size, so it goes behind an offset."""
+    fixed = [f.encode() if isinstance(f, LightHeader) and f.is_gloas else f for f in fields]
+    start = sum(len(field) if isinstance(field, bytes) else 4 for field in fixed)
+    head, tail = b"", b""
+    for field in fixed:
+        if isinstance(field, bytes):
+            head += field
+        else:
+            head, tail = head + uint(start + len(tail), 4), tail + field.encode()
+    return head + tail
 
 
-def _split_tail(raw: bytes, size: int) -> tuple[SyncAggregate, int]:
-    return _aggregate(raw[:-8], size), _number(raw[-8:])
+def _fields(raw: bytes, size: int, *names: str) -> tuple[Layout, dict[str, bytes]]:
+    """Split a container into the named fields, for committees of `size` members.
+
+    Raises:
+        BadEncoding: the length or an offset is wrong.
+    """
+
+    def sizes(layout: Layout) -> list[int]:
+        header = GLOAS_HEADER_SIZE if layout is GLOAS else 4
+        known = {
+            "header": header,
+            "finalized": header,
+            "committee": PUBKEY_SIZE * (size + 1),
+            "committee_branch": 32 * len(layout.no_committee_branch),
+            "finality_branch": 32 * len(layout.no_finality_branch),
+            "signature": size // 8 + SIGNATURE_SIZE + 8,
+        }
+        return [known[name] for name in names]
+
+    layout = GLOAS if len(raw) == sum(sizes(GLOAS)) else ELECTRA
+    found, end = {}, 0
+    for name, length in zip(names, sizes(layout), strict=True):
+        found[name], end = raw[end : end + length], end + length
+    if layout is ELECTRA:
+        headers = [name for name in names if name in ("header", "finalized")]
+        bounds = [*(_number(found[name]) for name in headers), len(raw)]
+        for name, (start, stop) in zip(headers, pairwise(bounds), strict=True):
+            if bounds[0] != end or stop - start < HEADER_SIZE + EXECUTION_SIZE:
+                raise BadEncoding(f"a container of {len(raw)} bytes has a wrong length or offset")
+            found[name] = raw[start:stop]
+    return layout, found
+
+
+def _update(raw: bytes, size: int, *optional: str) -> Update:
+    layout, found = _fields(raw, size, "header", *optional, "signature")
+    signature = found["signature"]
+    return Update(
+        decode_header(found["header"]),
+        SyncCommittee(found["committee"]) if "committee" in found else no_committee(size),
+        _nodes(found.get("committee_branch", b"")) or layout.no_committee_branch,
+        decode_header(found["finalized"]) if "finalized" in found else layout.no_header,
+        _nodes(found.get("finality_branch", b"")) or layout.no_finality_branch,
+        _aggregate(signature[:-8], size),
+        _number(signature[-8:]),
+    )
 
 
 def decode_bootstrap(raw: bytes, size: int) -> Bootstrap:
-    """Return a LightClientBootstrap for committees of `size` members.
-
-    Raises:
-        BadEncoding: it is none.
-    """
-    end = 4 + PUBKEY_SIZE * (size + 1)
-    first = end + 6 * 32
-    if len(raw) < first or _number(raw[:4]) != first:
-        raise BadEncoding("bootstrap: length or offset")
-    return Bootstrap(decode_header(raw[first:]), SyncCommittee(raw[4:end]), _nodes(raw[end:first]))
-
-
-def _headers(raw: bytes, first: int, offsets: tuple[bytes, bytes]) -> tuple[LightHeader, ...]:
-    """Return the two headers at the end of an update."""
-    one, two = _number(offsets[0]), _number(offsets[1])
-    if one != first or not one <= two <= len(raw):
-        raise BadEncoding("update: offsets")
-    return decode_header(raw[one:two]), decode_header(raw[two:])
+    """Decode a LightClientBootstrap for committees of `size` members, or raise `BadEncoding`."""
+    _, found = _fields(raw, size, "header", "committee", "committee_branch")
+    header, branch = decode_header(found["header"]), _nodes(found["committee_branch"])
+    return Bootstrap(header, SyncCommittee(found["committee"]), branch)
 
 
 def decode_update(raw: bytes, size: int) -> Update:
-    """Return a LightClientUpdate for committees of `size` members.
-
-    Raises:
-        BadEncoding: it is none.
-    """
-    keys = 4 + PUBKEY_SIZE * (size + 1)
-    branch = keys + 6 * 32
-    finality = branch + 4 + 7 * 32
-    first = finality + _tail_size(size)
-    if len(raw) < first:
-        raise BadEncoding("update: too short")
-    attested, finalized = _headers(raw, first, (raw[:4], raw[branch : branch + 4]))
-    aggregate, slot = _split_tail(raw[finality:first], size)
-    return Update(
-        attested, SyncCommittee(raw[4:keys]), _nodes(raw[keys:branch]),
-        finalized, _nodes(raw[branch + 4 : finality]), aggregate, slot,
-    )  # fmt: skip
+    """Decode a LightClientUpdate for committees of `size` members, or raise `BadEncoding`."""
+    return _update(raw, size, "committee", "committee_branch", "finalized", "finality_branch")
 
 
 def decode_finality_update(raw: bytes, size: int) -> Update:
-    """Return a LightClientFinalityUpdate as an update without a committee.
-
-    Raises:
-        BadEncoding: it is none.
-    """
-    finality = 8 + 7 * 32
-    first = finality + _tail_size(size)
-    if len(raw) < first:
-        raise BadEncoding("finality update: too short")
-    attested, finalized = _headers(raw, first, (raw[:4], raw[4:8]))
-    aggregate, slot = _split_tail(raw[finality:first], size)
-    branch = _nodes(raw[8:finality])
-    return Update(attested, no_committee(size), NO_BRANCH, finalized, branch, aggregate, slot)
+    """Decode a LightClientFinalityUpdate, or raise `BadEncoding`."""
+    return _update(raw, size, "finalized", "finality_branch")
 
 
 def decode_optimistic_update(raw: bytes, size: int) -> Update:
-    """Return a LightClientOptimisticUpdate as an update with nothing but the signed header.
-
-    Raises:
-        BadEncoding: it is none.
-    """
-    first = 4 + _tail_size(size)
-    if len(raw) < first or _number(raw[:4]) != first:
-        raise BadEncoding("optimistic update: length or offset")
-    aggregate, slot = _split_tail(raw[4:first], size)
-    attested = decode_header(raw[first:])
-    none = no_committee(size)
-    return Update(attested, none, NO_BRANCH, EMPTY_HEADER, NO_FINALITY, aggregate, slot)
+    """Decode a LightClientOptimisticUpdate, or raise `BadEncoding`."""
+    return _update(raw, size)

@@ -1,31 +1,29 @@
-"""What a light client trusts, how that begins, and how it outlives the process.
+"""The light client's trusted state: how it starts from a bootstrap and how it is stored.
 
     trusted root + bootstrap ─▶ from_bootstrap ─▶ TrustedState ─▶ LightClient ─▶ TrustedState
                                                        ▲                             │
-                                                       └──── TrustBook (one row a chain) ◀┘
+                                                       └─── TrustStore (a row per chain) ◀┘
 
-A restart goes on from the newest state that was kept, so the configured root may grow older than
-the trusting period while the node runs; the kept state's own age is checked again by `LightClient`.
-A row belongs to one trusted root: who configures another one starts anew. An equivocation is kept
-as well: a chain that signed twice is not trusted again because the process was restarted.
+A restart continues from the stored state, so the configured root may become older than the trusting
+period while the node runs. `LightClient` checks the age of the stored state. A row belongs to one
+trusted root, so configuring another root starts again. An equivocation is stored too, so that a
+restart does not restore trust in a committee that signed twice.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from keeper.chain.light_client.spec import BeaconSpec, need
+from keeper.chain.light_client.merkle import is_valid_branch, sha256
+from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, need
 from keeper.chain.light_client.ssz import (
-    CURRENT_COMMITTEE_GINDEX,
     PUBKEY_SIZE,
     BadEncoding,
     Bootstrap,
     LightHeader,
     SyncCommittee,
     Update,
-    branch_root,
     decode_header,
     decode_update,
-    sha256,
 )
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
@@ -54,12 +52,12 @@ def from_bootstrap(spec: BeaconSpec, trusted_root: bytes, bootstrap: Bootstrap) 
     """Return the state at a block that the operator trusts.
 
     Args:
-        spec: of the chain.
-        trusted_root: beacon block root, from somebody the operator trusts.
-        bootstrap: what a source says about it.
+        spec: the beacon chain's constants.
+        trusted_root: a beacon block root from a source that the operator trusts.
+        bootstrap: the beacon node's untrusted bootstrap for that root.
 
     Raises:
-        Refused: the bootstrap is not that block's.
+        ForbiddenUpdate: the bootstrap does not belong to that block.
     """
     header, committee = bootstrap.header, bootstrap.committee
     need(
@@ -68,10 +66,10 @@ def from_bootstrap(spec: BeaconSpec, trusted_root: bytes, bootstrap: Bootstrap) 
         f"block {header.beacon.root().hex()}, trusted is {trusted_root.hex()}",
     )
     need(committee.size == spec.committee_size, Reason.WRONG_COMMITTEE, f"{committee.size} members")
-    need(header.is_consistent(), Reason.BAD_PROOF, "execution header of the bootstrap")
+    spec.validate_header(header, "bootstrap")
+    index = spec.indices(header.beacon.slot).current_committee
     need(
-        branch_root(committee.root, bootstrap.branch, CURRENT_COMMITTEE_GINDEX)
-        == header.beacon.state_root,
+        is_valid_branch(committee.root, bootstrap.branch, index, header.beacon.state_root),
         Reason.WRONG_COMMITTEE,
         "the bootstrap's committee is not the one in that block's state",
     )
@@ -85,13 +83,13 @@ _TABLE = """CREATE TABLE light_client (
 
 
 class TrustStore:
-    """Where one chain's trusted state is kept.
+    """The stored trusted state of one chain.
 
     Args:
         store: the node's database.
         chain: the execution chain's id.
-        spec: of the beacon chain.
-        trusted_root: what the operator trusts; a row under another root is not ours.
+        spec: the beacon chain's constants.
+        trusted_root: the configured root. A row stored under another root is ignored.
     """
 
     def __init__(self, store: Store, chain: ChainId, spec: BeaconSpec, trusted_root: bytes) -> None:
@@ -100,7 +98,7 @@ class TrustStore:
         store.table("light_client", _VERSION, _TABLE)
 
     def keep(self, state: TrustedState) -> None:
-        """Write the state. One that is lost with the power is proven again, so it need not wait."""
+        """Store the state. Only an equivocation is synced to disk; the rest can be proven again."""
         found = state.equivocation
         with self._store.durable() if found else self._store.cached() as rows:
             rows.execute(
@@ -113,10 +111,10 @@ class TrustStore:
             )
 
     def load(self) -> TrustedState | None:
-        """Return what was kept under this root, or None where nothing was.
+        """Return the state stored under this root, or None.
 
         Raises:
-            BadEncoding: somebody changed the row.
+            BadEncoding: the row is corrupt.
         """
         found = self._store.read(
             "SELECT header, current, next, first, second FROM light_client"
@@ -129,10 +127,12 @@ class TrustStore:
         header, current, following, first, second = row
         finalized, size = decode_header(header), self._spec.committee_size
         wanted = PUBKEY_SIZE * (size + 1)
-        if not finalized.is_consistent() or len(current) != wanted:
-            raise BadEncoding("the kept state is no header with its committee")
-        if following and len(following) != wanted:
-            raise BadEncoding("the kept next committee has another size")
+        try:
+            self._spec.validate_header(finalized, "stored header")
+        except ForbiddenUpdate as error:
+            raise BadEncoding(error.detail) from error
+        if len(current) != wanted or len(following) not in (0, wanted):
+            raise BadEncoding(f"a stored committee does not have {size} members")
         return TrustedState(
             finalized,
             SyncCommittee(current),

@@ -249,8 +249,9 @@ async def _chain(
     try:
         seen.found.append(agreement(chain.id, await _hashes(works, ask), works))
         most = _oldest(spec)
-        proven = chain.id in settings.light_client
-        seen.found += await _prospects(chain.id, works, most, proven, ask)
+        client = settings.light_client.get(chain.id)
+        before_gloas = client is not None and client.gloas_epoch < 0
+        seen.found += await _prospects(chain.id, works, most, before_gloas, ask)
         seen.found += await _history(chain, works, ask)
         lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings)
         live = settings.node.mode == "live"
@@ -320,7 +321,7 @@ async def _history(chain: ChainSpec, works: Sequence[Sample], ask: Ask) -> list[
 
 
 async def _prospects(
-    chain: ChainId, works: Sequence[Sample], oldest_s: int, light_client: bool, ask: Ask
+    chain: ChainId, works: Sequence[Sample], oldest_s: int, before_gloas: bool, ask: Ask
 ) -> list[Finding]:
     """Judge what a node will meet: the next fork, blocks that become final, proofs of them."""
     found = []
@@ -342,7 +343,7 @@ async def _prospects(
         config = await ask(works[0].url, "eth_config", ())
     except RemoteFault:
         config = None  # older nodes do not tell (EIP-7910)
-    return [*found, *forks(chain, head, config, light_client)]
+    return [*found, *forks(chain, head, config, before_gloas)]
 
 
 def unproven(chain: ChainId, name: str, why: str) -> Finding:
@@ -354,7 +355,7 @@ def unproven(chain: ChainId, name: str, why: str) -> Finding:
     )
 
 
-def forks(chain: ChainId, head: Any, config: Any, light_client: bool) -> Iterator[Finding]:
+def forks(chain: ChainId, head: Any, config: Any, before_gloas: bool) -> Iterator[Finding]:
     """Judge whether this release reads the chain's headers, and will go on to."""
     check, newer = f"chain_{chain}_fork", "install a newer release before"
     try:
@@ -370,12 +371,14 @@ def forks(chain: ChainId, head: Any, config: Any, light_client: bool) -> Iterato
     if codec.NEWEST_FIELD in head:
         said = f"a fork follows on {day}, after {codec.NEWEST_FORK}, the last one known here"
         yield odd(check, said, newer)
-    elif light_client:
+    elif before_gloas:
         said = (
-            f"a fork follows on {day}: if it is {codec.NEWEST_FORK}, the proofs of its consensus"
-            " are others, and this release's light client stands still"
+            f"a fork follows on {day}: if it is {codec.NEWEST_FORK}, the light client"
+            " stops at that fork, because gloas_epoch is not set"
         )
-        yield odd(check, said, f"{newer}, or take [light_client.{chain}] out")
+        yield odd(
+            check, said, f"add the fork to forks and set gloas_epoch in [light_client.{chain}]"
+        )
     else:
         yield fine(check, f"a fork follows on {day}; headers are known up to {codec.NEWEST_FORK}")
 

@@ -243,3 +243,30 @@ def test_keys_that_are_no_keys() -> None:
     for key in (infinity, bytes(48), b"\xff" * 48):
         with pytest.raises(BadKey):
             DecodedKeys([key])
+
+
+def test_a_gloas_update_finalizes_a_header_from_before_the_fork() -> None:
+    world = World(gloas_epoch=5)
+    world.grow(30)
+    client = world.client()
+    world.grow(12)
+    raw = world.update().encode_finality()
+    update = decode_finality_update(raw, SIZE)
+    assert update.finalized.is_gloas
+    assert not world.beacon.spec.is_gloas(update.finalized.beacon.slot)
+    assert update.finalized.branch[:2] == (bytes(32),) * 2
+    for at in range(0, len(raw), 8):
+        altered = raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :]
+        assert not _accepts(client, altered, decode_finality_update, world.now), at
+    assert client.process(update, world.now).finalized
+    assert client.finalized.block_hash == world.final().execution.block_hash
+
+
+@pytest.mark.parametrize(("gloas_epoch", "days"), [(None, 14), (5, 5)])
+def test_gloas_shortens_the_trusting_period(gloas_epoch: int | None, days: int) -> None:
+    world = World(gloas_epoch=gloas_epoch)
+    world.grow(30)
+    client = world.client()
+    last = client.finalized.beacon.slot + days * 7_200
+    assert client.process(world.update(), last + 1).reason is Reason.TRUST_EXPIRED
+    assert client.process(world.update(), last).reason is None
