@@ -39,7 +39,7 @@ CONTRACTS = (
     "House",
 )
 
-RULE_SETS = (1,)
+RULE_SETS = (1, 2)
 """The rule versions that this release supports (docs/explanation/epochs.md)."""
 
 BLOCKS, SECONDS = 1, 2

@@ -1,8 +1,9 @@
-"""What the rules ask of a ledger of coins that they need not ask of a chain with contracts.
+"""Rules that apply to Bitcoin-family ledgers and not to chains with contracts.
 
-payments    a fee each: those below a least amount are not worth it
-age         blocks take minutes, and come by chance: state is old later there
-backing     a quorum can spend the coins, so they secure new credit up to its members' bonds
+payments    each one pays a fee, so there is a minimum amount and a fee reserve
+age         blocks take minutes and arrive at random, so state counts as old later
+exposure    a quorum can spend the coins, so they secure new credit only up to its members' bonds
+rotation    keepers hold two group keys, so coins must move before the older key is dropped
 """
 
 from dataclasses import replace
@@ -21,6 +22,36 @@ def least_payment(spec: ChainSpec) -> int:
     from keeper.chain.bitcoin.networks import NETWORKS  # others need not load it
 
     return NETWORKS[spec.ledger].least
+
+
+def fee_reserve(spec: ChainSpec) -> int:
+    """Return the fee of a payment that spends one coin at the ledger's highest fee rate."""
+    if not spec.ledger:
+        return 0
+    from keeper.chain.bitcoin.ledger import INPUT_VSIZE, SPEND_VSIZE  # others need not load it
+    from keeper.chain.bitcoin.networks import NETWORKS
+
+    return (SPEND_VSIZE + INPUT_VSIZE) * NETWORKS[spec.ledger].stress_rate
+
+
+def has_unmoved_coins(context: Context, began_s: int) -> bool:
+    """Return whether coins that are worth moving are still under an earlier group key.
+
+    Deposits that arrived after `began_s` do not count: their owners have an exit key, and could
+    otherwise delay every rotation by depositing to an old address.
+    """
+    from keeper.chain.bitcoin.ledger import COINS, VAULT_KEY, decode_coins  # as above
+    from keeper.chain.bitcoin.vault import NOBODY
+
+    return any(
+        coin.committee != (table.get(spec.vault, VAULT_KEY) or b"")[:32]
+        and coin.value >= least_payment(spec)
+        and (coin.owner == NOBODY or coin.time <= began_s)
+        for spec, table in context.seen_chains()
+        if spec.ledger
+        for _, data in table.records(spec.vault, COINS)
+        for coin in decode_coins(data)
+    )
 
 
 def usual_age_s(spec: ChainSpec) -> int:
@@ -42,7 +73,10 @@ def age_s(context: Context, chain: ChainId) -> int:
 
 
 def backed(context: Context, leg: Leg) -> Leg:
-    """Return collateral in coins as far as the committee's bonds make all of them good."""
+    """Return coin collateral, scaled down if the vault holds more than the committee's bonds.
+
+    This limits the network's exposure. It is no guarantee: no rule slashes a quorum that steals.
+    """
     spec = context.network.chain(leg.chain)
     table = context.tables.get(leg.chain)
     if not spec.ledger or leg.kind is not LegKind.COLLATERAL or table is None:
@@ -59,7 +93,7 @@ def backed(context: Context, leg: Leg) -> Leg:
 
 
 def _stake(context: Context) -> int:
-    """Return what the committee's members lose if they steal, µUSD."""
+    """Return the total bond of the committee's members, µUSD."""
     hub = context.network.hub
     records = context.tables.get(hub)
     known = {} if records is None else bonds(context.network.chain(hub), records)

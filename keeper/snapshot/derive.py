@@ -279,6 +279,7 @@ def _context(
         held,
         now_ms // 1000,
         setting.parameters,
+        setting.rule_set,
     )
     parameters = governance.in_force(setting.parameters, state)
     prices = agree_prices(

@@ -24,6 +24,7 @@ from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.change_limits import refused_change, wait_s
+from keeper.settings.parameters.parameter_set import has_optional
 
 PROPOSED = type_hash("ParametersProposed(uint64,bytes)")
 STATE = "parameters"
@@ -72,6 +73,7 @@ def advance(
     tables: Mapping[ChainId, Table],
     now: int,
     first: Parameters,
+    rule_set: int = 1,
 ) -> bytes:
     """Return the state after a view.
 
@@ -81,6 +83,7 @@ def advance(
         tables: the records of each chain at the cut.
         now: agreed time, seconds.
         first: the descriptor's set.
+        rule_set: the rule set in force.
     """
     found = proposal(network, tables)
     if found is None:
@@ -102,12 +105,23 @@ def advance(
     if left:
         return state
     try:
-        why = refused_change(current, Parameters.decode(raw))
+        why = refused_change(current, _proposed(raw, rule_set))
     except ValueError as error:
         why = str(error)
     if why is not None:
         return replace(before, settled=settled, why=why).encode()
     return replace(before, adopted=raw, settled=settled, why="").encode()
+
+
+def _proposed(raw: bytes, rule_set: int) -> Parameters:
+    """Decode a proposal exactly as every release that has this rule set does.
+
+    Raises:
+        ValueError: with the reason for the refusal, which is part of the agreed state.
+    """
+    if rule_set < 2 and has_optional(raw):
+        raise ValueError("parameters do not decode")
+    return Parameters.decode(raw)
 
 
 def announcement(rule_set: int, due: int) -> bytes:

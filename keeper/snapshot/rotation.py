@@ -31,8 +31,10 @@ from keeper.contracts.records.committee import (
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot import clock, governance
+from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.bounds import room
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.seats import seat_price
 from keeper.snapshot.state import SnapshotState
 from p2p.consensus.quorum import faults, quorum
 from p2p.types import Committee, Member
@@ -42,6 +44,10 @@ KIND = COMMITTEE_CHANGE.name
 MAX_BARRED = 64
 CHANGE_BLOCKS = 60
 """Blocks a sealed change has to reach its chain before it is sealed again."""
+MAX_PER_VIEW = 16
+"""Revocations and committee changes in one view; further chains get theirs in the next view."""
+COIN_WAIT_S = 7 * 86_400
+"""How long after the start of an epoch a rotation waits for coins to move to the epoch's key."""
 NO_EXPIRY = 2**64 - 1
 """The old key's end: as late as the chain's own grace allows."""
 
@@ -128,8 +134,9 @@ class CommitteeRule(DecisionRule):
             return replace(now, closed=True).encode(), ()
         if not now.group_key:
             now = _call(context, now)
-        decisions = _changes(context, now) if now.group_key else ()
-        decisions += _revocations(context, now)
+        decisions = _revocations(context, now) + (_changes(context, now) if now.group_key else ())
+        if context.rule_set >= 2:
+            decisions = decisions[:MAX_PER_VIEW]
         return now.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
@@ -155,12 +162,21 @@ def _settle(context: Context, now: Rotation) -> Rotation:
     rules = context.parameters.rotation
     ready, due = _ready(context, now)
     now = replace(now, barred=barred, ready=ready)
-    early = context.tick < now.since + rules.epoch_ticks and context.epoch not in now.stolen
+    early = context.tick < now.since + rules.epoch_ticks or _coins_must_move(context, now)
+    early = early and context.epoch not in now.stolen
     wanted, rule_set = ((), 1) if early else _wanted(context, now, due)
     if (wanted, rule_set) == (now.called, now.rule_set):
         return now
     begins = context.tick + rules.settle_ticks
     return replace(now, called=wanted, begins=begins, rule_set=rule_set)
+
+
+def _coins_must_move(context: Context, now: Rotation) -> bool:
+    """Return whether another rotation would strand coins that are still under the previous key."""
+    if context.rule_set < 2 or not context.network.has_coins:
+        return False
+    began_s = (context.network.genesis_time_ms + now.since * context.network.tick_ms) // 1000
+    return context.now_ms // 1000 < began_s + COIN_WAIT_S and has_unmoved_coins(context, began_s)
 
 
 def _wanted(context: Context, now: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:
@@ -229,10 +245,12 @@ def next_members(
     if network.hub not in context.tables:
         return ()
     kept = {member.address: member.peer_id for member in called}
+    bonds = bonded(network, context.tables)
+    price = seat_price([bonds[member][0] for member in old if member in bonds], context.rule_set)
     free = {
         keeper: (stake, kept.get(keeper, peer))
-        for keeper, (stake, peer) in bonded(network, context.tables).items()
-        if keeper not in barred
+        for keeper, (stake, peer) in bonds.items()
+        if keeper not in barred and (stake >= price or keeper in old or keeper in kept)
     }
     found = one_a_peer(free, kept, old)
 

@@ -40,6 +40,7 @@ def context(
     bonded: dict[bytes, tuple[int, int]],
     said: dict[bytes, bytes] | None = None,
     seats: int = ROTATION.seats,
+    rule_set: int = 1,
 ) -> Context:
     """Return a view in which these bonds (amount, status) are final.
 
@@ -48,6 +49,7 @@ def context(
         bonded: their bonds, and those of others.
         said: keepers that registered the peer id of another.
         seats: most members of a committee.
+        rule_set: the rule set in force.
     """
     logs = []
     for keeper, (amount, status) in bonded.items():
@@ -61,6 +63,7 @@ def context(
     found = SimpleNamespace(
         network=SPEC,
         members=old,
+        rule_set=rule_set,
         tables={HUB: EMPTY.apply(logs)},
         parameters=SimpleNamespace(rotation=replace(ROTATION, seats=seats)),
     )

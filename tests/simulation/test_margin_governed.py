@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from keeper.settings.parameters import Parameters
+from keeper.settings.parameters.json_format import parse, plain
 from keeper.snapshot import governance
 from keeper.snapshot.state import book_from_bytes
 from tests.support.clearing_model import GENESIS_MS, USD, A, B, World, trader
@@ -163,3 +164,25 @@ def test_every_keeper_says_the_same() -> None:
         wait(net, DELAY)
         roots.add((net.snapshot.root, net.snapshot.book.hash()))
     assert len(roots) == 1
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "dollars", "why"),
+    [(1, 20, "parameters do not decode"), (2, 20, ""), (2, 101, "a step from 0")],
+)
+def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, why) -> None:
+    """Releases without rule set 2 cannot decode it, and all members must refuse it alike."""
+    first, second = MARGIN.chains
+    wanted = changed(chains=(replace(first, transfer_minimum=dollars * USD), second))
+    net = World(parameters=BASE, rule_set=rule_set)
+    propose(net, wanted.encode())
+    wait(net, DELAY)
+    assert why in state(net).why
+    assert in_force(net) == (BASE if why else wanted)
+
+
+def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
+    written = plain(BASE)
+    for chain in written["margin"]["chains"]:
+        del chain["transfer_minimum"]
+    assert parse(written).encode() == BASE.encode()

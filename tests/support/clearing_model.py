@@ -199,6 +199,7 @@ class World:
     """See the module."""
 
     members: int = 4
+    rule_set: int = 1
     network: NetworkSpec = NETWORK
     rules: tuple[DecisionRule, ...] = (
         TransferRule(),
@@ -225,6 +226,7 @@ class World:
             faults,
             (self.members + faults) // 2 + 1,
             self.rules,
+            rule_set=self.rule_set,
         )
         self.snapshot: Snapshot = genesis(self.setting)
         self.number = self.tick = 0

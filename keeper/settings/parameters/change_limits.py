@@ -13,12 +13,14 @@ from collections.abc import Iterator
 
 from keeper.common.units import PPM
 from keeper.settings.parameters.breakers import BreakerParameters
-from keeper.settings.parameters.parameter_set import Parameters
+from keeper.settings.parameters.parameter_set import Parameters, is_optional
 
 LEAST_PPM = 1_000
 """A rate may always move by a tenth of a percent, so that it can leave zero."""
 LEAST = 1
 """Any other number may always move by one."""
+FIRST_VALUE = 100 * PPM
+"""An optional parameter, an amount in µUSD, may be set for the first time to at most this."""
 NAMES = frozenset({"decimals", "group", "chain", "bridge_class"})
 """Numbers that are no quantities: what they name must not become something else."""
 
@@ -57,7 +59,9 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
         for one in dataclasses.fields(old):
             if one.init:
                 inner = f"{name}.{one.name}".lstrip(".")
-                yield from _refusals(inner, getattr(old, one.name), getattr(new, one.name), limits)
+                before, after = getattr(old, one.name), getattr(new, one.name)
+                if not (is_optional(one) and before == 0 and after <= FIRST_VALUE):
+                    yield from _refusals(inner, before, after, limits)
     elif isinstance(old, tuple) and isinstance(new, tuple):
         grows = name.rpartition(".")[2] in GROWING
         if len(new) != len(old) and not (grows and len(new) > len(old)):

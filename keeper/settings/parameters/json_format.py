@@ -1,7 +1,7 @@
 """A set as people write it: JSON with the names of the fields, symbols as text.
 
     Parameters ── plain ──▶ {"margin": {"markets": [{"symbol": "ETH-USD", …}]}, …}
-               ◀─ parse ──  every field named, none left out, none too many
+               ◀─ parse ──  no unknown field; only optional fields may be left out
 
 The JSON is for reading and editing only; what is agreed on are the canonical bytes
 (parameter_set.py).
@@ -13,7 +13,7 @@ from types import GenericAlias
 from typing import Any, get_args, get_type_hints
 
 from keeper.common.units import symbol, symbol_text
-from keeper.settings.parameters.parameter_set import Parameters
+from keeper.settings.parameters.parameter_set import Parameters, is_optional
 
 
 def plain(value: Any) -> Any:
@@ -69,10 +69,11 @@ def _typed(kind: Any, value: Any, name: str) -> Any:
     if dataclasses.is_dataclass(kind) and isinstance(kind, type):
         hints = get_type_hints(kind)
         names = [f.name for f in dataclasses.fields(kind) if f.init]
-        if not isinstance(value, dict) or set(value) != set(names):
-            odd = set(value) ^ set(names) if isinstance(value, dict) else set(names)
+        given = set(value) if isinstance(value, dict) else set()
+        optional = {f.name for f in dataclasses.fields(kind) if is_optional(f)}
+        if odd := (given - set(names)) | (set(names) - given - optional):
             raise ValueError(f"{name}: {min(odd)} is missing or unknown")
-        return kind(**{n: _typed(hints[n], value[n], f"{name}.{n}") for n in names})
+        return kind(**{n: _typed(hints[n], value[n], f"{name}.{n}") for n in names if n in given})
     if isinstance(kind, GenericAlias):
         if not isinstance(value, list):
             raise ValueError(f"{name} is no list")

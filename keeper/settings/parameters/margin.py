@@ -7,6 +7,7 @@ underlyings ─┬─ assets (haircut)    chains ── latency buckets ─▶ �
 from dataclasses import dataclass, field
 from enum import IntEnum
 
+from keeper.common.codec import Later
 from keeper.common.units import ChainId
 
 
@@ -91,13 +92,19 @@ class MarketParameters:
 
 @dataclass(frozen=True, slots=True)
 class ChainParameters:
-    """How long a chain keeps value out of reach, and who guards the way."""
+    """A chain's delays, the class of its bridge, and its smallest transfer.
+
+    Args:
+        transfer_minimum: µUSD; keepers make no smaller transfer in this chain's vault, because they
+            pay its gas. 0 means that only `ClearingParameters.transfer_minimum` applies.
+    """
 
     chain: ChainId
     finality_s: int
     bridge_p95_s: int
     execution_s: int
     bridge_class: int
+    transfer_minimum: Later[int] = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ the types must be exact, the bytes canonical, and the numbers possible (checks.p
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import MISSING, Field, dataclass, fields, is_dataclass
 
 from keeper.common.codec import Codec
 from keeper.common.hashing import keccak
@@ -83,6 +83,27 @@ class Parameters:
             devnet.COMPETITION,
             devnet.ROTATION,
         )
+
+
+def is_optional(field: Field[object]) -> bool:
+    """Return whether a parameter was added with rule set 2: 0, its default, leaves it unset."""
+    return field.init and field.default is not MISSING
+
+
+def has_optional(raw: bytes) -> bool:
+    """Return whether an encoded set gives a value to an optional parameter."""
+    try:
+        version, value = _CODEC.decode(raw)
+    except ValueError:
+        return False
+    return version == VERSION and _sets_optional(value)
+
+
+def _sets_optional(value: object) -> bool:
+    if is_dataclass(value):
+        parts = [(field, getattr(value, field.name)) for field in fields(value) if field.init]
+        return any(part if is_optional(field) else _sets_optional(part) for field, part in parts)
+    return isinstance(value, tuple) and any(map(_sets_optional, value))
 
 
 _CODEC = Codec[tuple[int, Parameters]](tuple[int, Parameters])

@@ -1,0 +1,41 @@
+"""The bond that a committee seat requires, and the bond that control of the committee costs.
+
+Every member has one vote, so a seat must cost about as much as the sitting members have at stake.
+From rule set 2 on, a newcomer needs half of the median member's bond. Up to f members cannot move
+the median outside the range of the other members' bonds.
+"""
+
+from collections.abc import Sequence
+from statistics import median_high
+
+from p2p.consensus.quorum import faults
+
+
+def seat_price(member_bonds: Sequence[int], rule_set: int) -> int:
+    """Return the bond that the rules require of a newcomer, in addition to being bonded at all."""
+    if rule_set < 2 or not member_bonds:
+        return 0
+    return median_high(member_bonds) // 2
+
+
+def takeover_cost(member_bonds: Sequence[int], seats: int, min_bond: int, rule_set: int) -> int:
+    """Return the total bond with which an outsider gets a third of the seats.
+
+    With that many seats, more than f, it can stop consensus. The outsider takes free seats first
+    and then outbids the smallest members. Each seat is priced at the median of that moment, which
+    the outsider's earlier seats have lowered.
+
+    Args:
+        member_bonds: bonds of the sitting members.
+        seats: maximum committee size.
+        min_bond: the minimum of the Bonds contract.
+        rule_set: the rule set in force.
+    """
+    honest, bought = sorted(member_bonds, reverse=True), list[int]()
+    while len(bought) <= faults(max(1, len(honest) + len(bought))):
+        price = max(min_bond, seat_price([*honest, *bought], rule_set))
+        if honest and len(honest) + len(bought) >= seats:
+            price = max(price, honest.pop() + 1)
+            bought = [max(price, bond) for bond in bought]  # or they would be outbid first
+        bought.append(price)
+    return sum(bought)
