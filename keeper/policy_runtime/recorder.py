@@ -1,11 +1,10 @@
-"""The node's record of the competition: what was sealed, seen, decided, bid, awarded and earned.
+"""Write the node's record of views, decisions, bids, awards and receipts to HOME/records.
 
-    seals, final views, reveals, policies, receipts ─▶ queue ─▶ thread ─▶ HOME/records/*.fkrec
-
-A view of 20,000 accounts takes longer to write than the event loop may be away. The record serves
-`keeper policy backtest`, `replay`, `explain` and `shadow`; nothing in the node reads it. So a full
-or broken disk costs the record and never the keeper: the first failure is logged and ends the
-record until the next start, which cuts off what was torn; what is lost is counted.
+Entries are queued and written in a worker thread, because a view of 20,000 accounts would block the
+event loop. The record serves `keeper policy backtest`, `replay`, `explain` and `shadow`; the node
+never reads it. A failure therefore never stops the node. An entry that cannot be encoded is
+dropped. A disk error ends recording until the next start, which truncates the incomplete entry.
+Lost entries are counted in `keeper_record_lost_total`.
 """
 
 from collections import OrderedDict
@@ -47,7 +46,7 @@ log = structlog.get_logger(__name__)
 QUEUE = 256
 """Entries that wait for the disk: half a minute of a busy node."""
 GATHER_S = 2.0
-"""How long entries gather: to write one takes longer than to write the next ones with it."""
+"""How long entries are collected, because writing them together is cheaper."""
 KEPT = 4_096
 """Awards and expectations remembered so that each is written once: far more than can be open."""
 
@@ -84,7 +83,7 @@ class CompetitionRecorder:
         self._into, self._queue = trio.open_memory_channel[Queued](QUEUE)
         self._missed = False
         self.heard: Callable[[Entry], None] = lambda _: None
-        """Told every entry: whoever sums up for the owner listens here."""
+        """Called with every entry; the dashboard sums earnings from it."""
         self._folder: RecordFolder | None = None
         try:
             self._folder = RecordFolder(folder, head)
@@ -137,11 +136,15 @@ class CompetitionRecorder:
                 self._folder.append(entry)
             except OSError as error:
                 self._fail(error)
+            except Exception as error:  # noqa: BLE001 such as a number too large for the format
+                self._lost.inc()
+                self._folder.gap()
+                log.warning("record_lost", entry=type(entry).__name__, error=repr(error))
 
     def _fail(self, error: OSError) -> None:
         self._lost.inc()
         if self._folder is not None:
-            with suppress(OSError):  # the disk has just said no
+            with suppress(OSError):  # the disk has just failed
                 self._folder.close()
         self._folder = None
         log.warning("record_lost", error=str(error))

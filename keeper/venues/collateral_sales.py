@@ -69,7 +69,9 @@ class Sales:
         for pair in pairs:
             each = sizes.get(pair, [])
             both = assets[pair[0]], assets[pair[1]]
-            points = uniswap_v3.depth_of(*both, each, [next(found) for _ in each])
+            points = uniswap_v3.depth_of(
+                *both, each, [uniswap_v3.quoted(next(found)) for _ in each]
+            )
             wide = tuple((Wide(size), impact) for size, impact in points)
             curves.append(api.Depth(self.dex.chain, self.dex.router, pair[0], wide, pair[1]))
         return tuple(curves)

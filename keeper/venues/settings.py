@@ -1,16 +1,14 @@
-"""`[venues.NAME]` of `keeper.toml`: which of other people's venues this node works on.
+"""The `[venues.NAME]` sections of `keeper.toml`.
 
-    kind = "aave_v3"      what it is: its other keys are those of the kind
-    chain = 42161
-    first_block = 0       people are found by their events from here on
-
-Contracts are named, never searched for; `keeper venue add` fills a section in.
-docs/how-to/add-a-venue.md shows a whole one of each kind.
+Every kind of venue has the keys of `CommonSettings`; the kind defines the others.
+docs/how-to/add-a-venue.md shows a complete section of each kind.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
+
+import msgspec
 
 from keeper.chain.port import Chain
 from keeper.common.errors import ConfigError
@@ -18,18 +16,36 @@ from keeper.common.units import ChainId
 from keeper.venues.kinds import Kind, kind_of
 from keeper.venues.port import Venue
 
-COMMON = frozenset({"kind", "chain", "first_block"})
+
+class CommonSettings(msgspec.Struct, frozen=True):
+    """The keys that every venue section accepts, besides `kind` and `chain`."""
+
+    first_block: Annotated[
+        int, msgspec.Meta(ge=0, description="The scan for borrowers starts at this block.")
+    ] = 0
+    liquidate: Annotated[
+        bool, msgspec.Meta(description="False leaves the venue to the guard: no liquidator runs.")
+    ] = True
+    poll_s: Annotated[
+        float,
+        msgspec.Meta(ge=0.1, le=600, description="Minimum seconds between two examined blocks."),
+    ] = 2.0
+
+
+COMMON = frozenset({"kind", "chain", *CommonSettings.__struct_fields__})
 
 
 @dataclass(frozen=True, slots=True)
 class VenueSpec:
-    """One section: its name, its chain, where its history begins, and what its kind made of it."""
+    """One parsed section; `what` is the result of its kind's `parse`."""
 
     name: str
     chain: ChainId
     first_block: int
     kind: Kind
     what: Any
+    liquidate: bool = True
+    poll_s: float = 2.0
 
 
 def venues_of(sections: Mapping[str, Mapping[str, Any]], where: str) -> tuple[VenueSpec, ...]:
@@ -44,14 +60,14 @@ def venues_of(sections: Mapping[str, Mapping[str, Any]], where: str) -> tuple[Ve
             found.append(_venue(name, row))
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise ConfigError(
-                f"[venues.{name}]: {_said(error)}",
+                f"[venues.{name}]: {_describe(error)}",
                 where=where,
                 remedy="docs/how-to/add-a-venue.md shows a whole section of each kind",
             ) from error
     return tuple(found)
 
 
-def _said(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     return f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
 
 
@@ -64,14 +80,16 @@ def _venue(name: str, row: Mapping[str, Any]) -> VenueSpec:
     if missing:
         raise KeyError(min(missing))
     chain = ChainId(int(row["chain"]))
-    return VenueSpec(name, chain, int(row.get("first_block", 0)), kind, kind.parse(chain, row))
+    common = msgspec.convert(row, CommonSettings, strict=False)
+    what = kind.parse(chain, row)
+    return VenueSpec(name, chain, common.first_block, kind, what, common.liquidate, common.poll_s)
 
 
 async def open_venue(spec: VenueSpec, chain: Chain, keeper: bytes) -> Venue:
     """Return the venue, its fixed terms read from its contracts.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
-        ValueError: a contract answers something else than its ABI says.
+        RemoteFault: the chain cannot be read.
+        ValueError: a contract's response does not match its ABI.
     """
     return await spec.kind.open(spec.what, chain, keeper)

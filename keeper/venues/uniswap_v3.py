@@ -1,30 +1,33 @@
-"""Uniswap v3, unmodified: the way to sell one token for another, what it brings, and the sale.
+"""Uniswap v3 paths, quotes and swaps.
 
-    candidates ─▶ quoted at one size ─▶ the best Route, kept ─▶ quoted at several ─▶ depth curve
-    swap(route, …) ─▶ SwapRouter.exactInput with the least amount that the policy accepts
-
-The quoter simulates the very swap, fee and ticks included, so a curve's impact is all of the cost.
-Two routers are in use: `SwapRouter02`, the only one on newer chains, takes no deadline.
+The quoter simulates the swap, so a quote includes pool fees and price impact. Two routers are in
+use: `SwapRouter`, and `SwapRouter02`, which takes no deadline and is the only one on newer chains.
 """
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import permutations, product
 
+from keeper.chain.port import BlockRef, Chain
 from keeper.chain.port import Call as Read
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
+from keeper.venues.port import outputs
 
 FEES = (100, 500, 3_000, 10_000)
-"""Fees of the pools there are, in 10**-6."""
+"""The fee tiers of pools, in ppm."""
 _QUOTE = "quoteExactInput(bytes,uint256)"
+_QUOTE_OUTPUT = "quoteExactOutput(bytes,uint256)"
 _SWAP = "exactInput((bytes,address,uint256,uint256,uint256))"
 _SWAP02 = "exactInput((bytes,address,uint256,uint256))"
+_HOP = 23
+"""Bytes that each pool adds to a path: a fee and a token."""
 
 
 @dataclass(frozen=True, slots=True)
 class Dex:
-    """One deployment; `newer` says that its router is a SwapRouter02."""
+    """One deployment; `newer` is true if its router is a SwapRouter02."""
 
     chain: ChainId
     router: bytes
@@ -34,7 +37,7 @@ class Dex:
 
 @dataclass(frozen=True, slots=True)
 class Asset:
-    """A token as a sale needs it: address, decimals, price in 10**-8 USD."""
+    """A token's address, decimals and price in 10**-8 USD."""
 
     token: bytes
     decimals: int
@@ -47,66 +50,90 @@ def router_read(router: bytes) -> Read:
 
 
 def path_of(tokens: Sequence[bytes], fees: Sequence[int]) -> bytes:
-    """Return a way through pools: token, fee, token and so on."""
+    """Return an encoded path: token, fee, token and so on."""
     path = tokens[0]
     for fee, token in zip(fees, tokens[1:], strict=True):
         path += fee.to_bytes(3, "big") + token
     return path
 
 
+def reversed_path(path: bytes) -> bytes:
+    """Return the same pools in the opposite order, which is how `exactOutput` takes them."""
+    tokens = [path[at : at + 20] for at in range(0, len(path), _HOP)]
+    fees = [int.from_bytes(path[at : at + 3], "big") for at in range(20, len(path), _HOP)]
+    return path_of(tokens[::-1], fees[::-1])
+
+
 def candidates(sold: bytes, bought: bytes, between: Iterable[bytes]) -> list[bytes]:
-    """Return the ways worth asking for: one pool, or two with a common token between."""
-    ways = [path_of((sold, bought), (fee,)) for fee in FEES]
-    for token in between:
-        if token not in (sold, bought):
-            ways += [path_of((sold, token, bought), (a, b)) for a in FEES[:3] for b in FEES[:3]]
-    return ways
+    """Return the paths worth quoting: one pool, or two or three through the `between` tokens."""
+    hubs = [token for token in dict.fromkeys(between) if token not in (sold, bought)]
+    paths = [path_of((sold, bought), (fee,)) for fee in FEES]
+    for hub in hubs:
+        paths += [path_of((sold, hub, bought), fees) for fees in product(FEES[:3], repeat=2)]
+    for pair in permutations(hubs, 2):
+        tiers = product(FEES[:3], (500,), FEES[:3])  # the hubs' own deepest pool is at 0.05 %
+        paths += [path_of((sold, *pair, bought), fees) for fees in tiers]
+    return paths
 
 
 def quote_reads(dex: Dex, path: bytes, sizes: Sequence[int]) -> tuple[Read, ...]:
-    """Return one read per size of what selling it would bring."""
+    """Return one read per size that quotes the proceeds of selling it."""
     return tuple(Read(dex.quoter, calldata(_QUOTE, path, size)) for size in sizes)
 
 
 def quoted(data: bytes) -> int:
-    """Return the amount bought, from a quoter's answer; 0 where the way is closed."""
+    """Return the amount in a quoter's response, or 0 if the quote failed."""
     return int.from_bytes(data[:32], "big")
 
 
-def best(ways: Sequence[bytes], outputs: Sequence[bytes]) -> bytes:
-    """Return the way that brings most, or nothing where all are closed."""
-    brings, way = max(zip(map(quoted, outputs), ways, strict=True), default=(0, b""))
-    return way if brings else b""
+def best(paths: Sequence[bytes], responses: Sequence[bytes]) -> bytes:
+    """Return the path with the highest proceeds, or an empty one if every quote failed."""
+    proceeds, path = max(zip(map(quoted, responses), paths, strict=True), default=(0, b""))
+    return path if proceeds else b""
+
+
+async def best_purchase(
+    chain: Chain, dex: Dex, paths: Sequence[bytes], amount_out: int, at: BlockRef
+) -> tuple[bytes, int]:
+    """Return the cheapest of `candidates` that buys an exact amount, and what it costs.
+
+    The path is returned in the order of `exactOutput`. It is empty if no path can deliver the
+    amount.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    backwards = [reversed_path(path) for path in paths]
+    reads = [Read(dex.quoter, calldata(_QUOTE_OUTPUT, path, amount_out)) for path in backwards]
+    costs = map(quoted, await outputs(chain, reads, at))
+    offers = [(cost, path) for cost, path in zip(costs, backwards, strict=True) if cost]
+    cost, path = min(offers, default=(0, b""))
+    return path, cost
 
 
 def depth_of(
-    sold: Asset, bought: Asset, sizes: Sequence[int], outputs: Sequence[bytes]
+    sold: Asset, bought: Asset, sizes: Sequence[int], proceeds: Sequence[int]
 ) -> tuple[tuple[int, int], ...]:
-    """Return (size, impact in ppm) points against the prices, never falling.
+    """Return (size, price impact in ppm) points against the oracle prices; impact never falls.
 
-    A pool that pays more than the agreed price counts as no impact: its price is not to be relied
-    on. The curve ends where a pool has no more to give.
+    A quote above the oracle price counts as no impact, because it may not last. The curve ends at
+    the first size without a quote.
     """
     points, worst = [], 0
-    for size, data in zip(sizes, outputs, strict=True):
-        if not quoted(data):
+    for size, amount in zip(sizes, proceeds, strict=True):
+        if not amount:
             break
         worth = size * sold.price * 10**bought.decimals
-        brings = quoted(data) * bought.price * 10**sold.decimals
-        worst = max(worst, PPM - brings * PPM // worth if worth else 0)
+        received = amount * bought.price * 10**sold.decimals
+        worst = max(worst, PPM - received * PPM // worth if worth else 0)
         points.append((size, worst))
     return tuple(points)
 
 
 def swap(dex: Dex, path: bytes, amount: int, least: int, recipient: bytes, until_s: int) -> Call:
-    """Return the call that sells an amount along a way."""
+    """Return the call that sells an amount along a path for at least `least`."""
     if dex.newer:
         data = calldata(_SWAP02, (path, recipient, amount, least))
     else:
         data = calldata(_SWAP, (path, recipient, until_s, amount, least))
     return Call(dex.chain, dex.router, data)
-
-
-def amount_of(data: bytes) -> int:
-    """Return what a sale brought, from its answer."""
-    return int(answers(("uint256",), data)[0])

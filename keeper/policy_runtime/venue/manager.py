@@ -1,6 +1,6 @@
-"""All desks of a node: opened when their chains answer, run side by side, shown in its status."""
+"""Open a node's venues, run a liquidator on each, and restart one that fails."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +31,8 @@ from policies.sandbox.discovery import spec_of
 
 log = structlog.get_logger(__name__)
 
-RETRY_S = 2.0
+RETRY_S, MAX_RETRY_S = 2.0, 60.0
+"""The first and the longest pause before a venue is opened again; the pause doubles."""
 
 
 def auction_of(spec: VenueSpec) -> Auction | None:
@@ -40,7 +41,7 @@ def auction_of(spec: VenueSpec) -> Auction | None:
 
 
 class VenueManager:
-    """The desks of one node; nothing runs and nothing is read before `run`."""
+    """The venue runners of one node. Nothing is read before `run`."""
 
     def __init__(
         self,
@@ -51,8 +52,11 @@ class VenueManager:
         keeper: bytes,
         record: Callable[[Entry], None],
         metrics: Metrics,
+        guarded: Callable[[], Collection[bytes]] = frozenset,
     ) -> None:
         """Check the configured venues.
+
+        `guarded` returns the addresses that must not be liquidated. It is called for every block.
 
         Raises:
             ConfigError: a section is wrong, its chain is none of the node's, or there is no such
@@ -69,6 +73,8 @@ class VenueManager:
                     remedy=f"one of {known}",
                 )
         self._chains, self._trouble = chains, dict[str, str]()
+        mode = Mode(config.mode_of(KIND))
+        self._specs = tuple(spec for spec in self._specs if spec.liquidate and mode is not Mode.OFF)
         self._policy = None
         if self._specs:
             name = config.policies.get(KIND, KIND)
@@ -79,11 +85,12 @@ class VenueManager:
         self._tools = RunnerServices(
             config.home,
             store,
-            executor.up_to(Mode(config.mode_of(KIND))),
+            executor.up_to(mode),
             keeper,
             record,
             metrics,
             {chain: trio.Lock() for chain in chains},
+            guarded,
         )
         self._signers = {
             spec.name: self._signer(config, spec, auction)
@@ -93,7 +100,7 @@ class VenueManager:
         self.desks: list[VenueRunner] = []
 
     def _signer(self, config: Config, spec: VenueSpec, auction: Auction) -> Signer | None:
-        """Return who bids for a venue; its key is read in live mode only."""
+        """Return the account that bids for a venue; its key is read in live mode only."""
         executor = self._tools.executor
         if executor.mode is Mode.LIVE and not auction.key:
             raise ConfigError(
@@ -112,33 +119,43 @@ class VenueManager:
                 nursery.start_soon(self._one, spec)
 
     async def _one(self, spec: VenueSpec) -> None:
-        desk = await self._open(spec)
-        self.desks.append(desk)
-        await desk.run()
-
-    async def _open(self, spec: VenueSpec) -> VenueRunner:
-        """Return the desk of a venue, asking again until its contracts answer as they should."""
-        assert self._policy is not None
+        """Run one venue. No error of a venue or a plug-in may stop the others or the guard."""
+        pause = RETRY_S
         while True:
+            began = trio.current_time()
             try:
-                venue = await open_venue(spec, self._chains[spec.chain], self._tools.keeper)
+                await self._open_and_run(spec)
             except (RemoteFault, ValueError) as fault:
                 if self._trouble.get(spec.name) != str(fault):
                     log.warning("venue_waits", venue=spec.name, error=str(fault))
                 self._trouble[spec.name] = str(fault)
-                await trio.sleep(RETRY_S)
-                continue
-            self._trouble.pop(spec.name, None)
-            ahead = self._ahead(spec, venue)
-            return VenueRunner(spec.name, venue, spec.first_block, self._policy, self._tools, ahead)
+            except Exception as error:
+                log.exception("venue_failed", venue=spec.name)
+                self._trouble[spec.name] = f"the liquidator failed and restarts: {_cause(error)}"
+            if trio.current_time() - began > MAX_RETRY_S:
+                pause = RETRY_S
+            await trio.sleep(pause)
+            pause = min(2 * pause, MAX_RETRY_S)
+
+    async def _open_and_run(self, spec: VenueSpec) -> None:
+        assert self._policy is not None
+        venue = await open_venue(spec, self._chains[spec.chain], self._tools.keeper)
+        bidder = self._ahead(spec, venue)
+        runner = VenueRunner(spec.name, venue, spec.first_block, self._policy, self._tools, bidder)
+        self._trouble.pop(spec.name, None)
+        self.desks.append(runner)
+        try:
+            await runner.run()
+        finally:
+            self.desks.remove(runner)
 
     def _ahead(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
-        """Return what bids in the venue's price auctions, where the operator named one."""
+        """Return the bidder for the venue's oracle auction, if one is configured."""
         auction, tools = auction_of(spec), self._tools
-        if auction is None or not isinstance(venue, AaveVenue) or tools.executor.mode is Mode.OFF:
+        if auction is None or not isinstance(venue, AaveVenue):
             return None
         assert self._policy is not None
-        place = f"{spec.name}/auction"  # what it foresees is no view of the chain: not recorded
+        place = f"{spec.name}/auction"  # its views are hypothetical, so they are not recorded
         seat = PolicyInstance(
             KIND, place, self._policy, tools.home, tools.store, lambda _: None, tools.metrics
         )
@@ -146,6 +163,13 @@ class VenueManager:
         return OracleAuctionBidder(venue, auction, seat, self._signers[spec.name], bids)
 
     def status(self) -> list[dict[str, Any]]:
-        """Return what /status shows: every desk, and venues that could not be opened yet."""
+        """Return the /status rows of running venues and of those that are not open."""
         waiting = [{"venue": name, "trouble": why} for name, why in self._trouble.items()]
         return [desk.status() for desk in self.desks] + waiting
+
+
+def _cause(error: BaseException) -> str:
+    """Return the type and message of the first error inside nested exception groups."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return f"{type(error).__name__}: {error}"

@@ -10,7 +10,7 @@ act goes: in shadow and dry mode nothing is sent, no allowance either.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -85,6 +85,7 @@ class RunnerServices:
     record: Callable[[Entry], None]
     metrics: Metrics
     turns: Mapping[int, trio.Lock]
+    guarded: Callable[[], Collection[bytes]] = frozenset
 
 
 class VenueRunner:
@@ -161,7 +162,8 @@ class VenueRunner:
             return
         async with self._tools.turns[self.venue.chain.id]:
             self._met.clear()
-            users = self.roster.look()
+            guarded = self._tools.guarded()
+            users = [user for user in self.roster.look() if user[-20:] not in guarded]
             view = await self.venue.view(users, head)
             self.roster.note(users, self.venue.near)
             self.near, self.tasks = len(self.venue.near), len(view.tasks)

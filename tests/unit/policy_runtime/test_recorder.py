@@ -114,3 +114,9 @@ async def test_reveals_are_written_with_their_bidder_and_nonsense_is_not(tmp_pat
         await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
     assert written(tmp_path) == [RecordedBid(7, b"s" * 32, 9, b"\x05" * 20)]
+
+
+async def test_an_entry_that_cannot_be_encoded_is_dropped_alone(tmp_path: Path) -> None:
+    metrics = Metrics()
+    await ran(recorder(tmp_path, metrics), bid(1), RecordedBid(2, b"t" * 32, 2**200), bid(3))
+    assert (written(tmp_path), lost(metrics)) == ([bid(1), bid(3)], 1)

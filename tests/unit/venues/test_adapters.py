@@ -183,7 +183,7 @@ def test_depth_counts_the_whole_cost_and_never_falls() -> None:
     sizes = [10**18, 2 * 10**18, 4 * 10**18, 8 * 10**18, 16 * 10**18]
     data = [encode(shape, [amount, [0], [0], 0]) for amount in brings]
     weth, usdc = uniswap_v3.Asset(TOKEN, 18, 2_000 * 10**8), uniswap_v3.Asset(DOLLAR, 6, 10**8)
-    points = uniswap_v3.depth_of(weth, usdc, sizes, [*data, b"", data[0]])
+    points = uniswap_v3.depth_of(weth, usdc, sizes, [*map(uniswap_v3.quoted, data), 0, 1])
     assert points == ((10**18, 5_000), (2 * 10**18, 5_000), (4 * 10**18, 20_000))
 
 
@@ -194,6 +194,13 @@ def test_the_best_way_is_one_pool_or_two() -> None:
     assert {len(way) for way in ways} == {43, 66}
     assert uniswap_v3.best(ways[:3], [b"", b"\0" * 31 + b"\2", b"\0" * 31 + b"\1"]) == ways[1]
     assert uniswap_v3.best(ways[:2], [b"", b""]) == b"", "all are closed"
+
+
+def test_a_path_of_three_pools_goes_through_both_hubs_and_can_be_reversed() -> None:
+    path = uniswap_v3.path_of((TOKEN, USER, POOL, DOLLAR), (100, 500, 3_000))
+    assert path in uniswap_v3.candidates(TOKEN, DOLLAR, (POOL, USER))
+    backwards = uniswap_v3.path_of((DOLLAR, POOL, USER, TOKEN), (3_000, 500, 100))
+    assert uniswap_v3.reversed_path(path) == backwards
 
 
 def test_swap_calldata_of_both_routers() -> None:

@@ -1,0 +1,94 @@
+"""Dollar prices of tokens, including those that the Aave oracle does not list."""
+
+from collections.abc import Mapping, Sequence
+
+from keeper.chain.port import BlockRef, Chain
+from keeper.chain.port import Call as Read
+from keeper.common.abi import calldata
+from keeper.common.units import PPM
+from keeper.venues import uniswap_v3
+from keeper.venues.port import outputs
+from keeper.venues.tokens import price_read
+from keeper.venues.uniswap_v3 import Dex
+
+MAX_PRICE = 10**16
+"""In 10**-8 USD. No token costs $100 million, and policies and records hold 64-bit prices."""
+MAX_DECIMALS = 36
+PROBE = 200 * 10**8
+"""The trade that prices an unlisted token, in 10**-8 USD. A pool too thin for it is ignored."""
+MIN_RETURN_PPM = 950_000
+"""The share of the probe that buying and selling the token again must return."""
+
+
+def bounded_price(data: bytes) -> int:
+    """Return the price in an oracle's response, or 0 if there is none or it is out of range."""
+    price = int.from_bytes(data[:32], "big")
+    return price if price <= MAX_PRICE else 0
+
+
+async def usd_prices(
+    chain: Chain,
+    oracle: bytes,
+    dex: Dex,
+    hubs: Sequence[bytes],
+    tokens: Sequence[bytes],
+    at: BlockRef,
+) -> dict[bytes, int]:
+    """Return each token's price in 10**-8 USD, or 0 if it has none.
+
+    A token that the oracle does not list is priced by what selling $200 of it on Uniswap v3
+    returns. This takes two more round trips. A trader can move that price, so use it to estimate
+    gas costs and profit, and not to decide whether a position is healthy.
+
+    Args:
+        chain: where to read.
+        oracle: an AaveOracle.
+        dex: the Uniswap deployment.
+        hubs: tokens that the oracle lists and that most pools have on one side.
+        tokens: what to price.
+        at: the block.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    wanted = list(dict.fromkeys([*filter(None, hubs), *tokens]))
+    reads = [price_read(oracle, token) for token in wanted]
+    reads += [Read(token, calldata("decimals()")) for token in wanted]
+    found = await outputs(chain, reads, at)
+    prices = dict(zip(wanted, map(bounded_price, found), strict=False))
+    units = {
+        token: 10**decimals
+        for token, data in zip(wanted, found[len(wanted) :], strict=True)
+        if data and (decimals := int.from_bytes(data[:32], "big")) <= MAX_DECIMALS
+    }
+    listed = [hub for hub in hubs if prices.get(hub) and hub in units]
+    unlisted = [token for token in tokens if not prices[token] and token in units]
+    if listed and unlisted:
+        base = listed[0]
+        spent = PROBE * units[base] // prices[base]
+        bought = await _best(chain, dex, listed, {(base, token): spent for token in unlisted}, at)
+        held = {(token, base): amount for (_, token), amount in bought.items() if amount}
+        for (token, _), returned in (await _best(chain, dex, listed, held, at)).items():
+            price = PROBE * returned * units[token] // (spent * held[token, base])
+            if returned * PPM >= spent * MIN_RETURN_PPM and price <= MAX_PRICE:
+                prices[token] = price
+    return {token: prices[token] for token in tokens}
+
+
+async def _best(
+    chain: Chain,
+    dex: Dex,
+    hubs: Sequence[bytes],
+    sales: Mapping[tuple[bytes, bytes], int],
+    at: BlockRef,
+) -> dict[tuple[bytes, bytes], int]:
+    """Return the highest proceeds of each (sold, bought) → amount."""
+    paths = {pair: uniswap_v3.candidates(*pair, hubs) for pair in sales}
+    reads = [
+        read
+        for pair, amount in sales.items()
+        for path in paths[pair]
+        for read in uniswap_v3.quote_reads(dex, path, (amount,))
+    ]
+    quotes = map(uniswap_v3.quoted, await outputs(chain, reads, at))
+    return {pair: max([next(quotes) for _ in paths[pair]]) for pair in sales}
