@@ -108,6 +108,11 @@ class AddressBook:
         self._records[record.peer] = record
         return True
 
+    def counter(self, peer: bytes) -> int:
+        """Return the counter of a peer's record, or 0 if none is held."""
+        held = self._records.get(peer)
+        return 0 if held is None else held.counter
+
     def keep_only(self, peers: frozenset[bytes]) -> None:
         """Forget the records of everybody else."""
         self._records = {p: record for p, record in self._records.items() if p in peers}

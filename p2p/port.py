@@ -30,6 +30,7 @@ class StreamProtocol(StrEnum):
     STATE_PARTS = "/flowkeeper/state/2"
     RECOVERY = "/flowkeeper/recovery/1"
     PEERS = "/flowkeeper/peers/1"
+    DIAL_BACK = "/flowkeeper/dialback/1"
 
 
 class Topic(StrEnum):
@@ -125,6 +126,13 @@ class PeerView:
     received_bytes: int
     drops: tuple[tuple[Reason, int], ...]
     addresses: tuple[str, ...]
+    relayed: bool = False
+    """There is no direct link, but other members relay frames to this peer."""
+
+    @property
+    def reachable(self) -> bool:
+        """Whether frames can reach this peer, directly or through a relay."""
+        return self.connected or self.relayed
 
 
 class Inbox(Protocol):

@@ -9,6 +9,12 @@
     at any step EXPOSE shows what somebody signed: two different words are its author's end
     at the end a CERTIFICATE of all n confirms completes whoever was told something else
 
+With `hello_number`, which all members must use or none, a hello's nonce begins with that number.
+The highest number counts, and two different hellos with one number convict their author. A member
+that is stuck in a step also relays the hellos and the previous step's messages of the others. A
+member that sends different messages to different peers, or withholds one, then cannot make an
+honest member appear absent.
+
 No key is used before all n signed the same transcript. Every failure names who caused it; the
 caller starts again without them. Broadcasts are repeated every `resend_s`, so a link may come up at
 any time. With `terms.old` the old members deal their shares of that key anew (`p2p.frost.reshare`):
@@ -57,6 +63,9 @@ from p2p.frost.transcript import (
 _STEPS = (WordKind.HELLO, WordKind.COMMIT, WordKind.DEAL, WordKind.CONFIRM)
 MOST_RESTARTS = 8
 """Of one member while a key is made; who cannot stay is named."""
+RELAY_AFTER = 3
+"""Resend intervals in one step after which other members' messages are relayed, and again."""
+_NUMBER_BYTES = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +106,10 @@ class Failed:
 Effect = Broadcast | Completed | Failed
 
 
+def _number_of(hello: SignedWord) -> bytes:
+    return unpack_hello(hello.body)[1][:_NUMBER_BYTES]
+
+
 class Ceremony:
     """One member's side; members are indices into `terms.hosts`.
 
@@ -112,8 +125,17 @@ class Ceremony:
         random_bytes: RandomBytes,
         timing: CeremonyTiming | None = None,
         share: KeyShare | None = None,
+        hello_number: int | None = None,
     ) -> None:
-        """Prepare one member; `share` is a dealer's share of the old key in a reshare."""
+        """Prepare one member; `share` is a dealer's share of the old key in a reshare.
+
+        `hello_number` must grow with every start of this member: the time in nanoseconds does.
+        """
+        self._number = hello_number
+        self._ticks_in_step = 0
+        self._restarted_at: dict[int, Instant] = {}
+        self._late_hellos: dict[int, SignedWord] = {}
+        """Newer hellos that arrived after this member had confirmed."""
         self.terms, self._old_share = terms, share
         self._seed, self._random_bytes = host_seed, random_bytes
         self._timing = timing or CeremonyTiming()
@@ -156,15 +178,16 @@ class Ceremony:
     def start(self, now: Instant) -> tuple[Effect, ...]:
         """Say hello; call once."""
         self._now, self._ends = now, Instant(now + self._timing.join_s)
-        hello = pack([self.terms.digest(), self._random_bytes(32)])
+        number = b"" if self._number is None else self._number.to_bytes(_NUMBER_BYTES, "big")
+        hello = pack([self.terms.digest(), number + self._random_bytes(32 - len(number))])
         return self._after([self._say(WordKind.HELLO, hello)])
 
     def receive(self, member: int, message: SignedWord) -> tuple[Effect, ...]:
-        """Take a word that arrived from a member; it must be signed by that member."""
+        """Take a word that arrived from a member, which is its author or relays it."""
         known = 0 <= member < len(self.terms.hosts) and member != self.me
         if not known or self.outcome is not None:
             return ()
-        if self._words.get((message.kind, member)) == message:
+        if any(self._words.get((message.kind, i)) == message for i in range(len(self.terms.hosts))):
             return ()  # everybody repeats itself; its signature was checked
         if self._step is WordKind.HELLO and message.kind is not WordKind.HELLO:
             self._early[message.kind, member] = message
@@ -174,7 +197,10 @@ class Ceremony:
     def _take(self, member: int, message: SignedWord) -> list[Effect]:
         session = NO_SESSION if message.kind is WordKind.HELLO else self._session
         if not message.is_by(self.terms.hosts[member], session):
-            return []
+            author = self._relayed_author(message, session)
+            if author is None:
+                return []
+            member = author
         try:
             if message.kind is WordKind.HELLO:
                 return self._hello(member, message)
@@ -183,6 +209,25 @@ class Ceremony:
             return self._dispute(member, message)
         except (ValueError, TypeError):
             return self._fail([(member, CeremonyFault.BAD_MESSAGE)])
+
+    def _relayed_author(self, message: SignedWord, session: bytes) -> int | None:
+        """Return the author of a relayed message of this ceremony, or None."""
+        if self._number is None or message.kind not in _STEPS:
+            return None
+        if message.kind is WordKind.HELLO and self.terms.digest() not in message.body:
+            return None  # an honest member may have signed it for another ceremony
+        others = (i for i in range(len(self.terms.hosts)) if i != self.me)
+        return next((i for i in others if message.is_by(self.terms.hosts[i], session)), None)
+
+    def _to_relay(self) -> list[SignedWord]:
+        """Return the other members' messages that a member who is behind may lack."""
+        self._ticks_in_step += 1
+        stuck = self.outcome is None and self._ticks_in_step % RELAY_AFTER == 0
+        if self._number is None or self._step is WordKind.HELLO or not stuck:
+            return []
+        kinds = (WordKind.HELLO, _STEPS[_STEPS.index(self._step) - 1])
+        held = sorted(self._words.items())
+        return [word for (kind, member), word in held if kind in kinds and member != self.me]
 
     def tick(self, now: Instant) -> tuple[Effect, ...]:
         """Repeat own words; end the step if its time is over."""
@@ -193,7 +238,9 @@ class Ceremony:
         if self.outcome is None and now >= self._ends:
             return self._after(self._expire())
         own = [word for (_, member), word in sorted(self._words.items()) if member == self.me]
-        return self._after([Broadcast(word) for word in (*own[-2:], *self._disputes)])
+        return self._after(
+            [Broadcast(word) for word in (*own[-2:], *self._disputes, *self._to_relay())]
+        )
 
     # ---- steps
 
@@ -210,14 +257,26 @@ class Ceremony:
         """Take a hello; a member that restarted says another, and all go on with that one."""
         if unpack_hello(message.body)[0] != self.terms.digest():
             return self._fail([(member, CeremonyFault.WRONG_CONFIG)])
+        held = self._words.get((WordKind.HELLO, member), message)
+        if self._number is not None and held is not message:
+            if held.body == message.body or _number_of(message) < _number_of(held):
+                return []
+            if _number_of(message) == _number_of(held):
+                self._disputes += [held, message]
+                proof: list[Effect] = [Broadcast(held), Broadcast(message)]
+                return proof + self._fail([(member, CeremonyFault.EQUIVOCATION)])
+            if self._step is WordKind.CONFIRM:
+                self._late_hellos[member] = message
         left = self._left.setdefault(member, [])
         if self._step is WordKind.CONFIRM or message.body in left:
             return []  # others may have completed with our confirm
-        held = self._words.get((WordKind.HELLO, member), message)
         self._words[WordKind.HELLO, member] = message
         if self._step is WordKind.HELLO:
             return []
-        left.append(held.body)
+        # a relay may replay old hellos in a burst, so numbered ones count once per tick
+        if self._number is None or self._restarted_at.get(member) != self._now:
+            left.append(held.body)
+        self._restarted_at[member] = self._now
         if len(left) > MOST_RESTARTS:
             return self._fail([(member, CeremonyFault.RESTARTED)])
         self._forget_session()
@@ -276,7 +335,7 @@ class Ceremony:
         return self.outcome is not None and self._now >= self._ends
 
     def _enter(self, step: WordKind, body: bytes | None) -> list[Effect]:
-        self._step = step
+        self._step, self._ticks_in_step = step, 0
         self._ends = Instant(self._now + self._timing.step_s)
         return [] if body is None else [self._say(step, body)]
 
@@ -522,6 +581,8 @@ class Ceremony:
         """End a step whose time is over, and say who kept it."""
         if self._accused:
             return self._fail((dealer, CeremonyFault.BAD_SHARE) for dealer in self._accused)
+        if self.missing and self._late_hellos:  # the missing members followed these hellos
+            return self._fail((member, CeremonyFault.RESTARTED) for member in self._late_hellos)
         if self.missing:
             return self._fail((member, CeremonyFault.MISSING) for member in self.missing)
         # they confirmed another transcript, and nobody showed that a dealer signed two

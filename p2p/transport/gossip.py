@@ -11,7 +11,7 @@ record in every message and tells every peer not to send what it has: 3.7 ms a d
 
 import time
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import trio
@@ -75,11 +75,14 @@ class SeenIds:
 class LeanGossipSub(GossipSub):
     """Guard 9: the router with every trap of its defaults turned off.
 
-    A keeper sends its messages to every keeper itself, so what came from one is relayed to
-    followers only: a seventh of the traffic at n = 7.
+    A keeper sends its messages to every keeper itself. They are therefore forwarded only to
+    followers, and to keepers for which `lacks(peer, origin)` reports no connection to the origin.
+    That is a seventh of the traffic at n = 7.
     """
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(
+        self, gate: Gate, lacks: Callable[[bytes, bytes], bool] = lambda _peer, _origin: False
+    ) -> None:
         super().__init__(
             PROTOCOLS,
             degree=DEGREE,
@@ -93,7 +96,7 @@ class LeanGossipSub(GossipSub):
             eclipse_protection_enabled=False,
         )
 
-        self._gate = gate
+        self._gate, self._lacks = gate, lacks
         self.knowing: dict[bytes, frozenset[bytes]] = {}
         """Id of a message of ours that is published now → peers that have what it says."""
 
@@ -107,9 +110,9 @@ class LeanGossipSub(GossipSub):
         ours = msg_forwarder.to_bytes() == self._gate.me
         knowing = self.knowing.get(msg_id or b"", frozenset())
         for peer in super()._get_peers_to_send(topic_ids, msg_forwarder, origin, msg_id):
-            if (ours and peer.to_bytes() not in knowing) or self._gate.role(
-                peer.to_bytes()
-            ) is Role.FOLLOWER:
+            target = peer.to_bytes()
+            wanted = target not in knowing if ours else self._lacks(target, origin.to_bytes())
+            if wanted or self._gate.role(target) is Role.FOLLOWER:
                 yield peer
 
     async def _emit_idontwant_for_message(self, msg_id: bytes, topic_ids: Any) -> None:

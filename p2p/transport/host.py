@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -41,6 +42,7 @@ from p2p.gater import Gate, ScoreStore
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Handler, Limits, PeerView, Role, StreamProtocol, Topic, check_size
 from p2p.scoring import Reject, Verdict
+from p2p.transport import dialback
 from p2p.transport.gossip import PROTOCOLS, GuardedPubsub, LeanGossipSub
 from p2p.transport.hardening import (
     NETWORK_FAULTS,
@@ -55,8 +57,9 @@ from p2p.transport.hardening import (
     guard_muxer,
     guarded,
 )
-from p2p.transport.links import Link, LinkDown, serve_link
+from p2p.transport.links import RELAYING, Link, LinkDown, serve_link
 from p2p.transport.multiaddrs import endpoint, read_address, resolved
+from p2p.transport.relaying import Relaying
 from p2p.transport.request_response import Answerer, ask
 from p2p.transport.yamux import Muxer
 
@@ -66,6 +69,10 @@ EXCHANGE_S = 60.0
 """How often addresses are exchanged with a linked peer, whose own comes with its link …"""
 EXCHANGE_FIRST_S = 1.0
 """… and how often while the address of some member is not known yet."""
+EXCHANGE_MISSING_S = 5.0
+"""… and how often while some member has no link, since its address may have changed."""
+DIAL_S = 3.0
+"""Timeout of one name lookup, and of one dial."""
 SAVE_S = 10.0
 BEAT_S = 0.5
 """How often the gate hears that this process runs."""
@@ -123,6 +130,8 @@ class Libp2pNetwork:
         self.book = AddressBook(read_address(text) for text in known)
         self._answerer = Answerer(self.gate)
         self._answerer.serve(StreamProtocol.PEERS, self._exchanged)
+        self._answerer.serve(StreamProtocol.DIAL_BACK, self._dial_back)
+        self._relaying = Relaying(seed, self.gate, self._link, self._metrics)
         self._links: dict[bytes, tuple[Link, trio.CancelScope]] = {}
         self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
         self._published = trio.Event()
@@ -205,13 +214,14 @@ class Libp2pNetwork:
         guard_muxer(swarm, self._fault, self.gate.cost)
         guard_dialling(swarm)
         guard_identify(host)
-        router = LeanGossipSub(self.gate)
+        router = LeanGossipSub(self.gate, self._relaying.state.lacks)
         pubsub = GuardedPubsub(host, router, self.gate)
         for protocol in PROTOCOLS:
             host.set_stream_handler(protocol, guarded(pubsub.stream_handler, self._fault))
         host.set_stream_handler(
             TProtocol(StreamProtocol.CONSENSUS), guarded(self._serve_link, self._fault)
         )
+        host.set_stream_handler(TProtocol(RELAYING), guarded(self._serve_relaying, self._fault))
         for road in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
             answer = partial(self._answerer.handle, road)
             host.set_stream_handler(TProtocol(road), guarded(answer, self._fault))
@@ -286,6 +296,8 @@ class Libp2pNetwork:
         if before == (self.gate.committee, self.gate.bonded):
             return
         self.book.keep_only(self.gate.committee | self.gate.bonded | {self.me})
+        self._relaying.state.keep_only(self.gate.committee)
+        self._report_connections()
         self._admission.set()
         changed, self._changed = self._changed, trio.Event()
         changed.set()
@@ -298,9 +310,10 @@ class Libp2pNetwork:
         self.gate.report(peer, Reject(reason))
 
     def _hang_up(self, peer: bytes) -> None:
-        self._close_soon(self._connections(peer))
+        self.close_soon(self.connections(peer))
 
-    def _close_soon(self, connections: Sequence[INetConn]) -> None:
+    def close_soon(self, connections: Sequence[INetConn]) -> None:
+        """Close connections in the background."""
         if self._hang_ups is not None and connections:
             try:
                 self._hang_ups.send_nowait(connections)
@@ -316,7 +329,7 @@ class Libp2pNetwork:
             async for connections in due:
                 nursery.start_soon(_close, connections)
 
-    def _connections(self, peer: bytes) -> Sequence[INetConn]:
+    def connections(self, peer: bytes) -> Sequence[INetConn]:
         """Return the live connections of a peer, oldest first."""
         return [] if self._host is None else self._host.get_network().get_connections(ID(peer))
 
@@ -325,9 +338,22 @@ class Libp2pNetwork:
     def send(self, peer: bytes, frame: bytes) -> None:
         """Queue a frame on the consensus road; the newest win when the queue is full."""
         check_size(len(frame), self.limits.frame_bytes)
+        link = self._link(peer)
+        if link is None or peer not in self.gate.committee:
+            return
+        if link.up:
+            link.put(frame)
+        else:
+            self._relaying.send(peer, frame)
+
+    def _link(self, peer: bytes) -> Link | None:
         held = self._links.get(peer)
-        if held is not None and peer in self.gate.committee:
-            held[0].put(frame)
+        return None if held is None else held[0]
+
+    def _report_connections(self) -> None:
+        report = self._relaying.report()
+        for link, _ in self._links.values():
+            link.report_connections(report)
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame to every other committee member."""
@@ -336,6 +362,9 @@ class Libp2pNetwork:
 
     async def _serve_link(self, stream: INetStream) -> None:
         await serve_link(stream, self.gate, self._took)
+
+    async def _serve_relaying(self, stream: INetStream) -> None:
+        await serve_link(stream, self.gate, self._took, self._relaying.take)
 
     def _took(self, peer: bytes, body: bytes) -> bool:
         if self.gate.role(peer) is not Role.COMMITTEE:
@@ -359,6 +388,7 @@ class Libp2pNetwork:
                     link, scope = Link(peer, self.gate, self.limits), trio.CancelScope()
                     self._links[peer] = (link, scope)
                     nursery.start_soon(self._keep_link, link, scope)
+                self._report_connections()
                 await self._admission.wait()
 
     async def _keep_link(self, link: Link, scope: trio.CancelScope) -> None:
@@ -378,15 +408,19 @@ class Libp2pNetwork:
 
     def is_connected(self, peer: bytes) -> bool:
         """Return whether a live connection exists."""
-        return bool(self._connections(peer))
+        return bool(self.connections(peer))
 
     def _connection_changed(self, peer: bytes) -> None:
-        held = self._connections(peer)
+        held = self.connections(peer)
         # several may have been admitted at once, or admitted before the peer was cut off
         refused = bool(held) and self.gate.admits(peer) is not None
-        self._close_soon(held if refused else held[: -self.limits.connections_per_peer])
+        self.close_soon(held if refused else held[: -self.limits.connections_per_peer])
         up = bool(held) and not refused
         self.gate.connected(peer, up)
+        if not up:
+            self._relaying.state.disconnected(peer)
+        if self.gate.role(peer) is not Role.FOLLOWER:
+            self._report_connections()
         if up and peer in self._awaited:
             self._awaited.pop(peer).set()
         if up:
@@ -413,27 +447,27 @@ class Libp2pNetwork:
         swarm = self._host.get_network()
         assert isinstance(swarm, Swarm)
         for address in self.book.addresses(peer):
-            for place in await resolved(address):
+            places: tuple[str, ...] = ()
+            with trio.move_on_after(DIAL_S):
+                places = await resolved(address)
+            for place in places:
                 try:
                     # not `connect`: it waits 250 ms and refuses a peer for 60 s after one failure
-                    await swarm.dial_addr(Multiaddr(place), ID(peer))
+                    with trio.fail_after(DIAL_S):
+                        await swarm.dial_addr(Multiaddr(place), ID(peer))
                 except NETWORK_FAULTS:
                     continue
                 return
         raise LinkDown("no address answers")
 
     async def open_link(self, peer: bytes) -> INetStream:
-        """Open a stream of the consensus road."""
-        return await self._open(peer, StreamProtocol.CONSENSUS)
+        """Open a consensus stream: of version 2 if the peer has it, otherwise of version 1."""
+        return await self._open(peer, RELAYING, StreamProtocol.CONSENSUS)
 
-    async def _open(self, peer: bytes, road: StreamProtocol) -> INetStream:
+    async def _open(self, peer: bytes, *protocols: str) -> INetStream:
         if self._host is None or not self.is_connected(peer):
             raise LinkDown("not connected")
-        return await self._host.new_stream(ID(peer), [TProtocol(road)])
-
-    def dropped(self, peer: bytes) -> None:
-        """A link went down: close what is left of its connections."""
-        self._hang_up(peer)
+        return await self._host.new_stream(ID(peer), [TProtocol(one) for one in protocols])
 
     # the gossip road
 
@@ -481,6 +515,20 @@ class Libp2pNetwork:
 
     # addresses
 
+    def announce(self, addresses: tuple[str, ...]) -> None:
+        """Publish other addresses for this host, and send them to every linked peer."""
+        self._announce = self.addresses = addresses
+        self._learn_own(self.book.counter(self.me))
+        changed, self._changed = self._changed, trio.Event()
+        changed.set()
+
+    async def _dial_back(self, peer: bytes, question: bytes) -> bytes:
+        for connection in reversed(self.connections(peer)):
+            muxer = connection.muxed_conn
+            if isinstance(muxer, Muxer) and (remote := muxer.get_remote_address()):
+                return await dialback.answer(peer, remote[0], question)
+        return b""
+
     def _exchanged(self, peer: bytes, frame: bytes) -> bytes:
         self._learn(peer, frame)
         return pack_records(self.book.records())
@@ -515,8 +563,13 @@ class Libp2pNetwork:
                 if fault.reason is Reason.MALFORMED:
                     self.gate.report(link.peer, Reject(fault.reason))
             pause = EXCHANGE_S if self._knows_committee() else EXCHANGE_FIRST_S
+            changed = self._changed  # set for new members, and for a new address of ours
             with trio.move_on_after(pause):
-                await self._changed.wait()  # there may be members whose address nobody told us
+                while not changed.is_set():
+                    with trio.move_on_after(EXCHANGE_MISSING_S):
+                        await changed.wait()
+                    if not all(map(self.is_linked, self.gate.committee)):
+                        break
 
     # verdicts
 
@@ -534,7 +587,16 @@ class Libp2pNetwork:
 
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known."""
-        return self.gate.peers()
+        return tuple(
+            replace(
+                row,
+                addresses=self.book.addresses(row.peer),
+                relayed=row.role is Role.COMMITTEE
+                and not row.connected
+                and bool(self._relaying.routes(row.peer)),
+            )
+            for row in self.gate.peers()
+        )
 
 
 async def _close(connections: Sequence[INetConn]) -> None:

@@ -1,33 +1,41 @@
-"""The consensus road: one stream to each peer we keep a link with, alive or known to be dead.
+"""Consensus links: one outgoing stream per peer, which is either alive or known to be dead.
 
     queue (newest win) ─► one writer ─► stream ─► their reader ─► gate
         ping, with a message ─────────►        ◄───────────── pong on the same stream
                      no pong for 5 s: dead, close, dial again after 0.1 … 5 s
 
-A frame is 4 bytes of length, big endian, then one byte of kind, then the body. One writer task per
-stream, because two writers of more than 64 KiB interleave (guard 6). The lower peer id dials, the
-other gives it a head start, so a pair ends up with one connection (guard 8).
+A frame is 4 bytes of length, big endian, then one byte of kind, then the body. Version 2 of the
+protocol adds two kinds for `p2p.relay`. There is one writer task per stream, because two writers of
+more than 64 KiB interleave (guard 6). The lower peer id dials first and the other waits briefly, so
+a pair ends up with one connection (guard 8). A failed dial closes nothing.
 """
 
 import math
 import random
 import struct
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Protocol
 
 import trio
-from libp2p.abc import INetStream
+from libp2p.abc import INetConn, INetStream
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from p2p.gater import Gate
 from p2p.identity import peer_id_text
 from p2p.port import Limits
+from p2p.relay import HEADER_BYTES
 from p2p.scoring import Reject
 from p2p.transport.hardening import NETWORK_FAULTS, reset
 
-PING, PONG, MESSAGE = 0, 1, 2
+RELAYING = "/flowkeeper/consensus/2"
+PING, PONG, MESSAGE, ENVELOPE, CONNECTIONS = range(5)
+FORWARDED_FRAMES = 64
+"""Envelopes of other members that wait behind our own frames: several views of two members."""
+DIAL_GRACE_S = 0.5
+"""How long a dial may go on once a connection exists: the connection may be the dial's own."""
 LENGTH_BYTES = 4
 READ_BYTES = 65536
 WRITE_BYTES = 60_000
@@ -61,8 +69,12 @@ class Dialler(Protocol):
         """Open a stream of the consensus road, or raise `LinkDown`."""
         ...
 
-    def dropped(self, peer: bytes) -> None:
-        """A link went down: what is left of its connections is dead or useless."""
+    def connections(self, peer: bytes) -> Sequence[INetConn]:
+        """Return the live connections of a peer."""
+        ...
+
+    def close_soon(self, connections: Sequence[INetConn]) -> None:
+        """Close connections in the background."""
         ...
 
 
@@ -123,19 +135,34 @@ class Link:
         self._pinged: deque[tuple[bytes, float]] = deque(maxlen=8)
         self._heard = self._next_ping = 0.0
         self._writes_since = math.inf
+        self._forwarded: deque[bytes] = deque(maxlen=FORWARDED_FRAMES)
+        self._report = self._reported = b""
         self.up = False
+        self.relays = False
+        """Whether the link is up and the peer speaks version 2."""
         self.went_up = trio.Event()
         self._kicked = trio.Event()
 
-    def put(self, body: bytes) -> None:
+    def put(self, body: bytes, kind: int = MESSAGE) -> None:
         """Queue a message; drops the oldest when full."""
         if not self.up:
             return
         if len(self._queue) >= self._limits.queue_frames:
             self._queue.popleft()
             self._gate.overflowed(self.peer)
-        self._queue.append(frame(MESSAGE, body))
+        self._queue.append(frame(kind, body))
         self._gate.traffic(self.peer).queued = len(self._queue)
+        self._wake.set()
+
+    def forward(self, envelope: bytes) -> None:
+        """Queue another member's envelope; it never displaces a frame of our own."""
+        if self.relays:
+            self._forwarded.append(frame(ENVELOPE, envelope))
+            self._wake.set()
+
+    def report_connections(self, report: bytes) -> None:
+        """Send this report now if it has changed, and again whenever the link comes up."""
+        self._report = frame(CONNECTIONS, report)
         self._wake.set()
 
     def kick(self) -> None:
@@ -147,18 +174,21 @@ class Link:
         back_off = self._limits.back_off_s
         while True:
             began = trio.current_time()
+            used: Sequence[INetConn] = ()
             try:
                 await self._connect(dialler, dials_first)
+                used = tuple(dialler.connections(self.peer))
                 await self._carry(await dialler.open_link(self.peer))
             except* (LinkDown, *NETWORK_FAULTS):
-                dialler.dropped(self.peer)
+                dialler.close_soon(used)  # a connection that came in since then stays
             except* RemoteFault as faults:
                 self._gate.report(self.peer, Reject(first_fault(faults).reason))
             finally:
-                self.up = False
+                self.up = self.relays = False
                 if self.went_up.is_set():  # else somebody still waits for this very event
                     self.went_up = trio.Event()
                 self._queue.clear()
+                self._forwarded.clear()
             if trio.current_time() - began > self._limits.dead_s:
                 back_off = self._limits.back_off_s
             self._kicked = trio.Event()
@@ -172,15 +202,26 @@ class Link:
         if not dials_first:
             with trio.move_on_after(HEAD_START_S):
                 await dialler.connected(self.peer)
+        if dialler.is_connected(self.peer):
+            return
+        async with trio.open_nursery() as nursery:
+
+            async def dial() -> None:
+                with suppress(LinkDown):
+                    await dialler.dial(self.peer)
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(dial)
+            await dialler.connected(self.peer)
+            nursery.cancel_scope.deadline = trio.current_time() + DIAL_GRACE_S
         if not dialler.is_connected(self.peer):
-            with trio.fail_after(3.0):
-                await dialler.dial(self.peer)
+            raise LinkDown("no address answers")
 
     async def _carry(self, stream: INetStream) -> None:
         self._heard = self._next_ping = trio.current_time()
         self._writes_since = math.inf
         self._wake = trio.Event()
-        self.up = True
+        self.up, self.relays, self._reported = True, stream.get_protocol() == RELAYING, b""
         self.went_up.set()
         try:
             async with trio.open_nursery() as nursery:
@@ -221,8 +262,12 @@ class Link:
                 self._next_ping = (
                     now + 2 * self._limits.keep_alive_s
                 )  # earlier where a message goes
-            while self._queue and len(out) < WRITE_BYTES:
-                out += self._queue.popleft()
+            if self.relays and self._reported != self._report:
+                self._reported = self._report
+                out += self._report
+            for queue in (self._queue, self._forwarded):
+                while queue and len(out) < WRITE_BYTES:
+                    out += queue.popleft()
             if out:
                 self._writes_since = now
                 await stream.write(bytes(out))
@@ -256,8 +301,15 @@ class Link:
                 return
 
 
-async def serve_link(stream: INetStream, gate: Gate, take: Callable[[bytes, bytes], bool]) -> None:
+async def serve_link(
+    stream: INetStream,
+    gate: Gate,
+    take: Callable[[bytes, bytes], bool],
+    take_relay: Callable[[bytes, int, bytes], bool] | None = None,
+) -> None:
     """Read a peer's link: answer pings, hand messages to `take(peer, body)`.
+
+    On a link of version 2, `take_relay(peer, kind, body)` gets the two additional kinds.
 
     A member that is over its rate is read as slowly as its rate allows: its window fills, and the
     rest waits at its source. Of anybody else `take` says so by returning False, and the rest of
@@ -273,7 +325,7 @@ async def serve_link(stream: INetStream, gate: Gate, take: Callable[[bytes, byte
         chunk = await stream.read(READ_BYTES)
         if not chunk:
             return
-        reader.limit = gate.frame_limit(peer)
+        reader.limit = gate.frame_limit(peer) + (HEADER_BYTES if take_relay else 0)
         try:
             frames = reader.feed(chunk)
         except ValueError as error:
@@ -285,6 +337,8 @@ async def serve_link(stream: INetStream, gate: Gate, take: Callable[[bytes, byte
                 await trio.sleep(pause)
             if kind == MESSAGE:
                 kept = take(peer, body)
+            elif kind in (ENVELOPE, CONNECTIONS) and take_relay is not None:
+                kept = take_relay(peer, kind, body)
             elif kind == PING and len(body) == PING_BYTES:
                 kept = gate.may_speak(peer, PING_BYTES, PING_BYTES)
                 pongs += frame(PONG, body) if kept else b""

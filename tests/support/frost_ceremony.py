@@ -42,6 +42,7 @@ class Ceremonies:
     old: Sequence[KeyShare] = ()
     """Shares of a key to deal anew, in member order."""
     dealers: tuple[int, ...] = ()
+    hello_number: int | None = None
 
     def __post_init__(self) -> None:
         self.chance = random.Random(self.seed)
@@ -66,7 +67,14 @@ class Ceremonies:
         draw = seeded((self.seed, "ceremony", index))
         timing = CeremonyTiming(join_s=20.0, step_s=6.0, linger_s=4.0)
         seed = self.seeds[index]
-        return Ceremony(terms, seed, random_bytes=draw, timing=timing, share=share)
+        return Ceremony(
+            terms,
+            seed,
+            random_bytes=draw,
+            timing=timing,
+            share=share,
+            hello_number=self.hello_number,
+        )
 
     def perform(self, member: int, effects: Sequence[ceremony.Effect]) -> None:
         """Carry out one member's effects."""
