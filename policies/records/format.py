@@ -83,6 +83,15 @@ class RecordedBid(msgspec.Struct, frozen=True, tag="bid"):
     bidder: bytes = b""
 
 
+class UncertifiedBid(msgspec.Struct, frozen=True, tag="uncertified"):
+    """A bid of this keeper that took no part in its auction, and the cause."""
+
+    view: int
+    task: bytes
+    price: int
+    cause: str
+
+
 class Awarded(msgspec.Struct, frozen=True, tag="awarded"):
     """Who won a task, at what price, in µUSD."""
 
@@ -133,6 +142,7 @@ Entry = (
     | Viewed
     | Decided
     | RecordedBid
+    | UncertifiedBid
     | Awarded
     | Sent
     | Received

@@ -23,6 +23,7 @@ from policies.records.format import (
     Received,
     RecordedBid,
     Sent,
+    UncertifiedBid,
     Viewed,
     decisions_bytes,
     entries_in,
@@ -44,6 +45,7 @@ class Story:
     awards: tuple[Awarded, ...]
     sent: tuple[Sent, ...]
     received: tuple[Received, ...]
+    uncertified: tuple[UncertifiedBid, ...] = ()
 
 
 def tasks_like(path: Path, prefix: bytes | str) -> list[bytes]:
@@ -107,7 +109,7 @@ def story_of(path: Path, task: bytes) -> Story:
     """
     decisions: list[tuple[Decided, Decision]] = []
     hashes: dict[tuple[str, int], bytes] = {}
-    bids, awards, sent, received = [], [], [], []
+    bids, awards, sent, received, uncertified = [], [], [], [], []
     for entry in entries_in(path):
         match entry:
             case Viewed(view=view, desk=desk):
@@ -118,6 +120,8 @@ def story_of(path: Path, task: bytes) -> Story:
                 )
             case RecordedBid() if entry.task == task:
                 bids.append(entry)
+            case UncertifiedBid() if entry.task == task:
+                uncertified.append(entry)
             case Awarded() if entry.task == task:
                 awards.append(entry)
             case Sent() if entry.task == task:
@@ -128,7 +132,14 @@ def story_of(path: Path, task: bytes) -> Story:
                 continue
     views = tuple((one.view, hashes.get((one.desk, one.view), b"")) for one, _ in decisions)
     return Story(
-        task, tuple(decisions), views, tuple(bids), tuple(awards), tuple(sent), tuple(received)
+        task,
+        tuple(decisions),
+        views,
+        tuple(bids),
+        tuple(awards),
+        tuple(sent),
+        tuple(received),
+        tuple(uncertified),
     )
 
 

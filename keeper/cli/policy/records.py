@@ -286,6 +286,9 @@ def _plain(story: replay.Story, again: replay.Replay | None) -> dict[str, Any]:
         "decisions": [_line(entry, decision) for entry, decision in story.decisions],
         "views": [{"view": view, "hash": digest} for view, digest in story.views],
         "bids": [bid.price for bid in story.bids],
+        "uncertified": [
+            {"view": bid.view, "price": bid.price, "cause": bid.cause} for bid in story.uncertified
+        ],
         "awards": [{"price": award.price, "ranks": list(award.ranks)} for award in story.awards],
         "transactions": [sending.hash for sending in story.sent],
         "receipts": [
@@ -324,6 +327,11 @@ def _told(story: replay.Story) -> Iterator[str]:
     for who, price in dict.fromkeys((bid.bidder, bid.price) for bid in story.bids):
         name = who.hex() or "this keeper"
         yield f"Bid of {name}: {report.money(price)} USD"
+    for lost in story.uncertified:
+        yield (
+            f"View {lost.view}: this keeper's bid of {report.money(lost.price)} USD was not"
+            f" certified: {lost.cause}"
+        )
     for award in story.awards:
         won = award.ranks[0].hex() if award.ranks else "nobody"
         yield f"View {award.view}: awarded to {won} for {report.money(award.price)} USD"

@@ -1,10 +1,9 @@
-"""A keeper without a seat: follows certified views, verifies seals, serves snapshots and proofs.
+"""A keeper without a seat: it follows certified views, serves proofs, and bids if it is bonded.
 
-    certificates, histories ─▶ p2p.sync.Follower ─ Finalized ─▶ FinalState ─▶ archive
-    seals topic ─▶ BIP340 under the registered group key ─▶ archive
+    certificates, histories ─▶ p2p.sync.Follower ─ Finalized ─▶ FinalState ─▶ archive, auction
+    seals topic ─▶ BIP340 under the registered group key ─▶ archive, execution of awards
 
-It believes quorums and the group key that every chain registered, nobody's word; a bonded keeper
-follows until an epoch seats it.
+It trusts only quorum certificates and the group key that every chain registered.
 """
 
 from typing import Any
@@ -17,15 +16,20 @@ from keeper.contracts.leaves import seal_message
 from keeper.contracts.records.committee import Epoch
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
+from keeper.node.duties.authorization import Authorizations
+from keeper.node.duties.awards import AwardRunner
 from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.derivation_thread import DerivationThread
 from keeper.node.epoch.final_state import FinalState, ViewGauges
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import IndexTables, setting_of
+from keeper.policy_runtime.auction.runner import AuctionRunner
+from keeper.settings.config import Config
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
 from keeper.snapshot.derive import Snapshot
+from keeper.transactions.request import Mode
 from p2p.consensus.wal import StoreLog
 from p2p.frost.aggregate import Signature, verify_signature
 from p2p.frost.suite import TR
@@ -33,6 +37,7 @@ from p2p.scoring import ACCEPT, Verdict
 from p2p.service import Channel, verdict_of
 from p2p.sync import Follower
 from p2p.types import Committee, History
+from policies.sandbox.discovery import spec_of
 
 SEAL_BYTES = 4 + 8 + 32 + 64
 
@@ -43,6 +48,7 @@ class FollowerWork:
     def __init__(
         self,
         parts: NodeComponents,
+        config: Config,
         committee: Committee,
         epoch: Epoch,
         rules: tuple[DecisionRule, ...],
@@ -68,11 +74,38 @@ class FollowerWork:
         self._chase = EpochCatchUp(
             committee, parts.p2p, registry.newest_committee, lambda: self.state.view, self._follow
         )
+        name = config.policies.get("liquidation", "liquidation")
+        self.trader = AuctionRunner(
+            parts,
+            self.setting,
+            spec_of(name, config.settings_of("liquidation")),
+            self.state.application.offer,
+            lambda state: self.runner.on_state(state),
+            config.coins,
+            Mode(config.mode_of("liquidation")),
+        )
+        self.runner: AwardRunner = AwardRunner(
+            parts.network,
+            Authorizations(parts.network, parts.archive, self._log, parts.watchers, parts.executor),
+            parts.executor,
+            parts.watchers,
+            parts.keys.address,
+            parts.metrics,
+            self.trader.on_award_run,
+        )
+
+    async def _compete(self) -> None:
+        """Bid and execute awards. Without a bond, no policy is started and no fees are read."""
+        await self.trader.bonded.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.trader.run)
+            nursery.start_soon(self.runner.run)
 
     def _on_seal(self, view: int) -> None:
         self._gauges.sealed.set(self.state.sealed_view)
         self.shown.on_seal(view)
         self.parts.recorder.on_seal(view)
+        self.runner.poke()
 
     def _sources(self) -> list[bytes]:
         return [member.peer_id for member in self.committee.members]
@@ -94,6 +127,7 @@ class FollowerWork:
             for watcher in self.parts.watchers.values():
                 nursery.start_soon(self._retry_indexed, watcher)
             nursery.start_soon(follower.run)
+            nursery.start_soon(self._compete)
             nursery.start_soon(self._chase.end, nursery.cancel_scope)
             await self.state.closed.wait()
             nursery.cancel_scope.cancel()
@@ -108,6 +142,7 @@ class FollowerWork:
         self._calling.on_final(snapshot)
         self.shown.on_final(snapshot)
         self.parts.recorder.on_final(snapshot)
+        self.trader.on_final(snapshot)
 
     def _take_link(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a frame of the consensus road: a ceremony's, if this keeper is called."""
@@ -149,4 +184,5 @@ class FollowerWork:
             "members": self.committee.size,
             "final_view": self.state.view,
             "sealed_view": self.state.sealed_view,
+            **self.trader.status(),
         }

@@ -265,6 +265,7 @@ class EpochManager:
             self.phase = "follower"
             self.work = FollowerWork(
                 self.parts,
+                self._config,
                 committee,
                 epoch,
                 rules(self.parts.network),

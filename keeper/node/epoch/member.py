@@ -286,9 +286,7 @@ class MemberWork:
             "final_view": session.state.view,
             "sealed_view": session.state.sealed_view,
             "evidence": session.evidence,
-            "policy_faults": dict(self.trader.seat.host.faults),
-            "policy_fault": self.trader.seat.host.last_fault,
-            "bids": self.trader.bids,
+            **self.trader.status(),
             "routing": None if self.routing is None else self.routing.status(),
             "hedging": None if self.hedger is None else self.hedger.status(),
         }

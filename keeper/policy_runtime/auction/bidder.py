@@ -61,6 +61,18 @@ class Reservation:
         return Reservation(self.bond + other.bond, self.capital + other.capital)
 
 
+LATE = "the round closed before enough members had received the commitment"
+UNHEARD = "the round expired before enough members had received any commitment"
+
+
+@dataclass(frozen=True, slots=True)
+class Certification:
+    """The fate of one commitment. `refused` is empty if it was certified, otherwise the cause."""
+
+    vector: BidVector
+    refused: str = ""
+
+
 @dataclass(slots=True)
 class Bidder:
     """One keeper's bids in flight.
@@ -78,6 +90,8 @@ class Bidder:
     asked: dict[int, dict[bytes, Reservation]] = field(default_factory=dict)
     held: dict[bytes, Reservation] = field(default_factory=dict)
     last_view: int = 0
+    pending: dict[int, BidVector] = field(default_factory=dict)
+    """Commitments whose round has not closed yet; at most `MAX_ROUNDS`."""
 
     def recall(self, vector: BidVector) -> None:
         """Take up a vector that an earlier life of this keeper committed to."""
@@ -143,6 +157,9 @@ class Bidder:
         vector = make_vector(view, self.address, bids, salt)
         self.last_view = view
         self.vectors[view], self.asked[view] = vector, asked
+        self.pending[view] = vector
+        if len(self.pending) > MAX_ROUNDS:
+            del self.pending[min(self.pending)]
         while len(self.vectors) > MAX_ROUNDS:
             self._drop(min(self.vectors))
         digest = commit_hash(
@@ -172,6 +189,23 @@ class Bidder:
         for old in [at for at in self.vectors if at not in running and at < view]:
             self._drop(old)
         return reveals, won
+
+    def certifications(self, state: AwardState) -> list[Certification]:
+        """Return the fate of each commitment whose round has closed, once.
+
+        A round closes in the first view that certifies any commitment for it. A bidder that is
+        slower than the fastest one by a view is therefore left out.
+        """
+        closed = {round_.view: round_.frozen for round_ in state.revealing}
+        found = []
+        for view in sorted(self.pending.keys() - {state.collecting, *state.late}):
+            vector = self.pending.pop(view)
+            if view not in closed:
+                found.append(Certification(vector, UNHEARD))
+            else:
+                certified = (self.address, vector.commitment) in closed[view]
+                found.append(Certification(vector, "" if certified else LATE))
+        return found
 
     def _hold(self, won: Sequence[OpenAward]) -> None:
         """Keep the reserve of awards held, and free that of awards that ended."""

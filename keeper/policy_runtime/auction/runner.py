@@ -7,8 +7,10 @@ The policy sees the newest view only; a slow one misses views, never delays them
 it is given the positions near liquidation, as the tasks they would be.
 """
 
+from collections import deque
 from collections.abc import Callable, Mapping
 
+import structlog
 import trio
 
 from keeper.common.units import ChainId
@@ -31,7 +33,13 @@ from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
 from p2p.service import verdict_of
 from policies import api
+from policies.records.format import UncertifiedBid
 from policies.sandbox.host import LatestView, PolicySpec
+
+log = structlog.get_logger(__name__)
+
+RECENT_BIDS = 10
+"""Commitments whose fate is kept for the alert on uncertified bids."""
 
 
 class AuctionRunner:
@@ -82,6 +90,23 @@ class AuctionRunner:
         self._bids_total = parts.metrics.counter(
             "keeper_bids_total", "Commitments this keeper made."
         )
+        self.uncertified = 0
+        self.recent = deque[bool](maxlen=RECENT_BIDS)
+        """Whether each of the latest commitments was certified."""
+        self._uncertified_total = parts.metrics.counter(
+            "keeper_bids_uncertified_total", "Commitments that were not included in their round."
+        )
+        self.bonded = trio.Event()
+        """Set once a final view finds this keeper bonded."""
+
+    def status(self) -> dict[str, object]:
+        """Return the auction's part of the status page."""
+        return {
+            "policy_faults": dict(self.seat.host.faults),
+            "policy_fault": self.seat.host.last_fault,
+            "bids": self.bids,
+            "bids_uncertified": self.uncertified,
+        }
 
     def _stake(self, keeper: bytes) -> int:
         bond = self._bonds.get(keeper)
@@ -119,6 +144,8 @@ class AuctionRunner:
         index = self._parts.watchers[network.hub].index
         if index.newest is not None:
             self._bonds = bonds.bonds(network.chain(network.hub), index.newest.table)
+        if self._parts.keys.address in self._bonds:
+            self.bonded.set()
         state = decode_state(snapshot.book.rules["award"])
         if not self._followed:
             # an earlier life may have committed in the round that is open now, and lost its disk
@@ -128,6 +155,7 @@ class AuctionRunner:
         reveals, _ = self.bidder.follow(view, state)
         for body in reveals:
             self._say(REVEAL, body)
+        self._report_uncertified(state)
         self._on_state(state)
         self._newest = snapshot
         self._collecting = state.collecting
@@ -135,6 +163,20 @@ class AuctionRunner:
         self._standing = frozenset(self._tasks) - {task.target.subject for task in state.tasks}
         if state.collecting and self._tasks:
             self._latest.put(self._market_view(snapshot))
+
+    def _report_uncertified(self, state: AwardState) -> None:
+        """Count, log and record every published commitment that missed its round."""
+        for one in self.bidder.certifications(state):
+            if not self._bids_aloud:
+                continue
+            self.recent.append(not one.refused)
+            if one.refused:
+                self.uncertified += 1
+                self._uncertified_total.inc()
+                log.info("bid_not_certified", round=one.vector.view, cause=one.refused)
+                for bid in one.vector.bids:
+                    entry = UncertifiedBid(one.vector.view, bid.subject, bid.price, one.refused)
+                    self._parts.recorder.put(entry)
 
     def _offered(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
         """Return what can be bid for: open tasks, and what may become one and is not awarded."""

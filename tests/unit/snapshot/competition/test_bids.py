@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import LATE, UNHEARD, Bidder, DesiredBid, Reservation
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -158,3 +158,15 @@ def test_reveal_when_frozen_then_free_or_held() -> None:
     assert one.reserved() == Reservation(77, 0)
     one.follow(6, AwardState(collecting=6))
     assert one.reserved() == Reservation()
+
+
+def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() -> None:
+    one = bidder()
+    for view in (3, 4, 5):
+        assert one.commit(view, [wish(view)], PLENTY, SALT, SIGNER.sign) is not None
+    assert one.certifications(AwardState(collecting=5, late=(3, 4))) == []
+    ours, rival = (SIGNER.address, one.vectors[4].commitment), (b"\1" * 20, bytes(32))
+    state = AwardState(collecting=6, revealing=(Round(4, (rival, ours)), Round(5, (rival,))))
+    fates = {fate.vector.view: fate.refused for fate in one.certifications(state)}
+    assert fates == {3: UNHEARD, 4: "", 5: LATE}
+    assert one.certifications(state) == []
