@@ -121,7 +121,7 @@ async def test_a_daemon_cannot_leave_a_payment_out(known: dict[str, FakeDaemon],
         daemon.mine()
     daemon.honest = False
     port = chain(["a"], hub)
-    with pytest.raises(RemoteFault, match="not those of the header"):
+    with pytest.raises(RemoteFault, match="Merkle root"):
         await held(port)
     daemon.honest = True
     assert await held(port) == COIN

@@ -1,12 +1,14 @@
 """BIP341's published vectors, and answers of the daemons' own tests of the difficulty."""
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from keeper.chain.bitcoin.encoding import Reader, address, locking_script
-from keeper.chain.bitcoin.headers import retarget
+from keeper.chain.bitcoin.blocks import read_block
+from keeper.chain.bitcoin.encoding import Reader, address, compact, locking_script
+from keeper.chain.bitcoin.headers import BitcoinHeader, bits_of, retarget
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import CoinOutput, read_transaction
 from keeper.chain.bitcoin.vault import leaf_hash, tap_tweak
@@ -81,6 +83,30 @@ def test_the_first_blocks() -> None:
     assert shown == {
         "bitcoin": "000000000019d6689c085ae165831e934ff763ae46a2a6c172b3f1b60a8ce26f",
         "bitcoin-regtest": "0f9188f13cb7b2c71f2a335e3a4fc328bf5beb436012afca590b1a11466e2206",
+        "bitcoin-signet": "00000008819873e925422c1ff0f99f7cc9bbb232af63a077a480a3633bee1ef6",
+        "bitcoin-testnet4": "00000000da84f2bafbbc53dee25a72ae507ff4914b867c565be350b0da8bf043",
         "litecoin": "12a765e31ffd4059bada1e25190f6e98c99d9714d334efa41a195a7e7e04bfe2",
         "litecoin-regtest": "530827f38f93b43ed12af0b3ad25a288dc02ed74d6d7857862df51fc56c416f9",
     }
+
+
+@pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS)
+def test_the_work_limit_is_the_difficulty_of_the_genesis_block(network) -> None:
+    assert bits_of(network.work_limit) >> 8 == BitcoinHeader.of(network.genesis).bits >> 8
+
+
+def test_a_mainnet_block_is_accepted_only_with_its_own_witnesses() -> None:
+    raw = shared_path("vectors/bitcoin/mainnet_block_702861.raw").read_bytes()
+    header = BitcoinHeader.of(raw[:80])
+    block = read_block(BITCOIN, 702_861, header, raw)
+    assert block.vsize == 998_201
+    whole = [transaction for _, transaction in block.transactions]
+    at = next(at for at, one in enumerate(whole) if at and one.witnesses)
+    padded = whole[at].signed([(*stack, bytes(100)) for stack in whole[at].witnesses])
+    for altered, why in (
+        ([replace(one, witnesses=()) for one in whole], "witnesses are missing"),
+        ([*whole[:at], padded, *whole[at + 1 :]], "do not match"),
+    ):
+        body = compact(len(altered)) + b"".join(one.encode() for one in altered)
+        with pytest.raises(ValueError, match=why):
+            read_block(BITCOIN, 702_861, header, header.raw + body)

@@ -1,64 +1,94 @@
-"""Blocks and payments proven against a header.
+"""Verify a whole block against its proven header.
 
-    a whole block     every transaction is hashed, so nothing can be left out or put in
-    one payment       its branch up to the root, and the coinbase's beside it
-
-A node of the tree is 64 bytes, and so may a transaction be. So a payment could be hidden inside a
-mined "transaction" (CVE-2017-12842), and a node be shown as one. The coinbase cannot be forged this
-way, and stands at the same depth as all others: who shows it, shows the depth. A row of odd length
-repeats its last entry, so a repeated one counts once (CVE-2012-2459).
+Every transaction is hashed, so a daemon can neither omit nor insert one. A Merkle row of odd length
+repeats its last entry, so a repeated transaction is rejected (CVE-2012-2459). The first transaction
+must be a coinbase, which rules out presenting inner tree nodes as 64-byte transactions
+(CVE-2017-12842). Witnesses are checked against the coinbase's commitment (BIP141), because they
+count toward the block's size, and the size enters the fee rate that keepers agree on.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from keeper.chain.bitcoin.encoding import Reader
+from keeper.chain.bitcoin.encoding import Reader, compact
 from keeper.chain.bitcoin.headers import BitcoinHeader
-from keeper.chain.bitcoin.networks import sha256d
+from keeper.chain.bitcoin.networks import CoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import Transaction, read_transaction
 
 MAX_TRANSACTIONS = 1 << 17
-"""More than the smallest ones that a block has room for."""
+"""More than the number of minimal transactions that fit into a block."""
+WITNESS_COMMITMENT = bytes.fromhex("6a24aa21a9ed")
+"""The prefix of the coinbase output that commits to the witnesses."""
+_HOGEX_OUTPUT, _HOGEX_FLAG_BYTES = bytes.fromhex("5820"), 3
+"""Litecoin's extension-block transaction pays to witness version 8 and has three more bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class CoinBlock:
-    """A header with its transactions and their ids; the coinbase is the first.
-
-    `vsize` is what fees are paid for.
-    """
+    """A header, its transactions with their ids (the coinbase first), and its virtual size."""
 
     header: BitcoinHeader
     transactions: tuple[tuple[bytes, Transaction], ...]
     vsize: int
 
 
-def read_block(header: BitcoinHeader, raw: bytes) -> CoinBlock:
-    """Return the block whose header is already proven.
+def read_block(network: CoinNetwork, height: int, header: BitcoinHeader, raw: bytes) -> CoinBlock:
+    """Parse and verify the block of a proven header.
 
     Raises:
-        ValueError: the bytes are not exactly this block.
+        ValueError: the bytes are not this block.
     """
     if raw[:80] != header.raw:
-        raise ValueError("another block")
+        raise ValueError("the block has another header than the requested one")
     reader = Reader(raw, 80)
     count = reader.compact()
     if not 0 < count <= MAX_TRANSACTIONS:
-        raise ValueError(f"a block of {count} transactions")
-    found, stripped = [], 0
+        raise ValueError(f"a block cannot have {count} transactions")
+    transactions, ids, stripped = [], [], 0
     for _ in range(count):
         transaction, txid, size = read_transaction(reader)
-        found.append((txid, transaction))
+        transactions.append(transaction)
+        ids.append(txid)
         stripped += size
-    if not is_coinbase(found[0][1]):
-        raise ValueError("the first transaction is no coinbase")
-    if root_of([txid for txid, _ in found]) != header.root:
-        raise ValueError("the transactions are not those of the header")
-    return CoinBlock(header, tuple(found), (3 * stripped + reader.at) // 4)
+    if not is_coinbase(transactions[0]):
+        raise ValueError("the first transaction is not a coinbase")
+    if root_of(ids) != header.root:
+        raise ValueError("the transactions do not match the header's Merkle root")
+    encoded = [transaction.encode() for transaction in transactions]
+    _validate_witnesses(transactions, encoded, segwit=height >= network.segwit_height)
+    # The size is that of the canonical encoding, because no hash covers the daemon's framing.
+    total = 80 + len(compact(count)) + sum(map(len, encoded))
+    last = transactions[-1].outputs
+    if network.mweb and count > 1 and last and last[0].locking.startswith(_HOGEX_OUTPUT):
+        total += _HOGEX_FLAG_BYTES
+    return CoinBlock(
+        header, tuple(zip(ids, transactions, strict=True)), (3 * stripped + total) // 4
+    )
+
+
+def _validate_witnesses(
+    transactions: Sequence[Transaction], encoded: Sequence[bytes], *, segwit: bool
+) -> None:
+    coinbase = transactions[0]
+    commitments = [
+        output.locking[6:38]
+        for output in coinbase.outputs
+        if len(output.locking) >= 38 and output.locking.startswith(WITNESS_COMMITMENT)
+    ]
+    if not (segwit and commitments):
+        if any(transaction.witnesses for transaction in transactions):
+            raise ValueError("the block has witnesses but no witness commitment")
+        return
+    stack = coinbase.witnesses[0] if coinbase.witnesses else ()
+    if [len(item) for item in stack] != [32]:
+        raise ValueError("the block has a witness commitment, but its witnesses are missing")
+    root = root_of([bytes(32), *map(sha256d, encoded[1:])])
+    if sha256d(root + stack[0]) != commitments[-1]:
+        raise ValueError("the witnesses do not match the block's witness commitment")
 
 
 def is_coinbase(transaction: Transaction) -> bool:
-    """Return whether a transaction spends nothing that exists."""
+    """Return whether a transaction's only input is the null outpoint."""
     if len(transaction.inputs) != 1:
         return False
     spent = transaction.inputs[0].outpoint
@@ -69,88 +99,12 @@ def root_of(leaves: Sequence[bytes]) -> bytes:
     """Return the Merkle root of transaction ids.
 
     Raises:
-        ValueError: the last ones are repeated, which gives the same root as without.
+        ValueError: trailing ids are repeated, which gives the same root as without them.
     """
     row = list(leaves)
     while len(row) > 1:
         if any(row[at] == row[at + 1] for at in range(0, len(row) - 1, 2)):
-            raise ValueError("transactions are repeated")
+            raise ValueError("the block contains repeated transactions")
         row += row[-1:] if len(row) % 2 else []
         row = [sha256d(row[at] + row[at + 1]) for at in range(0, len(row), 2)]
     return row[0]
-
-
-@dataclass(frozen=True, slots=True)
-class Inclusion:
-    """What shows that a block has a transaction.
-
-    Args:
-        raw: the transaction without witnesses.
-        place: its place in the block.
-        branch: the hashes beside it, lowest first.
-        coinbase, coinbase_branch: the same of the block's first transaction.
-    """
-
-    raw: bytes
-    place: int
-    branch: tuple[bytes, ...]
-    coinbase: bytes
-    coinbase_branch: tuple[bytes, ...]
-
-
-def prove(block: CoinBlock, place: int) -> Inclusion:
-    """Return the proof of one transaction of a block."""
-    ids = [txid for txid, _ in block.transactions]
-    raws = [block.transactions[at][1].encode(witness=False) for at in (place, 0)]
-    return Inclusion(raws[0], place, _branch(ids, place), raws[1], _branch(ids, 0))
-
-
-def _branch(leaves: Sequence[bytes], at: int) -> tuple[bytes, ...]:
-    branch, row = [], list(leaves)
-    while len(row) > 1:
-        row += row[-1:] if len(row) % 2 else []
-        branch.append(row[at ^ 1])
-        row, at = [sha256d(row[i] + row[i + 1]) for i in range(0, len(row), 2)], at // 2
-    return tuple(branch)
-
-
-def check_inclusion(header: BitcoinHeader, proof: Inclusion) -> Transaction:
-    """Return the transaction that a block has.
-
-    Raises:
-        ValueError: the proof shows no such thing.
-    """
-    if len(proof.branch) != len(proof.coinbase_branch):
-        raise ValueError("another depth than the coinbase")
-    coinbase, _ = _whole(proof.coinbase)
-    if not is_coinbase(coinbase):
-        raise ValueError("no coinbase")
-    transaction, txid = _whole(proof.raw)
-    tops = (
-        _climb(sha256d(proof.coinbase), 0, proof.coinbase_branch),
-        _climb(txid, proof.place, proof.branch),
-    )
-    if any(top != header.root for top in tops):
-        raise ValueError("not in this block")
-    return transaction
-
-
-def _whole(raw: bytes) -> tuple[Transaction, bytes]:
-    if len(raw) == 64:
-        raise ValueError("64 bytes can be a node of the tree")
-    reader = Reader(raw)
-    transaction, txid, _ = read_transaction(reader)
-    if reader.at != len(raw) or transaction.witnesses:
-        raise ValueError("a transaction is shown whole, and without witnesses")
-    return transaction, txid
-
-
-def _climb(node: bytes, place: int, branch: Sequence[bytes]) -> bytes:
-    for sibling in branch:
-        if place & 1 and sibling == node:
-            raise ValueError("a repeated transaction")
-        node = sha256d(sibling + node if place & 1 else node + sibling)
-        place >>= 1
-    if place:
-        raise ValueError("a place beyond the tree")
-    return node

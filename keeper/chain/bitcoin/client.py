@@ -15,7 +15,8 @@ from typing import NoReturn
 import trio
 
 from keeper.chain.bitcoin.blocks import CoinBlock
-from keeper.chain.bitcoin.daemons import Daemons, trusted_headers
+from keeper.chain.bitcoin.daemons import STRIDE, Daemons, trusted_headers
+from keeper.chain.bitcoin.header_store import HeaderStore
 from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
 from keeper.chain.bitcoin.hub_events import HubEvents
 from keeper.chain.bitcoin.ledger import CoinLedger, Record
@@ -117,10 +118,12 @@ class CoinChain:
         self.daemons: Daemons | None = None
         depth = spec.finality_depth
         self.scan = Scan(store, spec.id, partial(new_ledger, spec))
+        self._headers = HeaderStore(store, spec.id)
         resume = self.scan.hub
         first = hub_spec.start_block if resume is None else resume
         self._words = HubEvents(hub, hub_spec, self.token, first)
         self._reading = trio.Lock()
+        self._scanning_to: int | None = None
         stall_s = 20.0 * self.network.spacing_s
         self._follower = ChainFollower(
             spec.id,
@@ -136,6 +139,15 @@ class CoinChain:
         """Return how many calls a day the busiest daemon gets."""
         health = () if self.daemons is None else self.daemons.endpoints.health
         return max((endpoint.rpc.calls_a_day for endpoint in health), default=0)
+
+    @property
+    def progress(self) -> str:
+        """Describe a catch-up that is under way, or return an empty string."""
+        if self.daemons is not None and (top := self.daemons.catching_up_to) is not None:
+            return f"catching up: validated header {self.daemons.branch.height:,} of {top:,}"
+        if self._scanning_to is not None:
+            return f"catching up: scanned block {self.scan.height:,} of {self._scanning_to:,}"
+        return ""
 
     async def run(self, emit: Emit) -> None:
         """Follow the ledger until cancelled; return only after a DeepReorg beyond the window."""
@@ -153,11 +165,16 @@ class CoinChain:
                 continue
             except ValueError as error:
                 raise ConfigError(str(error), where="the network descriptor") from error
-            known = self.scan.headers(first + len(headers))
-            self.daemons = Daemons(
-                self.network, self._urls, (first, [*headers, *known]), self._clock
-            )
+            headers += self.scan.headers(first + len(headers))
+            headers += self._headers.after(first + len(headers) - 1, headers[-1])
+            self._use(first, headers)
         return self.daemons
+
+    def _use(self, first: int, headers: Sequence[CoinHeader]) -> None:
+        if self.daemons is None:  # another task may have opened them during the request
+            self.daemons = Daemons(
+                self.network, self._urls, (first, headers), self._clock, self._headers.replace_from
+            )
 
     async def aclose(self) -> None:
         """Close the links to the daemons."""
@@ -224,11 +241,13 @@ class CoinChain:
             self._check_branch(daemons)
             start = max(self.spec.start_block, self.scan.height + 1)
             for height in range(start, last.number + 1):
-                block = await daemons.block(daemons.branch.at(height))
+                self._scanning_to = last.number if last.number - height > STRIDE else None
+                block = await daemons.block(height)
                 asked = await self._words.until(block.header.time)
                 rate = _rate(self.network, height, block)
                 self.scan.take(height, block, rate, asked, self._words.resume)
             daemons.forget(last.number)
+            self._headers.prune(last.number)
 
     def _check_branch(self, daemons: Daemons) -> None:
         """Forget what was read of blocks that are no longer on the present branch."""

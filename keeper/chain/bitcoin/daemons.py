@@ -1,7 +1,7 @@
-"""Daemons of the Bitcoin family, none of which is believed: the branch with the most work counts.
+"""Follow the branch with the most work across untrusted daemons of the Bitcoin family.
 
-getbestblockhash ─▶ known? ─▶ where does it leave ours? ─▶ headers, each checked ─▶ more work?
-getblock         ─▶ every transaction under the proven header's root
+getbestblockhash ─▶ find the fork point ─▶ validate headers in batches ─▶ adopt if more work
+getblock         ─▶ verify every transaction against the proven header
 """
 
 import time
@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any
 
+import structlog
 import trio
 
 from keeper.chain.bitcoin.blocks import CoinBlock, read_block
@@ -21,12 +22,14 @@ from keeper.chain.rpc import Rpc, RpcError, malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
+log = structlog.get_logger(__name__)
+
 STRIDE = 500
-"""Headers asked for at once: 40 KB, and a fifth of a second of scrypt."""
+"""The headers per batch: 40 KB, and a fifth of a second of scrypt."""
 ATTEMPT_S = 20.0
-"""A daemon may be writing to its disk for some seconds, and a block has megabytes."""
+"""The timeout of one request or batch: a daemon may flush its disk, and a block has megabytes."""
 _ALREADY, _UNKNOWN = -27, -5
-"""Codes of the daemons' errors: it is in a block already; there is no such transaction."""
+"""RPC error codes: the transaction is already mined; the transaction is unknown."""
 
 
 def _bytes(rpc: Rpc, text: Any) -> bytes:
@@ -48,6 +51,8 @@ class Daemons:
         network: its rules.
         urls: one daemon at least.
         trusted: headers to begin with and the height of the first; None for the genesis.
+        clock: returns unix seconds.
+        on_adopted: receives the first height and the headers that replace the branch from there.
     """
 
     def __init__(
@@ -56,50 +61,66 @@ class Daemons:
         urls: Sequence[str],
         trusted: tuple[int, Sequence[BitcoinHeader]] | None = None,
         clock: Callable[[], float] = time.time,
+        on_adopted: Callable[[int, Sequence[BitcoinHeader]], None] = lambda first, headers: None,
     ) -> None:
         first, headers = trusted or (0, [BitcoinHeader.of(network.genesis)])
         self.network, self._clock = network, clock
         self.endpoints = Endpoints([HttpRpc(url) for url in urls], attempt_s=ATTEMPT_S)
         self.branch = Branch(network, first, headers)
         self._heights = {header.id: first + at for at, header in enumerate(headers)}
+        self._on_adopted, self._syncing = on_adopted, trio.Lock()
+        self.catching_up_to: int | None = None
+        """A daemon's height while more than one batch of its headers is missing."""
 
     async def sync(self) -> None:
-        """Take the newest headers of every daemon that answers.
+        """Fetch the new headers of every daemon that answers. Cancellation keeps the progress.
 
         Raises:
-            RemoteFault: none does, or one has a branch that breaks the rules.
+            RemoteFault: every daemon failed, timed out or sent an invalid header.
         """
         faults: list[RemoteFault] = []
-        for endpoint in self.endpoints.health:
-            try:
-                with trio.fail_after(ATTEMPT_S):
+        async with self._syncing:
+            for endpoint in self.endpoints.health:
+                try:
                     await self._follow(endpoint.rpc)
-            except trio.TooSlowError:
-                faults.append(RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, "no answer"))
-            except RemoteFault as fault:
-                faults.append(fault)
+                except trio.TooSlowError:
+                    detail = f"no answer within {ATTEMPT_S:.0f} s"
+                    faults.append(RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail))
+                except RemoteFault as fault:
+                    faults.append(fault)
         if len(faults) == len(self.endpoints.health):
             raise faults[0]
+        self.catching_up_to = None
 
     async def _follow(self, rpc: Rpc) -> None:
-        best = _bytes(rpc, await rpc.call("getbestblockhash"))[::-1]
-        if best in self._heights:
-            return
-        top = await rpc.call("getblockcount")
-        if type(top) is not int:
-            raise malformed(rpc.name, "no height")
-        fork = await self._leaves(rpc, min(top, self.branch.height))
+        with trio.fail_after(ATTEMPT_S):
+            best = _bytes(rpc, await rpc.call("getbestblockhash"))[::-1]
+            if best in self._heights:
+                return
+            top = await rpc.call("getblockcount")
+            if type(top) is not int:
+                raise malformed(rpc.name, "getblockcount did not return an integer")
+        fork = await self._fork_point(rpc, min(top, self.branch.height))
         other = self.branch.fork(fork)
         while other.height < top:
             heights = range(other.height + 1, min(top, other.height + STRIDE) + 1)
+            self.catching_up_to = top if heights[-1] < top else None
             raws = await self._headers(rpc, heights)
             await trio.to_thread.run_sync(self._extend, rpc, other, raws)
-        if other.work_since(fork) > self.branch.work_since(fork):
-            for height in range(fork + 1, self.branch.height + 1):
-                del self._heights[self.branch.at(height).id]
-            self.branch = other
-            for height in range(fork + 1, other.height + 1):
-                self._heights[other.at(height).id] = height
+            if other.work_since(fork) > self.branch.work_since(fork):
+                self._adopt(other, fork)
+                fork = other.height
+            if other.height < top and other.height // STRIDE % 20 == 0:
+                log.info("bitcoin_headers", ledger=self.network.name, height=other.height, of=top)
+
+    def _adopt(self, other: Branch, fork: int) -> None:
+        """Switch to a copy of a branch that has more work above the fork point."""
+        for height in range(fork + 1, self.branch.height + 1):
+            del self._heights[self.branch.at(height).id]
+        self.branch = other.fork(other.height)
+        added = [other.at(height) for height in range(fork + 1, other.height + 1)]
+        self._heights.update({header.id: at for at, header in enumerate(added, fork + 1)})
+        self._on_adopted(fork + 1, added)
 
     def _extend(self, rpc: Rpc, branch: Branch, raws: Sequence[bytes]) -> None:
         for raw in raws:
@@ -109,11 +130,12 @@ class Daemons:
                 detail = f"block {branch.height + 1}: {error}"
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, detail) from error
 
-    async def _leaves(self, rpc: Rpc, height: int) -> int:
+    async def _fork_point(self, rpc: Rpc, height: int) -> int:
         """Return the highest block that a daemon's chain has in common with ours."""
         step = 1
         while True:
-            found = _bytes(rpc, await rpc.call("getblockhash", [height]))[::-1]
+            with trio.fail_after(ATTEMPT_S):
+                found = _bytes(rpc, await rpc.call("getblockhash", [height]))[::-1]
             if self._heights.get(found) == height:
                 return height
             if height == self.branch.first:
@@ -132,20 +154,23 @@ class Daemons:
 
     def forget(self, height: int) -> None:
         """Drop headers far below a final height."""
+        if self._syncing.locked():
+            return  # the running sync holds a copy of the branch; the next call drops them
         for header in self.branch.forget(height):
             self._heights.pop(header.id, None)
 
-    async def block(self, header: BitcoinHeader) -> CoinBlock:
-        """Return a whole block of a proven header.
+    async def block(self, height: int) -> CoinBlock:
+        """Return the verified block at a height of the current branch.
 
         Raises:
             RemoteFault: no daemon has it, or what they have is not this block.
         """
+        header = self.branch.at(height)
 
         async def fetch(rpc: Rpc) -> CoinBlock:
             raw = _bytes(rpc, await rpc.call("getblock", [header.id[::-1].hex(), 0]))
             try:
-                return await trio.to_thread.run_sync(read_block, header, raw)
+                return await trio.to_thread.run_sync(read_block, self.network, height, header, raw)
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
 
@@ -202,7 +227,8 @@ class Daemons:
 
 
 async def _all(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
-    found = await rpc.batch(requests)
+    with trio.fail_after(ATTEMPT_S):
+        found = await rpc.batch(requests)
     for one in found:
         if isinstance(one, RpcError):
             raise one

@@ -1,9 +1,9 @@
-"""Headers proven by their work: whoever sends them need not be believed.
+"""Validate block headers by proof of work, so that the daemon that sends them need not be trusted.
 
-    trusted header ─▶ link ─▶ difficulty ─▶ median time ─▶ work ─▶ the next one, and so on
+    trusted header ─▶ parent link ─▶ difficulty ─▶ median time ─▶ proof of work ─▶ next header
 
-The branch with the most work is the chain. Work shows what a branch cost, not that its blocks are
-valid: that is what a validating daemon beside us is for.
+The branch with the most work is the chain. Work proves the cost of a branch but not that its blocks
+are valid, which is the job of the operator's own validating daemon.
 """
 
 from collections.abc import Sequence
@@ -16,11 +16,13 @@ PERIOD: Final = 2016
 """Blocks between two changes of the difficulty."""
 MEDIAN_OF: Final = 11
 AHEAD_S: Final = 7200
-"""A block's time may lie so far ahead of ours."""
+"""The maximum by which a block's time may be ahead of the local clock."""
+MAX_TIME_WARP_S: Final = 600
+"""Under BIP94, the maximum by which a period's first block may be older than its parent."""
 
 
 def target_of(bits: int) -> int:
-    """Return the target of its short form.
+    """Return the target that compact `bits` encode.
 
     Raises:
         ValueError: it is negative or zero.
@@ -33,7 +35,7 @@ def target_of(bits: int) -> int:
 
 
 def bits_of(target: int) -> int:
-    """Return the short form of a target, which keeps its first three bytes."""
+    """Return the compact encoding of a target, which keeps its first three bytes."""
     size = (target.bit_length() + 7) // 8
     word = target >> 8 * (size - 3) if size > 3 else target << 8 * (3 - size)
     if word & 0x800000:
@@ -42,12 +44,12 @@ def bits_of(target: int) -> int:
 
 
 def retarget(network: CoinNetwork, bits: int, elapsed_s: int) -> int:
-    """Return the next period's target in its short form.
+    """Return the next period's target in compact form.
 
     Args:
-        network: whose rule it is.
+        network: the chain's rules.
         bits: target of the period before.
-        elapsed_s: what that period took, by its blocks' own times.
+        elapsed_s: the duration of that period by its blocks' timestamps.
     """
     period = PERIOD * network.spacing_s
     elapsed_s = min(max(elapsed_s, period // 4), period * 4)
@@ -60,7 +62,7 @@ def retarget(network: CoinNetwork, bits: int, elapsed_s: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class BitcoinHeader:
-    """The 80 bytes of a block's header, and what of them is asked for."""
+    """An 80-byte block header with its parsed fields."""
 
     raw: bytes
     id: bytes
@@ -91,7 +93,7 @@ class BitcoinHeader:
 
     @property
     def work(self) -> int:
-        """How many hashes it took on average."""
+        """The expected number of hashes to find it."""
         return (1 << 256) // (target_of(self.bits) + 1)
 
 
@@ -105,7 +107,7 @@ class Branch:
         """Begin with trusted headers.
 
         Args:
-            network: whose rules hold.
+            network: the chain's rules.
             first: height of the first one: 0, or the last block of a period.
             trusted: enough for the next change of the difficulty: two, or the genesis alone.
 
@@ -143,35 +145,41 @@ class Branch:
             return 0
         return recent[len(recent) // 2]
 
-    def next_bits(self) -> int:
-        """Return the target that the next header must name."""
+    def next_bits(self, time: int) -> int:
+        """Return the compact target that the next header must have, given its timestamp."""
         last, network = self.tip, self.network
+        # Under BIP94 any block may have the minimum difficulty, except the first of a period.
+        bits = self.at(self.height // PERIOD * PERIOD).bits if network.bip94 else last.bits
         if (self.height + 1) % PERIOD or not network.retargets:
-            return last.bits
+            overdue = network.bip94 and time > last.time + 2 * network.spacing_s
+            return bits_of(network.work_limit) if overdue else bits
         back = PERIOD - 1 + (network.full_period and self.height + 1 != PERIOD)
-        return retarget(network, last.bits, last.time - self.at(self.height - back).time)
+        return retarget(network, bits, last.time - self.at(self.height - back).time)
 
     def add(self, raw: bytes, now: int) -> BitcoinHeader:
-        """Take the next header.
+        """Validate and append the next header.
 
         Raises:
-            ValueError: it breaks a rule; the text says which.
+            ValueError: the header breaks a consensus rule.
         """
         header = BitcoinHeader.of(raw)
         if header.parent != self.tip.id:
-            raise ValueError("the header does not follow")
-        if header.bits != self.next_bits():
-            raise ValueError("the header has another difficulty than the rules give")
-        if header.time <= self.median_time() or header.time > now + AHEAD_S:
-            raise ValueError("the header's time is impossible")
+            raise ValueError("the header's parent is not the tip of the branch")
+        if header.bits != (bits := self.next_bits(header.time)):
+            raise ValueError(f"wrong difficulty: bits are {header.bits:#x}, expected {bits:#x}")
+        earliest = self.median_time() + 1
+        if self.network.bip94 and (self.height + 1) % PERIOD == 0:
+            earliest = max(earliest, self.tip.time - MAX_TIME_WARP_S)
+        if not earliest <= header.time <= now + AHEAD_S:
+            raise ValueError(f"timestamp {header.time} is outside {earliest} to {now + AHEAD_S}")
         work = int.from_bytes(self.network.work_hash(raw), "little")
         if work > target_of(header.bits):
-            raise ValueError("the header has no work in it")
+            raise ValueError("invalid proof of work: the block hash is above the target")
         self.headers.append(header)
         return header
 
     def fork(self, height: int) -> "Branch":
-        """Return the branch up to a height, to go on elsewhere."""
+        """Return a copy of the branch up to a height."""
         found = Branch.__new__(Branch)
         found.network, found.first = self.network, self.first
         found.headers = self.headers[: height - self.first + 1]
@@ -182,7 +190,7 @@ class Branch:
         return sum(header.work for header in self.headers[height - self.first + 1 :])
 
     def forget(self, height: int) -> list[BitcoinHeader]:
-        """Drop and return what no rule will ask for again, where nothing below `height` changes."""
+        """Drop and return the headers that no rule needs once `height` is final."""
         keep = (height // PERIOD - 1) * PERIOD - 1
         if keep <= self.first:
             return []

@@ -1,12 +1,12 @@
-"""All that differs between the ledgers of the Bitcoin family, as a table.
+"""The consensus and policy constants of each supported chain of the Bitcoin family.
 
-Amounts are in a coin's smallest unit (10⁻⁸), sizes in virtual bytes, times in seconds. Ids of
-blocks and transactions are bytes as they are hashed; people and daemons show them reversed.
+Amounts are in the smallest unit (10⁻⁸), sizes in virtual bytes and times in seconds. Block and
+transaction ids are in hashing order; daemons and block explorers show them reversed.
 """
 
 import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 
@@ -22,24 +22,27 @@ def scrypt(header: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class CoinNetwork:
-    """One ledger's rules.
+    """The rules of one chain.
 
     Args:
-        name: what a network descriptor calls it.
-        prefix: of its addresses.
+        name: its name in a network descriptor.
+        prefix: the human-readable part of its bech32 addresses.
         genesis: the first header, 80 bytes.
-        work_hash: what must lie below a block's target.
+        work_hash: the proof-of-work hash of a header.
         work_limit: the easiest target.
-        spacing_s: time between blocks that the difficulty aims at.
-        full_period: the difficulty follows 2016 intervals (Litecoin) instead of 2015 (Bitcoin).
-        retargets: whether the difficulty moves at all.
-        reward, halving: what a block pays at first, and the blocks until that is halved.
-        credit_from: depth from which a deposit counts.
-        dust: smallest taproot output that nodes relay.
-        replaces: nodes take a dearer version of a transaction; elsewhere only a child raises fees.
-        stress_rate: units per virtual byte on the worst day that an account must bear.
-        least_step: what a block adds to credit at least, where it pays its miner nothing.
-        least: smallest deposit that counts, and smallest payment that is worth its fee.
+        spacing_s: the target block interval.
+        full_period: retargeting measures 2016 intervals (Litecoin) instead of 2015 (Bitcoin).
+        reward, halving: the first block subsidy, and the number of blocks until it halves.
+        credit_from: the number of confirmations from which a deposit counts as collateral.
+        dust: the smallest taproot output that nodes relay.
+        replaces: nodes accept replace-by-fee. Otherwise only a child transaction raises the fee.
+        stress_rate: the fee rate per virtual byte that an account must be able to pay.
+        retargets: whether the difficulty changes at all.
+        least_step: the minimum that a confirmation adds to the credited amount.
+        least: the smallest deposit that counts, and the smallest payment worth its fee.
+        segwit_height: the first block whose witnesses are committed to (BIP141).
+        mweb: blocks may end with the transaction of Litecoin's extension block.
+        bip94: testnet4's rules for minimum-difficulty blocks, retargeting and time warps.
     """
 
     name: str
@@ -58,6 +61,9 @@ class CoinNetwork:
     retargets: bool = True
     least_step: int = 0
     least: int = 100_000
+    segwit_height: int = 0
+    mweb: bool = False
+    bip94: bool = False
 
     @property
     def genesis_id(self) -> bytes:
@@ -65,13 +71,13 @@ class CoinNetwork:
         return sha256d(self.genesis)
 
     def subsidy(self, height: int) -> int:
-        """Return what a block may create."""
+        """Return the block subsidy at a height."""
         return self.reward >> min(height // self.halving, 63)
 
     def credit_step(self, height: int) -> int:
-        """Return how much more of a block's deposits each further block makes sure.
+        """Return how much more of a block's deposits counts with each confirmation.
 
-        Half of what its miner earns: whoever would take the block back gives that up.
+        It is half the subsidy, which a miner who reorganises the block would give up.
         """
         return max(self.subsidy(height) // 2, self.least_step)
 
@@ -82,83 +88,82 @@ def _genesis(root: str, time: int, bits: int, nonce: int) -> bytes:
 
 
 _BITCOIN_ROOT = "4a5e1e4baab89f3a32518a88c31bc87f618f76673e2cc77ab2127b7afdeda33b"
+_TESTNET4_ROOT = "7aa0a7ae1e223414cb807e40cd57e667b718e42aaf9306db9102fe28912b7b4e"
 _LITECOIN_ROOT = "97ddfbbae6be97fd6cdf3e7ca13232a3afff2353e29badfab7f73011edd4ced9"
 
 
-def _bitcoin(name: str, prefix: str, genesis: bytes, limit: int, **other: int) -> CoinNetwork:
-    return CoinNetwork(
-        name,
-        prefix,
-        genesis,
-        sha256d,
-        limit,
-        spacing_s=600,
-        full_period=False,
-        reward=50 * 10**8,
-        halving=other.get("halving", 210_000),
-        credit_from=3,
-        dust=330,
-        replaces=True,
-        stress_rate=200,
-        least_step=other.get("least_step", 0),
-        retargets=bool(other.get("retargets", 1)),
-    )
+_BITCOIN = CoinNetwork(
+    "bitcoin",
+    "bc",
+    _genesis(_BITCOIN_ROOT, 1231006505, 0x1D00FFFF, 2083236893),
+    sha256d,
+    (1 << 224) - 1,
+    spacing_s=600,
+    full_period=False,
+    reward=50 * 10**8,
+    halving=210_000,
+    credit_from=3,
+    dust=330,
+    replaces=True,
+    stress_rate=200,
+    segwit_height=481_824,
+)
+_LITECOIN = CoinNetwork(
+    "litecoin",
+    "ltc",
+    _genesis(_LITECOIN_ROOT, 1317972665, 0x1E0FFFF0, 2084524493),
+    scrypt,
+    (1 << 236) - 1,
+    spacing_s=150,
+    full_period=True,
+    reward=50 * 10**8,
+    halving=840_000,
+    credit_from=12,
+    dust=3_300,
+    replaces=False,
+    stress_rate=100,
+    segwit_height=1_201_536,
+    mweb=True,
+)
 
 
-def _litecoin(name: str, prefix: str, genesis: bytes, limit: int, **other: int) -> CoinNetwork:
-    return CoinNetwork(
-        name,
-        prefix,
-        genesis,
-        scrypt,
-        limit,
-        spacing_s=150,
-        full_period=True,
-        reward=50 * 10**8,
-        halving=other.get("halving", 840_000),
-        credit_from=other.get("credit_from", 12),
-        dust=3_300,
-        replaces=False,
-        stress_rate=100,
-        retargets=bool(other.get("retargets", 1)),
-        least_step=other.get("least_step", 0),
+def _regtest(main: CoinNetwork, prefix: str, root: str, nonce: int) -> CoinNetwork:
+    return replace(
+        main,
+        name=f"{main.name}-regtest",
+        prefix=prefix,
+        genesis=_genesis(root, 1296688602, 0x207FFFFF, nonce),
+        work_limit=(1 << 255) - 1,
+        halving=150,
+        least_step=25 * 10**8,
+        retargets=False,
+        segwit_height=1,
     )
 
 
 NETWORKS: Final = {
     network.name: network
     for network in (
-        _bitcoin(
-            "bitcoin",
-            "bc",
-            _genesis(_BITCOIN_ROOT, 1231006505, 0x1D00FFFF, 2083236893),
-            (1 << 224) - 1,
+        _BITCOIN,
+        _regtest(_BITCOIN, "bcrt", _BITCOIN_ROOT, 2),
+        replace(
+            _BITCOIN,
+            name="bitcoin-signet",
+            prefix="tb",
+            genesis=_genesis(_BITCOIN_ROOT, 1598918400, 0x1E0377AE, 52613770),
+            work_limit=0x0377AE << 216,
+            segwit_height=1,
         ),
-        _bitcoin(
-            "bitcoin-regtest",
-            "bcrt",
-            _genesis(_BITCOIN_ROOT, 1296688602, 0x207FFFFF, 2),
-            (1 << 255) - 1,
-            halving=150,
-            least_step=25 * 10**8,
-            retargets=0,
+        replace(
+            _BITCOIN,
+            name="bitcoin-testnet4",
+            prefix="tb",
+            genesis=_genesis(_TESTNET4_ROOT, 1714777860, 0x1D00FFFF, 393743547),
+            segwit_height=1,
+            bip94=True,
         ),
-        _litecoin(
-            "litecoin",
-            "ltc",
-            _genesis(_LITECOIN_ROOT, 1317972665, 0x1E0FFFF0, 2084524493),
-            (1 << 236) - 1,
-        ),
-        _litecoin(
-            "litecoin-regtest",
-            "rltc",
-            _genesis(_LITECOIN_ROOT, 1296688602, 0x207FFFFF, 0),
-            (1 << 255) - 1,
-            halving=150,
-            least_step=25 * 10**8,
-            credit_from=1,
-            retargets=0,
-        ),
+        _LITECOIN,
+        replace(_regtest(_LITECOIN, "rltc", _LITECOIN_ROOT, 0), credit_from=1),
     )
 }
-"""By name."""
+"""The supported chains by name."""

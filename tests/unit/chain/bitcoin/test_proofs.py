@@ -1,14 +1,14 @@
-"""Headers and blocks: every trap is refused, and its control shows that it would have worked."""
+"""Validation of Bitcoin headers and blocks."""
 
 import struct
 from dataclasses import replace
 
 import pytest
 
-from keeper.chain.bitcoin.blocks import Inclusion, check_inclusion, prove, read_block, root_of
+from keeper.chain.bitcoin.blocks import read_block, root_of
 from keeper.chain.bitcoin.daemons import Daemons
 from keeper.chain.bitcoin.encoding import compact
-from keeper.chain.bitcoin.headers import PERIOD, BitcoinHeader, Branch, bits_of, target_of
+from keeper.chain.bitcoin.headers import PERIOD, BitcoinHeader, Branch, bits_of, retarget, target_of
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
 from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
 from tests.support.frost import seeded
@@ -45,11 +45,11 @@ def test_headers_are_taken_for_their_work() -> None:
     raw = mined(first, first.time + 1)
     for bad, why in (
         (raw[:79], "79 bytes"),
-        (without_work(raw), "no work"),
-        (mined(BitcoinHeader.of(raw), first.time + 2), "does not follow"),
-        (mined(first, first.time), "time is impossible"),
-        (mined(first, NOW + 7201), "time is impossible"),
-        (mined(first, first.time + 1, bits=0x207FFFFE), "another difficulty"),
+        (without_work(raw), "proof of work"),
+        (mined(BitcoinHeader.of(raw), first.time + 2), "not the tip"),
+        (mined(first, first.time), "timestamp"),
+        (mined(first, NOW + 7201), "timestamp"),
+        (mined(first, first.time + 1, bits=0x207FFFFE), "wrong difficulty"),
     ):
         with pytest.raises(ValueError, match=why):
             branch.add(bad, NOW)
@@ -66,7 +66,7 @@ def test_the_first_times_behind_a_pinned_block_may_go_back() -> None:
     branch.add(mined(pinned, pinned.time - 60), NOW)
     for _ in range(10):
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
-    with pytest.raises(ValueError, match="time is impossible"):
+    with pytest.raises(ValueError, match="timestamp"):
         branch.add(mined(branch.tip, before.time), NOW)
 
 
@@ -102,9 +102,9 @@ def test_the_difficulty_moves_with_the_blocks_times() -> None:
     branch = Branch(moving, 0, [first])
     while branch.height < PERIOD - 1:
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
-    bits = branch.next_bits()
+    bits = branch.next_bits(branch.tip.time + 1)
     assert bits == bits_of(EASY.work_limit // 4)  # a period of half an hour: four times as hard
-    with pytest.raises(ValueError, match="another difficulty"):
+    with pytest.raises(ValueError, match="wrong difficulty"):
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
     branch.add(mined(branch.tip, branch.tip.time + 1, bits=bits), NOW)
     with pytest.raises(ValueError, match="begin with the last block of a period"):
@@ -135,18 +135,18 @@ def block_of(transactions: list[Transaction]) -> tuple[BitcoinHeader, bytes]:
 def test_a_block_is_read_whole_or_not_at_all() -> None:
     transactions = [COINBASE, *map(payment, range(6))]
     header, raw = block_of(transactions)
-    block = read_block(header, raw)
+    block = read_block(EASY, 1, header, raw)
     assert [one for _, one in block.transactions] == transactions
-    for place, one in enumerate(transactions):
-        assert check_inclusion(header, prove(block, place)) == one
     fewer = header.raw + compact(6) + b"".join(one.encode() for one in transactions[:-1])
-    with pytest.raises(ValueError, match="not those of the header"):
-        read_block(header, fewer)
+    with pytest.raises(ValueError, match="Merkle root"):
+        read_block(EASY, 1, header, fewer)
     swapped = [transactions[1], COINBASE, *transactions[2:]]
-    with pytest.raises(ValueError, match="no coinbase"):
-        read_block(header, header.raw + compact(7) + b"".join(one.encode() for one in swapped))
+    with pytest.raises(ValueError, match="not a coinbase"):
+        read_block(
+            EASY, 1, header, header.raw + compact(7) + b"".join(one.encode() for one in swapped)
+        )
     with pytest.raises(ValueError, match="too early"):
-        read_block(header, raw[:-1])
+        read_block(EASY, 1, header, raw[:-1])
 
 
 def test_the_last_transaction_counts_once() -> None:
@@ -158,47 +158,45 @@ def test_the_last_transaction_counts_once() -> None:
     twice = [*transactions, transactions[2]]
     raw = header.raw + compact(4) + b"".join(one.encode() for one in twice)
     with pytest.raises(ValueError, match="repeated"):
-        read_block(header, raw)
-    right = prove(read_block(*block_of(transactions)), 2)
-    with pytest.raises(ValueError, match="repeated"):
-        check_inclusion(header, replace(right, place=3))
-    with pytest.raises(ValueError, match="beyond the tree"):
-        check_inclusion(header, replace(right, place=6))
+        read_block(EASY, 1, header, raw)
 
 
-def climbed(node: bytes, place: int, branch: tuple[bytes, ...]) -> bytes:
-    """The control: a check of the branch alone, as many clients have it."""
-    for sibling in branch:
-        node = sha256d(sibling + node if place & 1 else node + sibling)
-        place >>= 1
-    return node
+def test_a_witness_without_a_commitment_is_rejected() -> None:
+    header, raw = block_of([COINBASE, payment(1).signed([(bytes(500),)])])
+    with pytest.raises(ValueError, match="no witness commitment"):
+        read_block(EASY, 1, header, raw)
 
 
-def test_a_payment_inside_a_64_byte_transaction_is_refused() -> None:
-    fake = payment(9)  # never mined
-    # a transaction of 64 bytes whose second half is the id of the fake one: ground out by its maker
-    dwarf = seeded("dwarf")(32) + fake.txid
-    leaves = [COINBASE.txid, sha256d(dwarf)]
-    header = BitcoinHeader.of(bytes(36) + root_of(leaves) + bytes(12))
-    deeper = (dwarf[:32], leaves[0])
-    assert climbed(fake.txid, 0b11, deeper) == header.root
-    proof = Inclusion(
-        fake.encode(witness=False), 0b11, deeper, COINBASE.encode(witness=False), (leaves[1],)
-    )
-    with pytest.raises(ValueError, match="another depth"):
-        check_inclusion(header, proof)
-    with pytest.raises(ValueError, match="not in this block"):
-        check_inclusion(header, replace(proof, coinbase_branch=(leaves[1], bytes(32))))
+def test_padding_in_the_daemons_encoding_does_not_change_the_size() -> None:
+    header, raw = block_of([COINBASE, payment(1)])
+    padded = raw[:80] + b"\xff" + (2).to_bytes(8, "little") + raw[81:]
+    assert read_block(EASY, 1, header, padded).vsize == read_block(EASY, 1, header, raw).vsize
 
 
-def test_a_node_of_the_tree_is_no_transaction() -> None:
-    transactions = [COINBASE, *map(payment, range(3))]
-    header, _ = block_of(transactions)
-    ids = [one.txid for one in transactions]
-    node = ids[2] + ids[3]
-    above = sha256d(ids[0] + ids[1])
-    assert climbed(sha256d(node), 1, (above,)) == header.root
-    coinbase = COINBASE.encode(witness=False)
-    proof = Inclusion(node, 1, (above,), coinbase, (sha256d(node),))
-    with pytest.raises(ValueError, match="64 bytes"):
-        check_inclusion(header, proof)
+def test_the_size_includes_the_flag_of_litecoins_extension_transaction() -> None:
+    hogex = replace(payment(1), outputs=(CoinOutput(5, b"\x58\x20" + bytes(32)),))
+    header, raw = block_of([COINBASE, hogex])
+    plain = hogex.encode()
+    flagged = raw[: -len(plain)] + plain[:4] + b"\0\x08" + plain[4:-4] + b"\0" + plain[-4:]
+    expected = (3 * (len(raw) - 81) + len(flagged)) // 4
+    for served in (flagged, raw):
+        assert read_block(NETWORKS["litecoin-regtest"], 1, header, served).vsize == expected
+
+
+def test_testnet4_follows_bip94() -> None:
+    real, minimum = 0x203FFFFF, 0x207FFFFF
+    rules = replace(EASY, retargets=True, bip94=True)
+    before = BitcoinHeader.of(EASY.genesis)
+    pinned = BitcoinHeader.of(mined(before, before.time + 600, bits=real))
+    branch = Branch(rules, PERIOD - 1, [before, pinned])
+    assert branch.next_bits(pinned.time + 1_200) == real
+    assert branch.next_bits(pinned.time + 1_201) == minimum
+    while branch.height < 2 * PERIOD - 2:
+        branch.add(mined(branch.tip, branch.tip.time + 300, bits=real), NOW)
+    branch.add(mined(branch.tip, branch.tip.time + 1_201, bits=minimum), NOW)
+    last = branch.tip
+    expected = retarget(rules, real, last.time - pinned.time)
+    assert branch.next_bits(last.time + 5_000) == expected, "not based on the minimum difficulty"
+    with pytest.raises(ValueError, match="timestamp"):
+        branch.add(mined(last, last.time - 601, bits=expected), NOW)
+    branch.add(mined(last, last.time - 600, bits=expected), NOW)
