@@ -1,12 +1,14 @@
-"""`keeper standing`: show that you stand well, not who you are (docs/how-to/prove-solvency.md).
+"""`keeper standing`: prove solvency without revealing the account.
 
-ask ─▶ FOLDER/margins.json, sign.json ─ your wallet ─▶ prove ─▶ a file ─▶ verify, by anybody
-└──▶ open, by an auditor
+ask ─▶ margins.json, sign.json ─ wallet ─▶ prove ─▶ a file ─┬▶ verify, by the reader
+└▶ open, by an auditor
 """
 
 import json
 import os
 import secrets
+import time
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
 
@@ -15,6 +17,7 @@ import typer
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.cli.common.wallet import sign_in_browser
 from keeper.cli.status import fetch
+from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
 from keeper.common.hashing import keccak
@@ -22,26 +25,36 @@ from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MOST_BYTES, read_sheet
 from keeper.flows.standing.statement import Statement, typed_data
 from keeper.settings import config
+from keeper.settings import network as descriptor
 
 app = typer.Typer(
-    no_args_is_help=True, help="Show that an account stands well, without saying which one."
+    no_args_is_help=True, help="Prove an account's solvency without revealing the account."
 )
 File = Annotated[Path, typer.Argument(help="A statement of account.")]
 MARGINS, SIGN = "margins.json", "sign.json"
+WITHOUT = {
+    "holder": "the statement names no holder, so the party that presents it may not have made it",
+    "challenge": "the statement has no challenge, so it may be a copy of an earlier one",
+    "date": "the statement's date is unknown; add --network FILE to see it",
+}
+"""The warning for each thing that a verified statement may lack."""
 
 
 @app.command()
 def ask(
-    equity: Annotated[int, typer.Option(help="Least equity to claim, whole dollars like 250000.")],
-    health: Annotated[float, typer.Option(help="Least health to claim, like 1.3.")],
-    reader: Annotated[str, typer.Option(help="Whom the statement is for; it names them.")],
+    equity: Annotated[int, typer.Option(help="Minimum equity to claim, in dollars, like 250000.")],
+    health: Annotated[float, typer.Option(help="Minimum health factor to claim, like 1.3.")],
+    reader: Annotated[str, typer.Option(help="The name of the statement's recipient.")],
     folder: Annotated[Path, typer.Argument(help="Folder to make for this statement.")],
+    holder: Annotated[str, typer.Option(help="Your name, as the reader knows you.")] = "",
+    challenge: Annotated[str, typer.Option(help="Text that the reader chose for you.")] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Take every margin of the newest sealed view from your node, and write what to sign.
+    """Fetch the newest sealed margins from your node, and write the statement to sign.
 
-    The node is asked for all accounts, so it does not learn which one is yours.
+    Give --holder and --challenge together; without them the statement is not tied to you.
+    The command requests all accounts from the node, so it does not learn which one is yours.
     """
     settings = config.load(home.resolve())
     body = fetch(settings.http.host, settings.http.port, "/margins")
@@ -52,7 +65,9 @@ def ask(
         sheet = read_sheet(json.dumps(body))
         sealed = sheet.sealed
         percent = round(health * 100)
-        claim = Statement(sealed.network, sealed.view, equity, percent, reader, keccak(secret))
+        claim = Statement(
+            sealed.network, sealed.view, equity, percent, reader, keccak(secret), holder, challenge
+        )
     except ValueError as error:
         raise ConfigError(str(error), where="the statement") from error
     folder.mkdir(parents=True, exist_ok=True)
@@ -65,6 +80,7 @@ def ask(
         "view": sealed.view,
         "accounts": len(sheet.rows),
         "stand so well": count,
+        "lacks": _lacks(claim),
         "next": f"keeper standing prove {folder} --browser --out statement.json",
     }
     print_value("Statement to sign", value, as_json=as_json)
@@ -83,7 +99,7 @@ def prove(
     port: Annotated[int, typer.Option(help="Port of that page.")] = 9641,
     as_json: JsonFlag = False,
 ) -> None:
-    """Turn your wallet's signature into a file that shows the claim and does not name you."""
+    """Turn your wallet's signature into a proof that does not reveal your account."""
     try:
         typed = json_of(read_text(folder / SIGN))
         sheet = read_sheet(read_text(folder / MARGINS, MOST_BYTES))
@@ -115,30 +131,80 @@ def verify(
     group_key: Annotated[
         str, typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits.")
     ],
+    network: Annotated[
+        Path | None, typer.Option(help="The network.json that you trust; it dates the statement.")
+    ] = None,
+    max_age: Annotated[
+        str | None, typer.Option(help="Reject an older statement, like 24h. Needs --network.")
+    ] = None,
+    reader: Annotated[str | None, typer.Option(help="Require this reader: your name.")] = None,
+    holder: Annotated[str | None, typer.Option(help="Require this holder.")] = None,
+    challenge: Annotated[str | None, typer.Option(help="Require your challenge.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Check a statement offline; status 1 if it proves nothing."""
+    """Verify a statement offline. The exit status is 1 if it fails a check."""
     made = _read(file)
+    claim, date = made.statement, None
     try:
         wrong = files.fault(made, int(group_key, 16))
     except ValueError as error:
-        raise ConfigError("the key is no hex", where="--group-key") from error
-    claim = made.statement
+        raise ConfigError("the key is not hexadecimal", where="--group-key") from error
+    max_age_s = _max_age_s(max_age, network)
+    for name, wanted in (("reader", reader), ("holder", holder), ("challenge", challenge)):
+        found = claim.texts.get(name)
+        if wrong is None and wanted is not None and found != wanted:
+            wrong = f"its {name} is {found!r}, not {wanted!r}" if found else f"it has no {name}"
+    if wrong is None and network is not None:
+        date, wrong = _dated(made, network, max_age_s)
     value = {
         "valid": wrong is None,
         "fault": wrong,
         "view": claim.view,
+        "date": date,
         "equity of at least": f"${claim.equity_usd:,}",
         "health of at least": claim.health_percent / 100,
         "written for": claim.reader,
+        "holder": claim.holder or None,
+        "challenge": claim.challenge or None,
         "one of": len(made.candidates),
+        "lacks": _lacks(claim) + ([] if date else ["date"]),
     }
     if wrong is None or as_json:
-        print_value("One of these accounts stands so well", value, as_json=as_json)
+        print_value("The owner of one of these accounts signed this claim", value, as_json=as_json)
     else:
-        console(err=True).print(f"[red]not proven[/]: {wrong}")
+        console(err=True).print(f"not proven: {wrong}", style="red", markup=False)
     if wrong is not None:
         raise typer.Exit(1)
+    if not as_json:
+        for name in _lacks(claim) + ([] if date else ["date"]):
+            console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
+
+
+def _lacks(claim: Statement) -> list[str]:
+    return [] if claim.is_named else ["holder", "challenge"]
+
+
+def _max_age_s(text: str | None, network: Path | None) -> int | None:
+    if text is not None and network is None:
+        raise ConfigError("--max-age needs the network's clock", remedy="add --network FILE")
+    try:
+        return None if text is None else parse_duration(text)
+    except ValueError as error:
+        raise ConfigError(str(error), where="--max-age") from error
+
+
+def _dated(
+    made: files.AccountStatement, network: Path, max_age_s: int | None
+) -> tuple[str | None, str | None]:
+    """Return the date of a verified statement, and the reason to reject it, if any."""
+    try:
+        sealed_at = files.sealed_at(made, descriptor.load(network))
+    except ValueError as error:
+        return None, str(error)
+    date = datetime.fromtimestamp(sealed_at, UTC).isoformat()
+    if max_age_s is not None and time.time() - sealed_at > max_age_s:
+        return date, f"its margins are from {date}, which is older than --max-age"
+    return date, None
 
 
 @app.command("open")
@@ -147,7 +213,7 @@ def open_(
     signature: Annotated[Path, typer.Option(help="File with the signature that the owner shows.")],
     as_json: JsonFlag = False,
 ) -> None:
-    """Learn whose statement it is, as an auditor to whom the owner also shows the signature."""
+    """Identify a statement's account from the signature that its owner disclosed to you."""
     found = files.opened(_read(file), _signature(signature))
     if found is None:
         raise ConfigError("the signature is not of this statement", where=str(signature))
@@ -174,6 +240,8 @@ def _claim(message: dict[str, str]) -> Statement:
         int(message["healthPercent"]),
         message["reader"],
         keccak(bytes.fromhex(message["secret"][2:])),
+        message.get("holder", ""),
+        message.get("challenge", ""),
     )
 
 

@@ -1,9 +1,9 @@
-"""Prove that one of many accounts is yours and is solvent, without revealing which one.
+"""Prove that the owner of one of many solvent accounts signed a statement, without revealing which.
 
-    sheet      every sealed margin of a view, and the owners' public keys ─▶ whom to hide among
-    statement  what is claimed, to whom; any wallet signs it
-    ring       "I know the signature of one of these owners", without saying of which
-    file       all of it for a reader, who needs nothing else but the group key
+    margin_table  every sealed margin of a view and the owners' public keys; selects the candidates
+    statement     the claim, as typed data that any wallet can sign
+    ring          a ring signature: the prover knows the signature of one candidate
+    file          the complete proof, which a reader verifies with the committee's group key
 
-The tool never holds a private key. Keepers seal the margins; nothing here is a rule of theirs.
+These modules never hold a private key, and they add no consensus rule.
 """

@@ -1,9 +1,9 @@
-"""The file for a reader: a statement, the accounts it could be, and a proof that it is one.
+"""The file that a reader verifies: a statement, the candidate accounts, and a ring signature.
 
-    seal ◀─ header ◀─ watch root ◀─ joint proof ◀─ candidates' margins    each as claimed
-                                                   └ keys ◀─ ring ─ statement
+    seal ◀─ header ◀─ watch root ◀─ joint proof ◀─ candidates' margins, each meeting the claim
+                                                   └ keys ◀─ ring signature ─ statement
 
-A reader needs the file and the committee's key, asks nobody, and learns no more than the file says.
+Verification is offline and needs only the file and the committee's group key.
 """
 
 import base64
@@ -29,8 +29,11 @@ from keeper.flows.standing.margin_table import (
 from keeper.flows.standing.ring import Ring
 from keeper.flows.standing.statement import Statement
 from keeper.margin.proof import SealedFact, dumps, loads
+from keeper.settings.network import NetworkSpec
 
-FORMAT, VERSION = "flowkeeper-standing", 1
+FORMAT = "flowkeeper-standing"
+UNNAMED_VERSION, NAMED_VERSION = 1, 2
+"""Version 2 adds the holder and the challenge."""
 MOST_CANDIDATES = 4_096
 """More than the choice of candidates ever takes: a reader's work is bounded."""
 MOST_ACCOUNTS = 1 << 20
@@ -132,17 +135,31 @@ def _fault(file: AccountStatement, group_key: int) -> str | None:
     if len(leaves) != len(found) or len({candidate.row.account for candidate in found}) != len(
         found
     ):
-        return "a candidate stands there twice"
+        return "a candidate is listed twice"
     if joint_root(file.accounts, leaves, file.nodes) != watch_root(sealed):
         return "a candidate's margin is not what the committee sealed"
     for candidate in found:
         if not claim.holds(candidate.row.equity, candidate.row.health_ppm):
-            return "a candidate does not stand as claimed"
+            return "a candidate's margin is not as claimed"
         if candidate.owner.account(claim.network) != candidate.row.account:
             return "a candidate's key does not own its account"
     if not ring.proves(file.ring, claim.digest(), file.keys):
         return "none of the candidates made this statement"
     return None
+
+
+def sealed_at(file: AccountStatement, network: NetworkSpec) -> int:
+    """Return the unix time of a verified file's view, by the network's clock.
+
+    Raises:
+        ValueError: the descriptor is of another network.
+    """
+    if network.id != file.statement.network:
+        raise ValueError("the statement is about another network than the descriptor")
+    assert file.sealed.header is not None, "the file was verified"
+    tick = file.sealed.header.value("tick")
+    assert isinstance(tick, int)
+    return (network.genesis_time_ms + tick * network.tick_ms) // 1_000
 
 
 def opened(file: AccountStatement, signature: bytes) -> RingCandidate | None:
@@ -155,10 +172,10 @@ def opened(file: AccountStatement, signature: bytes) -> RingCandidate | None:
 
 def file_text(file: AccountStatement) -> str:
     """Return the file: JSON, its long runs of bytes in base64."""
-    claim = asdict(file.statement)
+    claim = {name: value for name, value in asdict(file.statement).items() if value != ""}
     body = {
         "format": FORMAT,
-        "version": VERSION,
+        "version": NAMED_VERSION if file.statement.is_named else UNNAMED_VERSION,
         "statement": {k: v.hex() if isinstance(v, bytes) else v for k, v in claim.items()},
         "sealed": json.loads(dumps(file.sealed)),
         "accounts": file.accounts,
@@ -184,7 +201,7 @@ def read_file(text: str) -> AccountStatement:
     """
     try:
         body = json_of(text)
-        if (body["format"], body["version"]) != (FORMAT, VERSION):
+        if body["format"] != FORMAT or body["version"] not in (UNNAMED_VERSION, NAMED_VERSION):
             raise ValueError("another format or version")
         rows, keys = body["candidates"], _unpacked(body["keys"], WORD + 1)
         if not len(rows) == len(keys) <= MOST_CANDIDATES:
@@ -200,6 +217,8 @@ def read_file(text: str) -> AccountStatement:
                 claim["health_percent"],
                 claim["reader"],
                 bytes.fromhex(claim["secret_hash"]),
+                claim.get("holder", ""),
+                claim.get("challenge", ""),
             ),
             loads(json.dumps(body["sealed"])),
             body["accounts"],

@@ -1,12 +1,12 @@
-"""Every sealed margin of one view, and the public keys of those who own the accounts.
+"""All sealed margins of one view, with the public keys of the accounts' owners.
 
-A node serves it whole (`/margins`), so that nobody has to ask for one account and thereby name it.
-Nothing in it is believed: the margins must lead to the sealed root, and the key of a candidate must
-hash to the owner from whom the account's id is made.
+A node serves the whole table at `/margins`, so that a request does not reveal an account. The table
+is untrusted: the margins must hash to the sealed root, and a candidate's key must hash to the owner
+from which the account id is derived.
 """
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,7 +25,7 @@ MOST_BYTES = 1 << 26
 LEAST = 16
 """With fewer owners among the candidates no file is written, and none is believed."""
 ENOUGH = 128
-"""Candidates are halved by account id while both halves keep so many."""
+"""The candidates are halved by owner while both halves keep this many owners."""
 MOST_INDEX = 256
 """An owner's accounts whose keys are looked for: wallets use the first few."""
 
@@ -162,38 +162,35 @@ def watch_root(sealed: SealedFact) -> Value:
 
 
 def candidates(sheet: Sheet, statement: Statement, signer: bytes) -> list[int]:
-    """Return the rows to hide among: accounts that stand as claimed, the signer's among them.
+    """Return the rows to hide among: one qualifying account per owner, the signer's included.
 
-    All of them would get the same list, so the choice tells nothing; and it stays nearly the same
-    from view to view, so two files of one owner tell little more than one.
+    Owners are grouped by the hash of their key, so every owner on the list would get the same list,
+    however many accounts it has. The list changes little from view to view, so two files of one
+    owner reveal little more than one.
 
     Raises:
-        ValueError: the signer has no such account, or too few others have one.
+        ValueError: the signer has no qualifying account, or too few other owners have one.
     """
-    standing = [
-        at
-        for at, row in enumerate(sheet.rows)
-        if row.account in sheet.owners and statement.holds(row.equity, row.health_ppm)
-    ]
-    mine = [at for at in standing if sheet.owners[sheet.rows[at].account].key == signer]
-    if not mine:
-        raise ValueError("the signer has no account in this view that stands as claimed")
-    chosen = _among(lambda at: sheet.rows[at].account, mine[0], standing)
-    owners = {sheet.owners[sheet.rows[at].account].key for at in chosen}
+    first_row: dict[bytes, int] = {}
+    for at, row in enumerate(sheet.rows):
+        if row.account in sheet.owners and statement.holds(row.equity, row.health_ppm):
+            first_row.setdefault(sheet.owners[row.account].key, at)
+    if signer not in first_row:
+        raise ValueError("the signer has no account in this view that meets the claim")
+    owners = _group_of(signer, list(first_row))
     if len(owners) < LEAST:
         raise ValueError(
-            f"only {len(owners)} owners have accounts that stand so well, and {LEAST} are needed "
+            f"only {len(owners)} owners have accounts that meet the claim, and {LEAST} are needed "
             "to hide among: claim less"
         )
-    return chosen
+    return [first_row[owner] for owner in owners]
 
 
-def _among(account: Callable[[int], bytes], mine: int, found: list[int]) -> list[int]:
+def _group_of(signer: bytes, owners: list[bytes]) -> list[bytes]:
+    hashes = {owner: int.from_bytes(keccak(owner), "big") for owner in owners}
     for bit in range(256):
-        halves: tuple[list[int], list[int]] = ([], [])
-        for at in found:
-            halves[account(at)[bit >> 3] >> (7 - bit % 8) & 1].append(at)
-        if min(map(len, halves)) < ENOUGH:
+        half = [owner for owner in owners if not (hashes[owner] ^ hashes[signer]) >> bit & 1]
+        if min(len(half), len(owners) - len(half)) < ENOUGH:
             break
-        found = halves[account(mine)[bit >> 3] >> (7 - bit % 8) & 1]
-    return found
+        owners = half
+    return owners

@@ -1,6 +1,6 @@
-"""What is claimed of an account, as the typed data that a wallet shows and signs (EIP-712).
+"""The claim of a statement of account, as EIP-712 typed data that a wallet shows and signs.
 
-Figures are round, so that several statements of one owner tell little more than one does.
+Claimed figures are round, so that several statements of one owner reveal little more than one.
 """
 
 from dataclasses import dataclass
@@ -13,28 +13,35 @@ STANDING = (
     "Standing(bytes32 network,uint64 view,uint256 equityUsd,uint256 healthPercent,"
     "string reader,bytes secret)"
 )
+"""The type without holder and challenge."""
+NAMED_STANDING = (
+    "NamedStanding(bytes32 network,uint64 view,uint256 equityUsd,uint256 healthPercent,"
+    "string reader,string holder,string challenge,bytes secret)"
+)
 DOMAIN = "EIP712Domain(string name,string version)"
 NAME, VERSION = "Flowkeeper standing", "1"
 ROUND = frozenset({1, 2, 5, 25})
-"""What is left of a claimed equity without its zeros."""
-MOST_USD = 10**15
-MOST_PERCENT = 1_000
-MOST_READER = 200
-"""Characters of a reader's name: a line."""
+"""The permitted digits of a claimed equity, without its trailing zeros."""
+MAX_USD = 10**15
+MAX_PERCENT = 1_000
+MAX_TEXT = 200
+"""The length limit of a name or challenge: one line."""
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """What is claimed, of which view, and to whom.
+    """A claim about one account at one view.
 
     Args:
         network: 32 bytes.
         view: of the snapshot that seals the margins.
         equity_usd: the account owns at least so much, in whole dollars.
         health_percent: its health is at least this; 100 is the limit of liquidation.
-        reader: whom it is for; a copy shown to somebody else names the first reader.
-        secret_hash: keccak of 32 random bytes that only the owner holds. The wallet signs the
-            bytes, so nobody else can have the same statement signed again and compare.
+        reader: the recipient's name, so that a copy is useless with another reader.
+        secret_hash: keccak of 32 random bytes that only the owner holds. A typed-data wallet needs
+            the bytes, so a reader cannot make it sign the same statement again and compare.
+        holder: the name of the party that presents the statement, or empty.
+        challenge: text that the reader chose, so that an older file cannot be reused; or empty.
     """
 
     network: bytes
@@ -43,31 +50,57 @@ class Statement:
     health_percent: int
     reader: str
     secret_hash: bytes
+    holder: str = ""
+    challenge: str = ""
 
     def __post_init__(self) -> None:
-        if not 0 < self.equity_usd <= MOST_USD or _digits(self.equity_usd) not in ROUND:
+        if not 0 < self.equity_usd <= MAX_USD or _digits(self.equity_usd) not in ROUND:
             raise ValueError("claim a round equity: 1, 2, 2.5 or 5 with zeros, like 250000")
-        if self.health_percent % 10 or not 100 <= self.health_percent <= MOST_PERCENT:
+        if self.health_percent % 10 or not 100 <= self.health_percent <= MAX_PERCENT:
             raise ValueError("claim a round health from 1 to 10 in tenths, like 1.3")
-        if not 0 < len(self.reader) <= MOST_READER or not self.reader.isprintable():
-            raise ValueError(f"name the reader, in one line of at most {MOST_READER} characters")
+        for name, text in self.texts.items():
+            if not 0 < len(text) <= MAX_TEXT or not text.isprintable():
+                raise ValueError(f"name the {name}, in one line of at most {MAX_TEXT} characters")
         if not 0 <= self.view < 1 << 64 or {len(self.network), len(self.secret_hash)} != {32}:
             raise ValueError("the statement names no view of a network")
 
+    @property
+    def is_named(self) -> bool:
+        """Whether the statement binds a holder and a challenge."""
+        return bool(self.holder or self.challenge)
+
+    @property
+    def struct(self) -> str:
+        """The EIP-712 type of the statement."""
+        return NAMED_STANDING if self.is_named else STANDING
+
+    @property
+    def texts(self) -> dict[str, str]:
+        """The signed text fields, in the order of the type."""
+        named = {"holder": self.holder, "challenge": self.challenge} if self.is_named else {}
+        return {"reader": self.reader, **named}
+
     def digest(self) -> bytes:
-        """Return what the wallet signs.
+        """Return the digest that the wallet signs.
 
         EIP-712 puts the hash of `bytes` into it, so a reader can build it without the secret.
         """
         inner = abi_hash(
-            ("bytes32", "bytes32", "uint64", "uint256", "uint256", "bytes32", "bytes32"),
             (
-                type_hash(STANDING),
+                "bytes32",
+                "bytes32",
+                "uint64",
+                "uint256",
+                "uint256",
+                *["bytes32"] * (len(self.texts) + 1),
+            ),
+            (
+                type_hash(self.struct),
                 self.network,
                 self.view,
                 self.equity_usd,
                 self.health_percent,
-                keccak(self.reader.encode()),
+                *(keccak(text.encode()) for text in self.texts.values()),
                 self.secret_hash,
             ),
         )
@@ -92,16 +125,17 @@ def typed_data(statement: Statement, secret: bytes) -> dict[str, Any]:
         pairs = (part.split(" ") for part in struct.partition("(")[2].removesuffix(")").split(","))
         return [{"name": name, "type": kind} for kind, name in pairs]
 
+    primary = statement.struct.partition("(")[0]
     return {
-        "types": {"EIP712Domain": fields(DOMAIN), "Standing": fields(STANDING)},
-        "primaryType": "Standing",
+        "types": {"EIP712Domain": fields(DOMAIN), primary: fields(statement.struct)},
+        "primaryType": primary,
         "domain": {"name": NAME, "version": VERSION},
         "message": {
             "network": "0x" + statement.network.hex(),
             "view": str(statement.view),
             "equityUsd": str(statement.equity_usd),
             "healthPercent": str(statement.health_percent),
-            "reader": statement.reader,
+            **statement.texts,
             "secret": "0x" + secret.hex(),
         },
     }

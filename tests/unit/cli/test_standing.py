@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from typer.testing import CliRunner
 
 from keeper.cli import standing
 from keeper.flows.standing.margin_table import sheet_text
-from tests.support.standing import GROUP_KEY, sheet, trader
+from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"
 
@@ -69,3 +70,47 @@ def test_bad_input_is_named(tmp_path: Path) -> None:
     assert "not a statement" in str(run("verify", tmp_path / "none", "--group-key", KEY).exception)
     found = run("prove", tmp_path, "--out", tmp_path / "f", "--browser")
     assert "cannot read what `ask` wrote" in str(found.exception)
+
+
+def proven(folder: Path, *more: object) -> Path:
+    assert ask(folder, *more).exit_code == 0
+    typed = json.loads((folder / "sign.json").read_text())
+    found = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
+    (folder / "signature").write_text(found.signature.hex())
+    run("prove", folder, "--out", folder / "file.json", "--signature", folder / "signature")
+    return folder / "file.json"
+
+
+@pytest.mark.usefixtures("node")
+def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> None:
+    clock = SimpleNamespace(id=NETWORK, genesis_time_ms=1_800_000_000_000, tick_ms=1_000)
+    monkeypatch.setattr(standing.descriptor, "load", lambda path: clock)
+    monkeypatch.setattr(standing.time, "time", lambda: 1_800_000_000 + VIEW + 7_200)
+    file = proven(tmp_path, "--holder", "A Fund", "--challenge", "7f3a")
+
+    def verify(*options):
+        done = run("verify", file, "--group-key", KEY, "--network", "n.json", *options, "--json")
+        found = json.loads(done.stdout)
+        assert done.exit_code == (not found["valid"])
+        return found
+
+    found = verify("--holder", "A Fund", "--challenge", "7f3a", "--max-age", "2h")
+    assert (found["valid"], found["date"], found["lacks"]) == (
+        True,
+        "2027-01-15T09:23:20+00:00",
+        [],
+    )
+    assert "older than" in verify("--max-age", "119m")["fault"]
+    assert "its challenge is '7f3a'" in verify("--challenge", "other")["fault"]
+    assert "its reader is" in verify("--reader", "Another Lender")["fault"]
+    clock.id = bytes(32)
+    assert "another network" in verify()["fault"]
+
+
+@pytest.mark.usefixtures("node")
+def test_a_statement_without_holder_verifies_with_warnings(tmp_path: Path) -> None:
+    file = proven(tmp_path)
+    found = json.loads(run("verify", file, "--group-key", KEY, "--json").stdout)
+    assert (found["valid"], found["lacks"]) == (True, ["holder", "challenge", "date"])
+    assert "names no holder" in run("verify", file, "--group-key", KEY).stderr
+    assert run("verify", file, "--group-key", KEY, "--holder", "A Fund").exit_code == 1

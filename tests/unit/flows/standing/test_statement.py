@@ -15,7 +15,7 @@ from py_ecc.secp256k1 import secp256k1 as curve
 from keeper.common.hashing import keccak
 from keeper.common.merkle import joint_proof, joint_root, merkle_root
 from keeper.flows.standing.file import AccountStatement, fault, file_text, opened, prove, read_file
-from keeper.flows.standing.margin_table import SheetOwner, read_sheet, sheet_text
+from keeper.flows.standing.margin_table import SheetOwner, candidates, read_sheet, sheet_text
 from keeper.flows.standing.statement import Statement, typed_data
 from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
@@ -137,7 +137,7 @@ def test_what_is_no_file_is_named(cut: str) -> None:
 
 
 def test_only_a_signer_that_stands_so_well_gets_a_file() -> None:
-    with pytest.raises(ValueError, match="no account in this view that stands as claimed"):
+    with pytest.raises(ValueError, match="no account in this view that meets the claim"):
         prove(SHEET, CLAIM, signature(40), random.Random(1).randrange)
     with pytest.raises(ValueError, match="no account"):
         prove(SHEET, CLAIM, signature(3, replace(CLAIM, reader="X")), random.Random(1).randrange)
@@ -215,3 +215,25 @@ def test_a_joint_proof_leads_to_the_root(count: int) -> None:
         assert joint_root(count, given, proof) != merkle_root(leaves)
     with pytest.raises(ValueError, match="outside"):
         joint_root(count, {count: leaves[0]}, ())
+
+
+def test_the_holder_and_the_challenge_are_signed() -> None:
+    named = replace(CLAIM, holder="A Fund", challenge="7f3a")
+    file = prove(SHEET, named, signature(3, named), random.Random(1).randrange)
+    assert read_file(file_text(file)) == file
+    assert fault(file, GROUP_KEY) is None
+    for other in (CLAIM, replace(named, holder="Another Fund"), replace(named, challenge="7f3b")):
+        assert "none of the candidates" in str(fault(replace(file, statement=other), GROUP_KEY))
+    with pytest.raises(ValueError, match="name the challenge"):
+        replace(CLAIM, holder="A Fund")
+
+
+def test_owners_of_several_accounts_get_the_same_list_as_every_other_candidate() -> None:
+    single = sheet(600, rich=600)
+    keys = [trader(number).public_key.format() for number in range(300)]
+    owners = {row.account: SheetOwner(keys[at % 300], 0) for at, row in enumerate(single.rows)}
+    doubled = replace(single, owners=owners)
+    places = candidates(doubled, CLAIM, keys[0])
+    listed = [owners[doubled.rows[at].account].key for at in places]
+    assert 128 <= len(set(listed)) == len(listed) < 300
+    assert all(candidates(doubled, CLAIM, key) == places for key in listed)
