@@ -18,8 +18,9 @@ from typing import Any
 import h11
 import trio
 
-from keeper.chain import endpoint_url, rpc
+from keeper.chain import rpc
 from keeper.chain.rpc import Request
+from keeper.common import endpoint_url
 
 _JSON = "application/json"
 _CONNECTIONS = 16
@@ -137,7 +138,7 @@ class HttpRpc:
                 raise
             raise rpc.down(self.name, "connection closed") from error
         except (trio.BrokenResourceError, OSError, h11.RemoteProtocolError) as error:
-            raise rpc.down(self.name, str(error) or type(error).__name__) from error
+            raise rpc.down(self.name, self._at.hide(str(error)) or type(error).__name__) from None
         finally:
             if reusable:
                 http.start_next_cycle()

@@ -17,17 +17,18 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Protocol
-from urllib.parse import urlsplit
 
 import trio
 import trio_websocket
 
-from keeper.chain import endpoint_url, rpc
-from keeper.chain.endpoint_url import EndpointUrl
+from keeper.chain import rpc
 from keeper.chain.http import dial
 from keeper.chain.rpc import Poke, Request
+from keeper.common import endpoint_url
+from keeper.common.endpoint_url import EndpointUrl
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.text import printable
 
 _PAUSE_S = 0.2
 _MAX_PAUSE_S = 5.0
@@ -165,7 +166,7 @@ class SocketRpc:
             ConfigError: the address is neither a websocket nor a path.
         """
         url = endpoint_url.cleaned(url)
-        scheme = urlsplit(url).scheme
+        scheme = _scheme(url)
         self._hide: Callable[[str], str] = str
         if scheme in ("ws", "wss"):
             at = endpoint_url.parse(url, ("ws", "wss"))
@@ -176,10 +177,12 @@ class SocketRpc:
             )
         elif scheme in ("", "ipc"):
             path = url.removeprefix("ipc://")
-            self.name = f"ipc://{path}"
+            self.name = f"ipc://{endpoint_url.shown(path)}"
             self._open = partial(_ipc, path)
         else:
-            raise ConfigError("endpoint must be a ws(s) URL or a socket path", where=scheme)
+            raise ConfigError(
+                "endpoint must be a ws(s) URL or a socket path", where=endpoint_url.shown(url)
+            )
         self._ids = itertools.count(1)
         self._link: MessageSocket | None = None
         self._connected, self._closed = trio.Event(), trio.Event()
@@ -201,7 +204,7 @@ class SocketRpc:
                     self._connected.set()
                     await self._read(link)
             except _BROKEN as error:
-                self._why = str(error) or type(error).__name__
+                self._why = printable(self._hide(str(error))) or type(error).__name__
             except RemoteFault as fault:
                 self._why = fault.detail
             finally:
@@ -279,7 +282,9 @@ class SocketRpc:
             await self._link.send(body)
             await event.wait()
         except _BROKEN as error:
-            raise rpc.down(self.name, str(error) or type(error).__name__) from error
+            raise rpc.down(
+                self.name, printable(self._hide(str(error))) or type(error).__name__
+            ) from error
         finally:
             self._waiting.pop(number, None)
         if not box:
@@ -339,4 +344,9 @@ def _number(message: dict[str, Any]) -> int:
 
 def is_mux(url: str) -> bool:
     """Return whether the address is one of this module's."""
-    return urlsplit(endpoint_url.cleaned(url)).scheme in ("ws", "wss", "ipc", "")
+    return _scheme(endpoint_url.cleaned(url)) in ("ws", "wss", "ipc", "")
+
+
+def _scheme(url: str) -> str:
+    """Return the scheme without parsing the rest, which may be malformed."""
+    return url.partition(":")[0].lower() if ":" in url.partition("/")[0] else ""

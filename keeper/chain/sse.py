@@ -1,19 +1,15 @@
-"""Server-sent events over HTTP/1.1 on trio: what a server tells until one side hangs up.
+"""Read a stream of server-sent events until either side closes it.
 
-    GET ─▶ 200 ─▶ lines ─▶ the data of each event
-
-An event ends at an empty line; a line that begins with a colon is only a sign of life (HTML
-standard, 9.2). An event has a largest size, and a server may be silent for so long only.
+An event ends at an empty line, and a line that begins with a colon is a keep-alive (HTML standard,
+9.2). The size of an event and the time without any data are limited.
 """
 
 import ssl
 from collections.abc import Callable
 
-import h11
-import trio
-
-from keeper.chain import endpoint_url, rpc
-from keeper.chain.http import dial
+from keeper.chain import rpc
+from keeper.common import endpoint_url
+from keeper.web.client import read_body, stream
 
 MAX_EVENT = 1 << 20
 """Bytes: more than any transaction that a node passes on, with its logs."""
@@ -63,52 +59,28 @@ class EventStream:
             ConfigError: the address is no http(s) one.
         """
         self._at = endpoint_url.parse(url, ("http", "https"))
-        self._tls = None
-        if self._at.scheme == "https":
-            self._tls = tls or ssl.create_default_context()
-        self._silent_s = silent_s
+        self._tls, self._silent_s = tls, silent_s
         self.name = self._at.name
 
     async def follow(self, opened: Callable[[], None], take: Callable[[bytes], None]) -> None:
-        """Call `opened` once the server agrees, then `take` for every event.
+        """Call `opened` when the server accepts the request, then `take` for every event.
 
         Raises:
-            RemoteFault: always, at the end: nobody answers, or the server refuses, babbles, is
-                silent or hangs up.
+            RemoteFault: always, when the stream fails, is malformed, is silent or ends.
         """
-        stream = None
+        headers, reader = {"Accept": "text/event-stream"}, EventReader()
+
+        def feed(piece: bytes) -> None:
+            for data in reader.feed(piece):
+                take(data)
+
+        events = stream("GET", self._at, headers=headers, tls=self._tls, silent_s=self._silent_s)
         try:
-            with trio.fail_after(self._silent_s):
-                stream = await dial(self._at, self._tls)
-            await self._read(stream, opened, take)
-        except trio.TooSlowError as error:
-            raise rpc.down(self.name, f"silent for {self._silent_s:g} s") from error
-        except (OSError, trio.BrokenResourceError, h11.RemoteProtocolError) as error:
-            raise rpc.down(self.name, str(error) or type(error).__name__) from error
+            async with events as response:
+                if response.status_code != 200:
+                    raise rpc.down(self.name, f"HTTP status {response.status_code}")
+                opened()
+                await read_body(response, feed)
         except ValueError as error:
             raise rpc.malformed(self.name, str(error)) from error
-        finally:
-            if stream is not None:
-                await trio.aclose_forcefully(stream)
-
-    async def _read(
-        self, stream: trio.abc.Stream, opened: Callable[[], None], take: Callable[[bytes], None]
-    ) -> None:
-        http, reader = h11.Connection(h11.CLIENT), EventReader()
-        headers = [("Host", self._at.netloc), ("Accept", "text/event-stream"), *self._at.headers]
-        request = h11.Request(method="GET", target=self._at.target, headers=headers)
-        await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
-        while True:
-            event = http.next_event()
-            if event is h11.NEED_DATA:
-                with trio.fail_after(self._silent_s):
-                    http.receive_data(await stream.receive_some(65536))
-            elif isinstance(event, h11.Response):
-                if event.status_code != 200:
-                    raise rpc.down(self.name, f"HTTP status {event.status_code}")
-                opened()
-            elif isinstance(event, h11.Data):
-                for data in reader.feed(bytes(event.data)):
-                    take(data)
-            elif isinstance(event, h11.EndOfMessage | h11.ConnectionClosed):
-                raise rpc.down(self.name, "the stream ended")
+        raise rpc.down(self.name, "the stream ended")

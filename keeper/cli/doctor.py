@@ -9,11 +9,11 @@ from typing import Annotated, Any
 import trio
 import typer
 
-from keeper.chain.endpoint_url import shown
 from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Rpc
 from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.status import fetch
+from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.reasons import Reason
 from keeper.node.doctor import chains, home, machine, signer

@@ -1,28 +1,23 @@
 """`keeper status`: what a running node says of itself."""
 
 import json
-import urllib.error
-import urllib.request
-from http.client import HTTPException
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
-from keeper.common.errors import UnreachableError
+from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.node.dashboard.status_text import rows
 from keeper.settings import config
 
 app = typer.Typer()
 
-_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""A proxy of the environment leads elsewhere: it does not know the node on this machine."""
 _EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 none is opened
 
 
-LONGEST = 1 << 20
-"""Bytes of an answer that says no."""
+MAX_BODY = 256 << 20
+"""Bytes of a response. The largest is a snapshot, which grows with the number of accounts."""
 
 
 def page_of(host: str, port: int) -> str:
@@ -38,16 +33,16 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
         UnreachableError: the node does not answer, or has no such page.
     """
     url = page_of(host, port) + path.removeprefix("/")
+    from keeper.web.client import request_sync  # loads trio, which `--help` does not need
+
     try:
-        try:
-            with _DIRECT.open(url, timeout=timeout_s) as answer:
-                return json.load(answer)
-        except urllib.error.HTTPError as error:
-            with error:
-                return _said(error.read(LONGEST), url)
-    except (OSError, ValueError, HTTPException) as error:
+        response = request_sync("GET", url, timeout_s=timeout_s, max_bytes=MAX_BODY)
+        return response.json() if response.status < 400 else _said(response.body, url)
+    except RemoteFault as error:
         raise UnreachableError(
-            f"the node does not answer: {error}", where=url, remedy="is `keeper run` running?"
+            f"the node does not answer: {error.detail}",
+            where=url,
+            remedy="is `keeper run` running?",
         ) from error
 
 

@@ -13,19 +13,13 @@ from typing import Annotated, Self
 
 import msgspec
 
+from keeper.common.endpoint_url import shown
 from keeper.common.hex_input import read_bytes
 
 MODES = ("off", "shadow", "dry", "live")
 LANES = ("urgent", "settlement", "housekeeping")
 KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging")
 """Kinds of policies that a node runs; the others can be written, checked and backtested only."""
-
-
-def hidden(url: str) -> str:
-    """Return an address without what may be a key: user, path and query."""
-    scheme, mark, rest = url.partition("://")
-    host = re.split(r"[/?#]", rest.rpartition("@")[2] if mark else "", maxsplit=1)[0]
-    return f"{scheme}://{host}" if mark else url
 
 
 def is_url(url: str, schemes: str = "https?") -> bool:
@@ -172,7 +166,7 @@ class ChainSection(Section, frozen=True):
         for url in (*self.rpc, *self.send):
             if not is_url(url, "https?|wss?") and not re.fullmatch(r"[^\s\"'`:]+", url):
                 raise ValueError(
-                    f"{hidden(url)!r} is no address: write http://, https://, ws:// or wss:// "
+                    f"{shown(url)!r} is no address: write http://, https://, ws:// or wss:// "
                     "and a host, without blanks or quotes, or the path of a socket"
                 )
 
@@ -257,7 +251,7 @@ class SignerSection(Section, frozen=True):
             raise ValueError(f"{min(strange)!r} is not one of {', '.join(LANES)}")
         if (self.accounts or self.url) and not is_url(self.url):
             raise ValueError(
-                f"{hidden(self.url)!r} is no address of a signer: write http:// or https:// and a "
+                f"{shown(self.url)!r} is no address of a signer: write http:// or https:// and a "
                 "host"
             )
 

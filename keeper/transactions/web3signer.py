@@ -8,22 +8,20 @@ Source: web3signer, OpenAPI of its eth1 mode.
 """
 
 import json
-import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-import h11
 import trio
 
-from keeper.chain.endpoint_url import parse
-from keeper.chain.http import dial
 from keeper.common.ecdsa import ORDER, signer_of
+from keeper.common.endpoint_url import parse
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
+from keeper.common.text import printable
 from keeper.transactions.signer import Envelope, Sender, joined, preimage, text_preimage
-from keeper.web.client import exchange
+from keeper.web.client import request
 
 KEYS = "/api/v1/eth1/publicKeys"
 SIGN = "/api/v1/eth1/sign/"
@@ -57,14 +55,13 @@ class RemoteSigner(Sender):
     """One account at a signing service.
 
     Args:
-        url: the signer's URL, which may contain credentials (`keeper.chain.endpoint_url`).
+        url: the signer's URL, which may contain credentials (`keeper.common.endpoint_url`).
         address: of the account.
     """
 
     def __init__(self, url: str, address: bytes) -> None:
         super().__init__(address)
         self._at = parse(url, ("http", "https"))
-        self._tls = ssl.create_default_context() if self._at.scheme == "https" else None
         self._key = ""
 
     async def run(self) -> None:
@@ -101,7 +98,7 @@ class RemoteSigner(Sender):
         """Return r ‖ s ‖ v over the hash of a message."""
         with self._noted():
             key = self._key or await self._find()
-            asked = json.dumps({"data": "0x" + message.hex()}).encode()
+            asked = {"data": "0x" + message.hex()}
             status, answer = await self._ask("POST", SIGN + key, asked)
             if status == 404:  # it was there a moment ago
                 self._key = ""
@@ -135,27 +132,17 @@ class RemoteSigner(Sender):
         self._key = names[self.address]
         return self._key
 
-    async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Return status and body of an answer."""
-        base = self._at.target.rstrip("/")
-        headers = [("Host", self._at.netloc), ("Connection", "close"), *self._at.headers]
-        if body:
-            headers += [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
-        request = h11.Request(method=method, target=base + path, headers=headers)
-        with trio.move_on_after(ANSWER_S):
-            try:
-                async with await dial(self._at, self._tls) as stream:
-                    return await exchange(stream, request, body)
-            except RemoteFault as fault:
-                why = fault.detail
-            except (OSError, trio.BrokenResourceError, h11.ProtocolError, ValueError) as error:
-                why = str(error) or "it ends the connection"
-            raise self._fault(
-                f"it does not answer: {why}", "start it, or mend url in [signer] of keeper.toml"
-            )
-        raise self._fault(
-            f"no answer in {ANSWER_S:g} s", "look at its load, and at the KMS or vault behind it"
-        )
+    async def _ask(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
+        """Return the status and body of the response."""
+        try:
+            response = await request(method, self._at, path=path, json=body, timeout_s=ANSWER_S)
+        except RemoteFault as fault:
+            if fault.detail.startswith("no answer in"):
+                remedy = "look at its load, and at the KMS or vault behind it"
+                raise self._fault(fault.detail, remedy) from None
+            remedy = "start it, or correct url in [signer] of keeper.toml"
+            raise self._fault(f"it does not answer: {fault.detail}", remedy) from None
+        return response.status, response.body
 
     @property
     def _who(self) -> str:
@@ -174,7 +161,7 @@ class RemoteSigner(Sender):
         return NotSigned(self._at.name, why, remedy)
 
     def _refusal(self, status: int, answer: bytes) -> NotSigned:
-        said = self._at.hide(answer[:_MOST_SAID].decode("utf-8", "replace").strip())
+        said = printable(self._at.hide(answer.decode("utf-8", "replace").strip())[:_MOST_SAID])
         remedy = "its own log says why"
         if status in (401, 403):
             remedy = "give what it asks for in url: https://HOST#Authorization=Bearer KEY"

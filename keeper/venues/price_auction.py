@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from keeper.chain import endpoint_url
+from keeper.common import endpoint_url
 from keeper.common.abi import address as plain
 from keeper.common.abi import answers
 from keeper.common.hashing import keccak

@@ -1,53 +1,188 @@
-"""The smallest HTTP client: one request, one answer. For a node on this machine it asks itself."""
+"""The HTTP client for everything except JSON-RPC: httpx with a deadline and a size limit.
 
-import json
-from typing import Any
+Proxy settings of the environment are ignored, because a proxy cannot reach services on this machine
+and must not see credentials. Redirects are not followed. Responses are requested uncompressed and
+are never decompressed, so the size limit also bounds memory. Error messages name only the scheme,
+host and port. httpx is imported on first use, which keeps commands quick to start.
+"""
 
-import h11
+import json as jsonlib
+import math
+import ssl
+from collections.abc import AsyncIterator, Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode
+
 import trio
 
-ANSWER_S = 3.0
-MAX_BODY = 4 * 1024 * 1024
+from keeper.common.endpoint_url import EndpointUrl, parse
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.text import printable
+
+if TYPE_CHECKING:
+    import httpx
+
+TIMEOUT_S = 10.0
+MAX_BODY = 4 << 20
+_NODE_TIMEOUT_S = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class HttpResponse:
+    """A complete response. Header names are in lower case; `origin` is safe to display."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+    origin: str
+
+    def json(self) -> Any:
+        """Return the body as JSON.
+
+        Raises:
+            RemoteFault: MALFORMED, if it is not JSON or is nested too deeply.
+        """
+        try:
+            return jsonlib.loads(self.body)
+        except (ValueError, RecursionError):
+            detail = f"the response with HTTP status {self.status} is not JSON"
+            raise RemoteFault(self.origin, Reason.MALFORMED, detail) from None
+
+
+async def request(
+    method: str,
+    url: str | EndpointUrl,
+    *,
+    path: str = "",
+    params: Mapping[str, str | int] | None = None,
+    json: Any = None,
+    headers: Mapping[str, str] | None = None,
+    timeout_s: float = TIMEOUT_S,
+    max_bytes: int = MAX_BODY,
+    tls: ssl.SSLContext | None = None,
+) -> HttpResponse:
+    """Send one request and return the response, whatever its status.
+
+    Args:
+        method: the HTTP method.
+        url: may contain credentials and headers, as described in `keeper.common.endpoint_url`.
+        path: appended to the URL's path.
+        params: appended to the URL's query.
+        json: the body.
+        headers: sent in addition to those of the URL.
+        timeout_s: the deadline of the whole exchange.
+        max_bytes: the largest accepted body.
+        tls: trusted certificates; the system's by default.
+
+    Raises:
+        ConfigError: the URL is not a valid http(s) URL.
+        RemoteFault: ENDPOINT_DOWN without a complete response in time, OVERSIZE for a large one.
+    """
+    at = parse(url, ("http", "https")) if isinstance(url, str) else url
+    body = bytearray()
+
+    def take(piece: bytes) -> None:
+        if len(body) + len(piece) > max_bytes:
+            raise RemoteFault(at.name, Reason.OVERSIZE, f"more than {max_bytes} bytes")
+        body.extend(piece)
+
+    opened = stream(method, at, path=path, params=params, json=json, headers=headers, tls=tls)
+    _load()
+    with trio.move_on_after(timeout_s):
+        async with opened as response:
+            await read_body(response, take)
+        return HttpResponse(response.status_code, dict(response.headers), bytes(body), at.name)
+    raise RemoteFault(at.name, Reason.ENDPOINT_DOWN, f"no answer in {timeout_s:g} s")
+
+
+def request_sync(method: str, url: str | EndpointUrl, **options: Any) -> HttpResponse:
+    """Run `request` and block. It uses its own thread, because the caller's may run trio."""
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(trio.run, partial(request, method, url, **options)).result()
+
+
+@asynccontextmanager
+async def stream(
+    method: str,
+    at: EndpointUrl,
+    *,
+    path: str = "",
+    params: Mapping[str, str | int] | None = None,
+    json: Any = None,
+    headers: Mapping[str, str] | None = None,
+    tls: ssl.SSLContext | None = None,
+    silent_s: float = math.inf,
+) -> AsyncIterator["httpx.Response"]:
+    """Open a response whose body the caller reads with `read_body`.
+
+    Raises:
+        RemoteFault: ENDPOINT_DOWN, if the connection fails or is silent for `silent_s`.
+    """
+    import httpx
+
+    base, _, own_query = at.target.partition("?")
+    path, _, path_query = path.partition("?")
+    query = "&".join(part for part in (own_query, path_query, urlencode(params or {})) if part)
+    target = (base.rstrip("/") + path if path else base) + (f"?{query}" if query else "")
+    sent = {"Accept-Encoding": "identity", **dict(at.headers), **(headers or {})}
+    trusted = tls or (_system_tls() if at.scheme == "https" else _NO_TLS)
+    timeout = httpx.Timeout(None if silent_s == math.inf else silent_s).as_dict()
+    try:
+        # The bare transport has no proxies, redirects or cookies, and does not log the URL.
+        async with httpx.AsyncHTTPTransport(verify=trusted, trust_env=False) as transport:
+            url = f"{at.scheme}://{at.netloc}{target}"
+            message = httpx.Request(
+                method, url, headers=sent, json=json, extensions={"timeout": timeout}
+            )
+            yield await transport.handle_async_request(message)
+    except httpx.TimeoutException:
+        raise RemoteFault(at.name, Reason.ENDPOINT_DOWN, f"silent for {silent_s:g} s") from None
+    except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
+        why = printable(at.hide(str(error))[:200]) or "the connection was closed"
+        raise RemoteFault(at.name, Reason.ENDPOINT_DOWN, why) from None
+
+
+async def read_body(response: "httpx.Response", take: Callable[[bytes], None]) -> None:
+    """Pass each piece of a body to `take`, which may raise RemoteFault or ValueError to stop."""
+    error: Exception | None = None
+    # Leaving the loop with `break` would abandon httpx's nested generators. Cancelling closes them.
+    with trio.CancelScope() as scope:
+        async for piece in response.aiter_raw():
+            try:
+                if error is None:
+                    take(piece)
+            except (RemoteFault, ValueError) as raised:
+                error = raised
+                scope.cancel()
+    if error is not None:
+        raise error
 
 
 async def get_json(host: str, port: int, path: str) -> Any:
-    """Return the JSON a node serves at a path, or None when it does not answer in time."""
-    with trio.move_on_after(ANSWER_S):
-        try:
-            return json.loads(await _get(host, port, path))
-        except (OSError, trio.BrokenResourceError, h11.ProtocolError, ValueError):
-            return None
-    return None
+    """Return the JSON that a node serves at a path, or None if it does not answer in time."""
+    try:
+        url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
+        return (await request("GET", url, path=path, timeout_s=_NODE_TIMEOUT_S)).json()
+    except RemoteFault:
+        return None
 
 
-async def _get(host: str, port: int, path: str) -> bytes:
-    async with await trio.open_tcp_stream(host, port) as stream:
-        request = h11.Request(method="GET", target=path, headers=[("host", f"{host}:{port}")])
-        return (await exchange(stream, request))[1]
+def _load() -> None:
+    """Import the HTTP stack, so that the import time does not count toward a deadline."""
+    import httpcore  # noqa: F401
+    import httpx  # noqa: F401
 
 
-async def exchange(
-    stream: trio.abc.Stream, request: h11.Request, sent: bytes = b""
-) -> tuple[int, bytes]:
-    """Send one request over a fresh connection; return status and body of the answer.
+@cache
+def _system_tls() -> ssl.SSLContext:
+    """Load the system's certificates once; that takes tens of milliseconds."""
+    return ssl.create_default_context()
 
-    Raises:
-        ValueError: the answer is too large.
-        h11.ProtocolError, trio.BrokenResourceError: it is no HTTP, or ends early.
-    """
-    connection = h11.Connection(h11.CLIENT)
-    parts = (request, h11.Data(data=sent), h11.EndOfMessage())
-    await stream.send_all(b"".join(connection.send(part) or b"" for part in parts))
-    status, body = 0, b""
-    while True:
-        event = connection.next_event()
-        if event is h11.NEED_DATA:
-            connection.receive_data(await stream.receive_some(65536))
-        elif isinstance(event, h11.Response):
-            status = event.status_code
-        elif isinstance(event, h11.Data):
-            body += bytes(event.data)
-            if len(body) > MAX_BODY:
-                raise ValueError("the answer is too large")
-        elif isinstance(event, (h11.EndOfMessage, h11.ConnectionClosed)):
-            return status, body
+
+_NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+"""For plain HTTP. It trusts no certificate, and keeps httpx from loading any."""

@@ -6,13 +6,9 @@ One request a connection: a light client asks a few times an epoch. Nothing here
 Source: ethereum/beacon-APIs, light client. TLS for https; deadlines belong to the caller.
 """
 
+import math
 import ssl
-from urllib.parse import urlsplit
 
-import h11
-import trio
-
-from keeper.chain.endpoint_url import AGENT
 from keeper.chain.light_client.ssz import (
     Bootstrap,
     Update,
@@ -21,8 +17,11 @@ from keeper.chain.light_client.ssz import (
     decode_optimistic_update,
     decode_update,
 )
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.endpoint_url import parse
+from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.text import printable
+from keeper.web.client import request
 
 SSZ = "application/octet-stream"
 MAX_BODY = 4 << 20
@@ -40,15 +39,8 @@ class BeaconRest:
     """
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ConfigError("a beacon endpoint must be an http(s) URL", where=url)
-        self._host, self._base = parts.hostname, parts.path.rstrip("/")
-        self._authority = parts.netloc.rpartition("@")[2]
-        secure = parts.scheme == "https"
-        self._tls = (tls or ssl.create_default_context()) if secure else None
-        self._port = parts.port or (443 if secure else 80)
-        self.name = f"{parts.scheme}://{self._host}:{self._port}"
+        self._at, self._tls = parse(url, ("http", "https")), tls
+        self.name = self._at.name
 
     async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
         """Return the bootstrap of a block.
@@ -109,39 +101,19 @@ class BeaconRest:
         return RemoteFault(self.name, Reason.MALFORMED, str(error))
 
     async def _get(self, path: str) -> bytes:
-        try:
-            async with await self._connect() as stream:
-                return await self._exchange(stream, self._base + path)
-        except (OSError, trio.BrokenResourceError, h11.ProtocolError) as error:
-            raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, str(error)) from error
-
-    async def _connect(self) -> trio.abc.Stream:
-        stream = await trio.open_tcp_stream(self._host, self._port)
-        if self._tls is None:
-            return stream
-        return trio.SSLStream(stream, self._tls, server_hostname=self._host, https_compatible=True)
-
-    async def _exchange(self, stream: trio.abc.Stream, target: str) -> bytes:
-        connection = h11.Connection(h11.CLIENT)
-        headers = [("Host", self._authority), ("Accept", SSZ), ("Connection", "close"), AGENT]
-        request = h11.Request(method="GET", target=target, headers=headers)
-        await stream.send_all(connection.send(request) + connection.send(h11.EndOfMessage()))
-        body, status, kind = b"", 0, ""
-        while True:
-            event = connection.next_event()
-            if event is h11.NEED_DATA:
-                connection.receive_data(await stream.receive_some(65536))
-            elif isinstance(event, h11.Response):
-                status = event.status_code
-                kind = dict(event.headers).get(b"content-type", b"").decode("ascii", "replace")
-            elif isinstance(event, h11.Data):
-                body += bytes(event.data)
-                if len(body) > MAX_BODY:
-                    raise RemoteFault(self.name, Reason.OVERSIZE, f"more than {MAX_BODY} bytes")
-            elif isinstance(event, (h11.EndOfMessage, h11.ConnectionClosed)):
-                break
-        if status != 200:
-            raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, f"HTTP status {status} for {target}")
+        response = await request(
+            "GET",
+            self._at,
+            path=path,
+            headers={"Accept": SSZ},
+            timeout_s=math.inf,
+            max_bytes=MAX_BODY,
+            tls=self._tls,
+        )
+        if response.status != 200:
+            detail = f"HTTP status {response.status} for {path}"
+            raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, detail)
+        kind = printable(response.headers.get("content-type", "")[:80])
         if not kind.startswith(SSZ):
             raise RemoteFault(self.name, Reason.MALFORMED, f"answers {kind or 'nothing'}, not SSZ")
-        return body
+        return response.body

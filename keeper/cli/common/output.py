@@ -16,6 +16,7 @@ from rich.text import Text
 
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
+from keeper.common.text import printable
 from keeper.transactions.request import FIRST_TIME
 
 Home = Annotated[Path, typer.Option(help="The node's home.")]
@@ -35,9 +36,15 @@ def console(*, err: bool = False) -> Console:
     return out
 
 
+def printable_lines(text: str) -> str:
+    """Return the text with every control character except the line feed escaped."""
+    return "\n".join(printable(line) for line in text.split("\n"))
+
+
 def print_out(what: RenderableType) -> None:
     """Print something; a pipe gets no blanks at the ends of its lines."""
     out = console()
+    what = printable_lines(what) if isinstance(what, str) else what
     if out.is_terminal:
         out.print(what)
         return
@@ -68,13 +75,13 @@ def until(at: int) -> dict[str, Any]:
 
 
 def _text(value: object) -> Text:
-    """Return a value as it is: what stands in brackets is no colour."""
-    return value if isinstance(value, Text) else Text(str(value))
+    """Return a value as literal text, without markup and with control characters escaped."""
+    return value if isinstance(value, Text) else Text(printable_lines(str(value)))
 
 
 def print_rows(title: str, rows: Iterable[tuple[str, object]]) -> None:
     """Print names and values as two columns."""
-    table = Table(title=escape(title), show_header=False, box=None, title_justify="left")
+    table = Table(title=escape(printable(title)), show_header=False, box=None, title_justify="left")
     table.add_column(style="bold")
     table.add_column(overflow="fold")
     for name, value in rows:
@@ -92,7 +99,7 @@ def print_value(title: str, value: Mapping[str, object], *, as_json: bool) -> No
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
     """Print a table with a header."""
-    table = Table(*columns, title=escape(title) or None, title_justify="left")
+    table = Table(*columns, title=escape(printable(title)) or None, title_justify="left")
     for row in rows:
         table.add_row(*map(_text, row))
     print_out(table)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from keeper.chain.bitcoin.client import network_of
-from keeper.chain.endpoint_url import shown
+from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Finding, bad, fine
 from keeper.settings.network import ChainSpec

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from keeper.common.endpoint_url import shown
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
 from keeper.margin.breaker import ABOUT, Board, scope_text
@@ -18,7 +19,6 @@ from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
 from keeper.node.monitoring.alerts import Alert, Remedy
-from keeper.settings.sections import hidden
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.rotation import of_book
 from keeper.snapshot.state import SnapshotState
@@ -201,6 +201,6 @@ def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
 
 def unread(chain: ChainId, trouble: str) -> Alert:
     """Return that a chain cannot be followed; addresses in it are told without their keys."""
-    trouble = re.sub(r"\w+://\S+", lambda found: hidden(found[0]), trouble)
+    trouble = re.sub(r"\w+://\S+", lambda found: shown(found[0]), trouble)
     step = Remedy("See what its endpoints say:", "keeper doctor")
     return Alert("chain", str(chain), f"{chain_name(chain)}: {trouble}"[:200], (step,))
