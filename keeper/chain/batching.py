@@ -1,51 +1,59 @@
-"""One endpoint within its own limits: batches no larger than it takes, and every call counted.
+"""Keep the requests to one endpoint within its batch size and rate limit, and count every call.
 
-    batch of 100 ─▶ refused as a whole ─▶ 50 + 50 ─▶ refused ─▶ 4 × 25 ─▶ answers in order
+    batch of 100 ─▶ refused as a whole ─▶ 50 + 50 ─▶ refused ─▶ 4 × 25 ─▶ results in order
 
-What was learned stays for an hour; then twice as many are tried, for some refuse a batch because of
-a fault that passes. Providers charge each call of a batch on its own.
+A learned batch size is kept for an hour and then doubled, because a temporary fault can look like a
+size limit. Providers bill each call of a batch, and may refuse single calls of it. Only the refused
+calls are sent again.
 """
 
+import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain
-from keeper.chain.provider_limits import RESTS
-from keeper.chain.rpc import Request, Rpc, RpcError
-from keeper.common.errors import RemoteFault
+from keeper.chain.provider_limits import RESTS, EndpointRefusal
+from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
+from keeper.chain.rpc import Request, Rpc, RpcError, down
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 
 MOST = 100
-"""Calls in one batch to begin with: what most providers take over HTTP."""
+"""The initial batch size, which most providers accept over HTTP."""
 _LEARNED_S = 3600.0
-"""A limit that stands costs one refused batch an hour."""
+"""A permanent size limit costs one refused batch in this period."""
 _SETTLED_S = 300.0
-"""A start reads much at once; what follows says how a day will be."""
+"""The start of a keeper makes many calls, so no daily figure is reported before this time."""
+_RETRIES = 5
+"""Rate-limit errors in a row, without any progress, after which the caller gets the error."""
+_MAX_RETRY_AFTER_S = 2.0
+"""A longer Retry-After is reported to the caller, which can use another endpoint."""
+
+request_timeout_s: ContextVar[float] = ContextVar("rpc_request_timeout_s", default=math.inf)
+"""Timeout of each request of the running task. Time spent in the rate limiter does not count."""
 
 
 class AdaptiveBatcher:
-    """An endpoint that is asked as much at once as it takes."""
+    """An endpoint whose batch size and rate limit are learned from its errors."""
 
     def __init__(self, rpc: Rpc) -> None:
         self.inner, self.name, self.most = rpc, rpc.name, MOST
+        self.limiter = RateLimiter()
         self.calls: Counter[str] = Counter()
-        """Method → how often it was asked."""
+        """Calls sent, by method."""
         self._since: float | None = None
         self._learned = 0.0
         """When `most` was last changed."""
 
-    def _count(self, methods: Iterable[str]) -> None:
-        self._since = trio.current_time() if self._since is None else self._since
-        self.calls.update(methods)
-
     @property
     def calls_a_day(self) -> int:
-        """Return how many calls a day this pace makes; 0 in the first minutes."""
+        """Return the calls per day at the average rate so far; 0 in the first minutes."""
         elapsed = 0.0 if self._since is None else trio.current_time() - self._since
         return int(self.calls.total() * 86_400 / elapsed) if elapsed >= _SETTLED_S else 0
 
@@ -54,16 +62,19 @@ class AdaptiveBatcher:
         await self.inner.run()
 
     async def aclose(self) -> None:
-        """Close what is open."""
+        """Close open connections."""
         await self.inner.aclose()
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
-        self._count([method])
-        return await self.inner.call(method, params)
+
+        async def send(_: Sequence[Request]) -> list[Any]:
+            return [await self.inner.call(method, params)]
+
+        return (await self._paced([(method, params)], send))[0]
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
-        """Return results in order, in as many batches as it takes.
+        """Return results in order, using as many batches as necessary.
 
         Raises:
             RemoteFault: the endpoint does not answer, or refuses even a single call.
@@ -72,12 +83,15 @@ class AdaptiveBatcher:
             self._learn(2 * self.most)
         known = size = self.most
         while True:
-            parts = [requests[at : at + size] for at in range(0, len(requests), size)]
+            jobs = [
+                partial(self._paced, requests[at : at + size], self.inner.batch)
+                for at in range(0, len(requests), size)
+            ]
             try:
-                return [one for part in await self._parts(parts) for one in part]
+                return [one for part in await gather(jobs) for one in part]
             except RpcError as error:
                 if size == 1 and len(requests) > 1:
-                    self._learn(known)  # their number was not the reason
+                    self._learn(known)  # the size was not the cause
                 if size == 1 or len(requests) == 1 or error.refusal in RESTS:
                     raise
                 size = max(1, min(size, len(requests)) // 2)
@@ -86,31 +100,61 @@ class AdaptiveBatcher:
     def _learn(self, most: int) -> None:
         self.most, self._learned = min(most, MOST), trio.current_time()
 
-    async def _parts(self, parts: Sequence[Sequence[Request]]) -> list[list[Any]]:
-        if len(parts) == 1:  # as nearly always: there is nothing to do beside it
-            self._count(method for method, _ in parts[0])
-            return [await self.inner.batch(parts[0])]
-        found: dict[int, list[Any]] = {}
-        faults: list[RemoteFault] = []
-
-        async def one(at: int, scope: trio.CancelScope) -> None:
-            self._count(method for method, _ in parts[at])
+    async def _paced(
+        self,
+        requests: Sequence[Request],
+        send: Callable[[Sequence[Request]], Awaitable[list[Any]]],
+    ) -> list[Any]:
+        """Send requests at the learned rate, and repeat those that hit the rate limit."""
+        results: list[Any] = [None] * len(requests)
+        waiting, failures = list(range(len(requests))), 0
+        while waiting:
+            size = len(waiting)
+            if current_priority() > Priority.GUARD:  # one second's worth leaves room for others
+                size = int(min(size, self.limiter.rate))
+            sent, waiting = waiting[:size], waiting[size:]
             try:
-                found[at] = await self.inner.batch(parts[at])
-            except RemoteFault as fault:
-                faults.append(fault)
-                scope.cancel()
+                answers = await self._send([requests[at] for at in sent], send)
+            except RpcError as error:
+                if not _rate_limited(error):
+                    raise
+                answers = [error] * len(sent)
+            for at, answer in zip(sent, answers, strict=True):
+                results[at] = answer
+            refused = [at for at in sent if _rate_limited(results[at])]
+            self.limiter.accepted(len(sent) - len(refused))
+            if refused:
+                last: RpcError = results[refused[-1]]
+                failures = failures + 1 if len(refused) == len(sent) else 0
+                too_long = (last.rest_s or 0) > _MAX_RETRY_AFTER_S
+                if too_long or not self.limiter.served_recently:
+                    raise last
+                self.limiter.refused(last.rest_s)
+                if failures > _RETRIES:
+                    raise last
+                waiting = refused + waiting
+        return results
 
-        async with trio.open_nursery() as nursery:
-            for at in range(len(parts)):
-                nursery.start_soon(one, at, nursery.cancel_scope)
-        if faults:
-            raise faults[0]
-        return [found[at] for at in range(len(parts))]
+    async def _send(
+        self,
+        requests: Sequence[Request],
+        send: Callable[[Sequence[Request]], Awaitable[list[Any]]],
+    ) -> list[Any]:
+        await self.limiter.acquire(len(requests))
+        self._since = trio.current_time() if self._since is None else self._since
+        self.calls.update(method for method, _ in requests)
+        timeout_s = request_timeout_s.get()
+        with trio.move_on_after(timeout_s):
+            return await send(requests)
+        raise down(self.name, f"no answer within {timeout_s} s")
+
+
+def _rate_limited(answer: Any) -> bool:
+    return isinstance(answer, RpcError) and answer.refusal is EndpointRefusal.RATE
 
 
 def count_calls(metrics: Metrics, chains: Mapping[ChainId, Chain]) -> None:
-    """Export how many calls a day each chain's busiest endpoint gets."""
+    """Export the calls per day of each chain's busiest endpoint."""
     calls = metrics.gauge(
         "keeper_endpoint_calls_a_day",
         "Calls a day that a chain's busiest endpoint gets at this pace; 0 in the first minutes.",

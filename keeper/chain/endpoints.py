@@ -1,30 +1,35 @@
-"""Several endpoints of one chain: ranked, hedged, broken off, and outvoted when they lie.
+"""The endpoints of one chain: ranking, hedged requests, circuit breakers and quorum reads.
 
-    ask      best ranked first; the next one joins when it is late; the first good answer wins
-    agree    all are asked; `quorum` equal *decoded* answers win, whoever differs is counted a liar
-    poll     all are asked; with enough answers nobody waits long for the rest
-    hear     the same, and one answer at least
-    tell     everybody gets it (broadcast); one acceptance is enough
+    ask      the best endpoint first; the next one joins if it is late; the first good answer wins
+    agree    all endpoints; `quorum` equal decoded answers win, and a different one is counted
+    poll     all endpoints; once there are enough answers, the others get only a short time
+    hear     like `poll`, but at least one answer is required
+    tell     broadcast to all endpoints; one acceptance is enough
 
-Rank is the moving average of answer times (EWMA). After some failures in a row the circuit opens:
-the endpoint is asked last until a pause has passed. Two endpoints that contradict each other are
-no quorum, and nothing is returned.
+Endpoints are ranked by the moving average of their response times. After several failures in a row
+the circuit opens, and the endpoint is asked last for a while. If the answers contradict each other
+and none has a quorum, nothing is returned.
 
-Whoever refuses for reasons of its own (`provider_limits.py`) has no vote and told no lie. One whose
-rate, quota or key is at its end is left alone for as long as it asks, or ever longer.
+A rate-limit, quota or key error (`provider_limits.py`) does not count toward the quorum, and the
+endpoint is not marked as faulty. It gets a cooldown: its Retry-After, or an exponential backoff.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+import structlog
 import trio
 
-from keeper.chain.batching import AdaptiveBatcher
+from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
 from keeper.chain.provider_limits import RESTS, EndpointRefusal
+from keeper.chain.rate_limit import Priority, current_priority
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
+
+log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
@@ -36,12 +41,13 @@ _HEDGE_FACTOR = 3.0
 _HEDGE_FLOOR_S = 0.05
 """Another endpoint is asked after three usual answer times, and never sooner than this."""
 _REST_S = {EndpointRefusal.RATE: 1.0, EndpointRefusal.QUOTA: 600.0, EndpointRefusal.KEY: 600.0}
-"""First rest where the endpoint names none; doubled each time, up to the longest."""
+"""The first cooldown when there is no Retry-After. It doubles each time, up to the longest."""
 HEAVY_S = 15.0
-"""For what has megabytes or takes a node seconds: wide logs, receipts and proofs. Providers
-themselves give up after ten."""
+"""Timeout for wide log queries, receipts and proofs. Providers themselves give up after 10 s."""
 _LONGEST_REST_S = 3600.0
-"""Whoever tops up a plan, or was told too much, is back within the hour."""
+"""An endpoint is used again within an hour after its plan was topped up."""
+_PROBE_S = 30.0
+"""With failover, a failing endpoint is probed this often, so that its recovery is noticed."""
 
 
 class TooFewAnswers(RemoteFault):
@@ -54,7 +60,7 @@ class TooFewAnswers(RemoteFault):
 
 @dataclass(slots=True)
 class EndpointHealth:
-    """What was measured of one endpoint; it rests until `rest_until`."""
+    """Measurements of one endpoint. Its cooldown ends at `rest_until`."""
 
     rpc: AdaptiveBatcher
     latency_s: float = 0.05
@@ -71,8 +77,15 @@ class EndpointHealth:
 
     @property
     def rests_s(self) -> float:
-        """Return how long it still rests, or 0."""
+        """Return the remaining cooldown, or 0."""
         return max(0.0, self.rest_until - trio.current_time())
+
+    @property
+    def problem(self) -> str:
+        """Return why the endpoint is unusable now, or an empty string."""
+        if self.rests_s:
+            return self.rest_why
+        return self.last_error if self.failures else ""
 
 
 class Endpoints:
@@ -81,19 +94,41 @@ class Endpoints:
     Args:
         rpcs: at least one.
         quorum: equal answers needed where endpoints vote; a majority by default.
-        attempt_s: how long one endpoint may take for one answer.
+        attempt_s: the timeout of one request to one endpoint.
+        failover: lower the quorum to the number of endpoints that work. Contradicting answers
+            still give no result.
     """
 
     def __init__(
-        self, rpcs: Sequence[Rpc], *, quorum: int | None = None, attempt_s: float = 2.0
+        self,
+        rpcs: Sequence[Rpc],
+        *,
+        quorum: int | None = None,
+        attempt_s: float = 2.0,
+        failover: bool = False,
     ) -> None:
         if not rpcs:
             raise ConfigError("a chain needs at least one endpoint")
-        self.quorum = len(rpcs) // 2 + 1 if quorum is None else quorum
-        if not 1 <= self.quorum <= len(rpcs):
-            raise ConfigError(f"quorum {self.quorum} is not within 1 to {len(rpcs)} endpoints")
+        self._quorum = len(rpcs) // 2 + 1 if quorum is None else quorum
+        if not 1 <= self._quorum <= len(rpcs):
+            raise ConfigError(f"quorum {self._quorum} is not within 1 to {len(rpcs)} endpoints")
         self.health = tuple(EndpointHealth(AdaptiveBatcher(rpc)) for rpc in rpcs)
-        self._attempt_s = attempt_s
+        self.failover, self._attempt_s = failover, attempt_s
+
+    @property
+    def quorum(self) -> int:
+        """Return how many equal answers are needed now."""
+        if not self.failover:
+            return self._quorum
+        return max(1, min(self._quorum, sum(not each.problem for each in self.health)))
+
+    def warnings(self) -> list[str]:
+        """Return one sentence for each endpoint that is unusable now."""
+        return [
+            f"endpoint {each.rpc.name} is not usable: {problem.removeprefix(each.rpc.name + ': ')}"
+            for each in self.health
+            if (problem := each.problem)
+        ]
 
     @property
     def batch_size(self) -> int:
@@ -105,6 +140,15 @@ class Endpoints:
         async with trio.open_nursery() as nursery:
             for endpoint in self.health:
                 nursery.start_soon(endpoint.rpc.run)
+                if self.failover and len(self.health) > 1:
+                    nursery.start_soon(self._probe, endpoint)
+
+    async def _probe(self, each: EndpointHealth) -> None:
+        while True:
+            await trio.sleep(_PROBE_S)
+            if each.failures:
+                with suppress(RemoteFault):
+                    await self._attempt(each, lambda rpc: rpc.call("eth_blockNumber"))
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -125,18 +169,16 @@ class Endpoints:
         action: Callable[[Rpc], Awaitable[T]],
         attempt_s: float | None = None,
     ) -> T:
-        """Ask one endpoint, and learn from how it went."""
-        if each.rests_s:
+        """Ask one endpoint, and update its health."""
+        urgent = each.rest_for is EndpointRefusal.RATE and current_priority() is Priority.EXECUTOR
+        if each.rests_s and not urgent:
             detail = f"rests for {each.rests_s:.0f} s: {each.rest_why}"
             raise RemoteFault(each.rpc.name, Reason.ENDPOINT_DOWN, detail)
-        started, allowed = trio.current_time(), attempt_s or self._attempt_s
+        started = trio.current_time()
         each.asked += 1
+        token = request_timeout_s.set(attempt_s or self._attempt_s)
         try:
-            with trio.fail_after(allowed):
-                answer = await action(each.rpc)
-        except trio.TooSlowError as error:
-            self._failed(each, f"no answer within {allowed} s")
-            raise RemoteFault(each.rpc.name, Reason.ENDPOINT_DOWN, each.last_error) from error
+            answer = await action(each.rpc)
         except RpcError as error:
             each.failures = 0
             if error.refusal in RESTS:
@@ -144,13 +186,18 @@ class Endpoints:
             raise
         except RemoteFault as error:
             if error.reason is not Reason.MISSING_BLOCK:
-                self._failed(each, str(error))
+                self.failed(each, str(error))
             raise
+        finally:
+            request_timeout_s.reset(token)
         each.failures = each.rests = 0
         each.latency_s += _ALPHA * (trio.current_time() - started - each.latency_s)
         return answer
 
-    def _failed(self, each: EndpointHealth, why: str) -> None:
+    def failed(self, each: EndpointHealth, why: str) -> None:
+        """Count a failure of an endpoint, and open its circuit after several in a row."""
+        if self.failover and len(self.health) > 1 and not each.failures:
+            log.warning("endpoint_failover", endpoint=each.rpc.name, error=why)
         each.failures += 1
         each.failed += 1
         each.last_error = why
@@ -158,7 +205,7 @@ class Endpoints:
             each.open_until = trio.current_time() + _OPEN_S
 
     def _rest(self, each: EndpointHealth, error: RpcError) -> None:
-        """Leave an endpoint alone as it asked, or ever longer."""
+        """Start a cooldown: the Retry-After, or an exponential backoff."""
         if error.refusal is None or each.rests_s:
             return
         pause = _REST_S[error.refusal] * 2**each.rests if error.rest_s is None else error.rest_s
@@ -200,7 +247,7 @@ class Endpoints:
                 if fault.reason is Reason.REVERTED:
                     scope.cancel()
 
-        if len(self.health) == 1:  # there is nobody to join: most of what a call costs us is saved
+        if len(self.health) == 1:  # a nursery would be most of the CPU time of a call
             return await self._attempt(self.health[0], action, attempt_s)
         async with trio.open_nursery() as nursery:
             for each in self.ranked():
@@ -240,6 +287,15 @@ class Endpoints:
         refusals: set[EndpointRefusal] = set()
 
         async def one(each: EndpointHealth, scope: trio.CancelScope) -> None:
+            await vote(each)
+            needed = self.quorum  # with failover, this endpoint's failure may have lowered it
+            if len(votes) > 1:
+                needed = self._quorum
+            won.extend(key for key, voters in votes.items() if len(voters) >= needed)
+            if won:
+                scope.cancel()
+
+        async def vote(each: EndpointHealth) -> None:
             key: Any
             try:
                 key = value = await self._attempt(each, action, attempt_s)
@@ -257,9 +313,6 @@ class Endpoints:
                 faults.append(fault)
                 return
             votes.setdefault(key, []).append(each)
-            if len(votes[key]) >= self.quorum:
-                won.append(key)
-                scope.cancel()
 
         asked = self.ranked()
         if len(asked) == 1:
@@ -268,9 +321,11 @@ class Endpoints:
             async with trio.open_nursery() as nursery:
                 for each in asked:
                     nursery.start_soon(one, each, nursery.cancel_scope)
+        if not won and self.failover and len(votes) == 1:  # the others lag or lack that state
+            won.extend(votes)
         if not won:
             seen = [f"{len(voters)}×{_short(key)}" for key, voters in votes.items()]
-            detail = f"need {self.quorum}: {', '.join(seen + [str(fault) for fault in faults])}"
+            detail = f"need {self._quorum}: {', '.join(seen + [str(fault) for fault in faults])}"
             if refusals:
                 raise TooFewAnswers(detail, frozenset(refusals))
             raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
@@ -309,7 +364,7 @@ class Endpoints:
             except RemoteFault as fault:
                 each.last_error = str(fault)
             waited.discard(id(each))
-            if len(answers) >= needed:
+            if len(answers) >= (min(needed, self.quorum) if self.failover and enough else needed):
                 full.set()
                 if not waited:
                     all_in.set()
@@ -332,7 +387,7 @@ class Endpoints:
             hurried.cancel_scope.cancel()
         for each in self.health:
             if id(each) in waited:
-                self._failed(each, "answers later than the others")
+                self.failed(each, "answers later than the others")
         return answers
 
     async def hear(

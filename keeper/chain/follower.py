@@ -40,7 +40,7 @@ UNANSWERED_S = 10.0
 """When nobody has answered for so long, the chain is silent, however slow its blocks are."""
 _FINAL_LAG = 16
 """The final block is asked for again after this part of the time that the blocks since it took."""
-_FINAL_OLD_S = 3600
+FINAL_OLD_S = 3600
 """Every chain we know makes blocks final within the hour; an older one is worth a person's look."""
 
 
@@ -255,7 +255,7 @@ class ChainFollower:
             apart = (head.ref.number - final.ref.number) * self.block_s
             self._final_due = now + (apart / _FINAL_LAG if isinstance(self._finality, Tag) else 0)
             why = f"the newest final block is {lag} s older than the head"
-            if lag < _FINAL_OLD_S:
+            if lag < FINAL_OLD_S:
                 self._finals = None
                 return
         if self._finals is None:

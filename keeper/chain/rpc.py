@@ -7,6 +7,7 @@ raises RemoteFault(MALFORMED); an error the endpoint reports raises `RpcError`, 
 it is about the question or about the endpoint's own limits.
 """
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -16,6 +17,7 @@ import msgspec
 from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.text import printable
 
 Request = tuple[str, Sequence[Any]]
 
@@ -24,6 +26,13 @@ MAX_BODY = 64 << 20
 
 _REVERTED = 3
 """The JSON-RPC code geth, reth and anvil give an execution that reverted."""
+_EVM_FAILURE = re.compile(
+    r"revert|out ?of ?gas|invalid ?(fe)?opcode|opcode ?not ?found|invalid ?jump|bad ?instruction"
+    r"|stack ?(underflow|overflow|limit)|write protection|return data out of bounds|evm ?error"
+    r"|gas required exceeds|gas uint64 overflow|call depth|vm exception",
+    re.IGNORECASE,
+)
+"""Messages of a call that failed inside the EVM. The contract is at fault, not the endpoint."""
 
 
 class RpcError(RemoteFault):
@@ -46,7 +55,7 @@ class RpcError(RemoteFault):
         status: int = 200,
         rest_s: float | None = None,
     ) -> None:
-        reverted = code == _REVERTED or "revert" in message.lower()
+        reverted = code == _REVERTED or _EVM_FAILURE.search(message) is not None
         reason = Reason.REVERTED if reverted else Reason.RPC_ERROR
         refusal = None if reverted else refusal_of(code, message, status)
         why = f"{refusal.value}: " if refusal else ""
@@ -147,7 +156,7 @@ PLAIN = About()
 
 def refused(endpoint: str, code: int, text: str, data: Any, about: About) -> RpcError:
     """Return an error that an endpoint reported, as it may be shown."""
-    said = about.hide(text)[:500]  # in this order: half a key is one, too
+    said = printable(about.hide(text)[:500])  # hide first: a cut-off key would not be recognised
     return RpcError(endpoint, code, said, data, status=about.status, rest_s=about.rest_s)
 
 
@@ -207,7 +216,7 @@ def outcomes(
         value = outcome(endpoint, answer, about)
         number = answer.get("id")
         if not isinstance(number, int) or number in found:
-            raise malformed(endpoint, f"unexpected answer id {number!r}")
+            raise malformed(endpoint, f"unexpected answer id {about.hide(repr(number)):.80}")
         found[number] = value
     try:
         return [found[first + index] for index in range(count)]

@@ -16,13 +16,8 @@ import trio
 
 from keeper.chain.batching import count_calls
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.health import ChainHealth
 from keeper.chain.light_client.service import configured
-from keeper.chain.port import (
-    Advance,
-    Chain,
-    ChainEvent,
-)
+from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -77,7 +72,7 @@ class StandaloneNode:
         self.light_clients = {
             chain: configured(chain, row, self.store) for chain, row in config.light_client.items()
         }
-        self.chains: dict[ChainId, Chain] = {}
+        self.chains: dict[ChainId, EvmChain] = {}
         for chain, urls in config.endpoints.items():
             proven = self.light_clients.get(chain)
             finality = proven.finality if proven else None
@@ -87,6 +82,7 @@ class StandaloneNode:
                 finality,
                 prove_logs=proven is not None,
                 send=config.relays[chain],
+                failover=True,
             )
         count_calls(self.metrics, self.chains)
         self.executor = Executor(
@@ -97,9 +93,7 @@ class StandaloneNode:
             schedules=dict.fromkeys(SenderRole, SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )
-        self.followed = {
-            chain: ChainHealth(port, self._heard) for chain, port in self.chains.items()
-        }
+        self.followed = {chain: PassiveChainHealth(port) for chain, port in self.chains.items()}
         self.recorder = CompetitionRecorder(
             config.home / "records",
             {"network": "", "keeper": keys.address.hex()},
@@ -160,7 +154,7 @@ class StandaloneNode:
                 nursery.start_soon(self.owner.run)
                 nursery.start_soon(self.overview.run)
                 told = {chain: partial(self._unreached, chain) for chain in self.followed}
-                await reach(self.config.endpoints, told, nursery)
+                await reach(self.config.endpoints, told, nursery, failover=True)
                 for client in self.light_clients.values():
                     nursery.start_soon(client.run, self.chains[client.chain].block)
                 for pulse in self.followed.values():
@@ -193,25 +187,20 @@ class StandaloneNode:
 
     def _trouble(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
-        pulse = self.followed[chain]
-        silent = "" if pulse.head or pulse.final else "no block was read yet"
-        return pulse.stopped or pulse.unfinal or silent or (client.trouble if client else "")
+        return self.followed[chain].trouble or (client.trouble if client else "")
 
     def _unreached(self, chain: ChainId, why: str) -> None:
         """Take note of why a chain cannot be followed yet; an empty text once it can."""
-        self.followed[chain].stopped = why
-
-    def _heard(self, event: ChainEvent) -> None:
-        if isinstance(event, Advance):
-            self.executor.poke(event.ref.chain)
+        self.followed[chain].unreached = why
 
     def _followed(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""
         pulse = self.followed[chain]
         return {
-            "head": pulse.head.number if pulse.head else None,
+            "head": pulse.head,
             "final": pulse.final.number if pulse.final else None,
             "trouble": self._trouble(chain),
+            "warnings": pulse.chain.endpoints.warnings(),
             "calls_a_day": pulse.chain.calls_a_day,
         }
 

@@ -30,6 +30,8 @@ async def reach(
     endpoints: Mapping[ChainId, Sequence[str]],
     tell: Mapping[ChainId, Callable[[str], None]],
     nursery: trio.Nursery,
+    *,
+    failover: bool = False,
 ) -> None:
     """Return when all these chains answer, or after a while; go on with the others behind it.
 
@@ -39,7 +41,7 @@ async def reach(
     waiting, done = set(tell), trio.Event()
 
     async def one(chain: ChainId) -> None:
-        await until_reached(chain, endpoints[chain], tell[chain])
+        await until_reached(chain, endpoints[chain], tell[chain], failover=failover)
         waiting.discard(chain)
         if not waiting:
             done.set()
@@ -50,13 +52,16 @@ async def reach(
         await done.wait()
 
 
-async def until_reached(chain: ChainId, urls: Sequence[str], tell: Callable[[str], None]) -> None:
+async def until_reached(
+    chain: ChainId, urls: Sequence[str], tell: Callable[[str], None], *, failover: bool = False
+) -> None:
     """Return once enough endpoints of a chain answer to agree on its blocks.
 
     Args:
         chain: the id they should have.
         urls: the endpoints.
         tell: hears what is waited for; an empty text at the end.
+        failover: one endpoint is enough.
 
     Raises:
         ConfigError: an endpoint serves another chain.
@@ -88,7 +93,7 @@ async def until_reached(chain: ChainId, urls: Sequence[str], tell: Callable[[str
                 if silent and said != silent[0]:
                     said = silent[0]
                     log.warning("endpoint_silent", chain=chain, answer=len(answers), error=said)
-                if len(answers) >= endpoints.quorum:
+                if len(answers) >= (1 if failover else endpoints.quorum):
                     break
                 tell(f"{len(answers)} of {len(urls)} endpoints answer: {said}")
                 await trio.sleep(PAUSE_S)

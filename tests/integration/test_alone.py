@@ -50,7 +50,7 @@ async def headed(node: StandaloneNode) -> None:
     """Return once every chain has told its newest block."""
     with fail_after(60):
         while True:
-            if all(one.head for one in node.followed.values()):
+            if all(one.head is not None for one in node.followed.values()):
                 return
             await trio.sleep(0.05)
 
@@ -90,7 +90,8 @@ async def test_it_runs_on_its_chains_and_says_so(
             assert {"network", "chain_31501_gas"} <= checks
             assert not checks & {"bond", "p2p_port", "bootstrap", "chain_31501_contracts"}
             await other.stop()
-            node.followed[ChainId(31502)].chain._follower._stall_s = 0.1  # type: ignore[attr-defined]
+            monkeypatch.setattr("keeper.chain.passive_health.UNANSWERED_S", 0.1)
+            monkeypatch.setattr("keeper.chain.passive_health.IDLE_S", 0.1)
             await until(node, ready=False)
             assert "31502" in node.health().reasons[0][1]
             node.overview.look(trio.current_time())

@@ -18,9 +18,11 @@ import trio
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, fees, mpt
 from keeper.chain.evm.broadcast import Broadcaster
-from keeper.chain.evm.decoding import absent, decoded, raised
+from keeper.chain.evm.decoding import absent, decoded, raised, simulation
 from keeper.chain.evm.headers import HeaderCache
+from keeper.chain.evm.latest import LatestBlock
 from keeper.chain.evm.logs import Logs
+from keeper.chain.evm.multicall import Multicaller
 from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
 from keeper.chain.follower import ChainFollower
@@ -38,6 +40,8 @@ from keeper.chain.port import (
     Simulation,
 )
 from keeper.chain.provider_limits import EndpointRefusal
+from keeper.chain.rate_limit import Priority, current_priority, priority
+from keeper.chain.reads import Reading
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.chain.socket_rpc import SocketRpc, is_mux
 from keeper.chain.tracker import WINDOW
@@ -48,6 +52,10 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 _TAGS = {Level.UNSAFE: "latest", Level.SAFE: "safe", Level.FINAL: "finalized"}
 _TRIES, _RETRY_S = 5, 1.0
 """Of one span of history, with longer and longer pauses."""
+_CALL_GAS = 8_000_000
+"""Gas limit of each aggregated call of `calls`, which is also used for swap quotes."""
+_AGGREGATE_S = 5.0
+"""Timeout of an aggregated read; geth ends an `eth_call` after the same time."""
 _REVERTS = 3
 """A revert without a word is asked for so often: a node that mines says so now and then while it
 puts the new state in place, and whoever believes it drops a task that was there to be done."""
@@ -87,6 +95,8 @@ class EvmChain:
         attempt_s: how long one endpoint may take for one answer.
         prove_logs: rebuild the receipts trie of every block read, so that `logs` believes no
             endpoint at all; for chains whose receipts are encoded as Ethereum's.
+        send: private relays that receive transactions instead of the endpoints.
+        failover: keep working with fewer endpoints than the quorum, as a standalone keeper does.
     """
 
     def __init__(
@@ -102,11 +112,16 @@ class EvmChain:
         window: int = WINDOW,
         prove_logs: bool = False,
         send: Sequence[str | Rpc] = (),
+        failover: bool = False,
     ) -> None:
         self._finals: dict[Rpc, object] = {}
         """Endpoint → the final block that it told with the head, until somebody asks for it."""
         self.id = chain
-        self.endpoints = Endpoints(_connected(endpoints), quorum=quorum, attempt_s=attempt_s)
+        self.endpoints = Endpoints(
+            _connected(endpoints), quorum=quorum, attempt_s=attempt_s, failover=failover
+        )
+        self.latest = LatestBlock(self.endpoints)
+        self._multicaller, self._aggregate_s = Multicaller(), max(attempt_s, _AGGREGATE_S)
         relays = Endpoints(_connected(send), quorum=1, attempt_s=attempt_s) if send else None
         self._broadcast = Broadcaster(self.endpoints, relays)
         self._headers = HeaderCache(chain, self.endpoints)
@@ -120,6 +135,11 @@ class EvmChain:
     def calls_a_day(self) -> int:
         """Return how many calls a day the busiest endpoint gets at this pace."""
         return max(endpoint.rpc.calls_a_day for endpoint in self.endpoints.health)
+
+    @property
+    def blocks_per_log_query(self) -> int:
+        """Return the width of a log query, as far as it has been learned from the provider."""
+        return self._logs.blocks_per_query
 
     # following -------------------------------------------------------------------------------
 
@@ -148,12 +168,17 @@ class EvmChain:
         Raises:
             RemoteFault: NO_QUORUM.
         """
-        return self._follower.known(level) or await self._agreed_head(level)
+        if level is not Level.UNSAFE:
+            return self._follower.known(level) or await self._agreed_head(level)
+        with self.latest.watching():
+            header = self._follower.known(level) or await self._agreed_head(level)
+        self.latest.saw(header.ref.number, header.timestamp)
+        return header
 
     async def _agreed_head(self, level: Level = Level.UNSAFE) -> Header:
         if level is Level.FINAL and not isinstance(self.finality, Tag):
             return await self._ruled_final()
-        tag, quorum = _TAGS[level], self.endpoints.quorum
+        tag = _TAGS[level]
 
         async def newest(rpc: Rpc) -> Header:
             found = self._finals.pop(rpc, None) if level is Level.FINAL else None
@@ -167,11 +192,15 @@ class EvmChain:
                 raise RemoteFault(rpc.name, Reason.MISSING_BLOCK, f"it knows no {tag} block")
             return self._headers.read(rpc, found)
 
-        answers = await self.endpoints.poll(newest, enough=quorum)
+        answers = await self.endpoints.poll(newest, enough=self.endpoints.quorum)
+        quorum = self.endpoints.quorum
         if len(answers) < quorum:
             why = f"{len(answers)} of {quorum} answer: {self.endpoints.said}"
             raise RemoteFault("endpoints", Reason.NO_QUORUM, why)
         heads = sorted((header for _, header in answers), key=lambda h: -h.ref.number)
+        if self.endpoints.failover and len(heads) > 1:
+            heads = self.latest.without_stale(answers, heads)
+            quorum = min(quorum, len(heads))
         common = heads[quorum - 1]
         if sum(header.ref.hash == common.ref.hash for header in heads) >= quorum:
             return common
@@ -230,7 +259,7 @@ class EvmChain:
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[int, tuple[Log, ...]]:
         """Return the logs from `first` on as far as one answer goes, and that block."""
-        with _missing(last):
+        with _missing(last), priority(current_priority(Priority.HISTORY)):
             return await self._logs.span(addresses, first, last, topics)
 
     async def history(
@@ -270,24 +299,38 @@ class EvmChain:
         at: BlockRef,
         action: Callable[[Rpc], Any],
         merge: Callable[[Any, Any], Any] = lambda first, _: first,
+        timeout_s: float | None = None,
     ) -> Any:
         """Agree on a read at a block; an error of a block that is gone is MISSING_BLOCK."""
         try:
-            return await self.endpoints.agree(action, merge)
+            return await self.endpoints.agree(action, merge, timeout_s)
         except (RpcError, TooFewAnswers) as error:
             if error.reason is not Reason.REVERTED:
                 await self._check_canonical(at)
             raise
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
-        """Run calls on the state of a block, as a quorum sees it."""
-        requests = [("eth_call", codec.execution(call, at)) for call in calls]
+        """Run each call alone on the state of a block, aggregated into few billed calls."""
+        if not calls:
+            return ()
+        answer: tuple[Simulation, ...] = await self._at(
+            at,
+            lambda rpc: self._multicaller.calls(rpc, calls, at, _CALL_GAS),
+            timeout_s=self._aggregate_s if len(calls) > 1 else None,
+        )
+        return answer
 
-        async def fetch(rpc: Rpc) -> tuple[Simulation, ...]:
-            found = await rpc.batch(requests)
-            return tuple([_simulation(rpc, each) for each in found])
+    async def aggregate(
+        self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
+    ) -> Reading:
+        """Read views and balances with one billed call; see `keeper.chain.reads.read`."""
 
-        answer: tuple[Simulation, ...] = await self._at(at, fetch)
+        async def fetch(rpc: Rpc) -> Reading:
+            return await self._multicaller.read(rpc, calls, at, balances, gas)
+
+        if at is None:
+            return await self.latest.read(fetch, self._aggregate_s)
+        answer: Reading = await self._at(at, fetch, timeout_s=self._aggregate_s)
         return answer
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
@@ -300,13 +343,13 @@ class EvmChain:
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
         """Run a would-be transaction and estimate its gas."""
         ref = (await self.head()).ref if at is None else at
-        params = codec.execution(call, ref)
+        params = codec.execution(call, codec.pin(ref))
 
         async def fetch(rpc: Rpc) -> Simulation:
             output, gas = await rpc.batch([("eth_call", params), ("eth_estimateGas", params)])
-            ran = _simulation(rpc, output)
+            ran = simulation(rpc, output)
             if not ran.ok or isinstance(gas, RpcError):
-                return ran if not ran.ok else _simulation(rpc, gas)
+                return ran if not ran.ok else simulation(rpc, gas)
             return Simulation(True, ran.output, decoded(rpc, lambda: codec.count(gas)))
 
         answer: Simulation = await self._at(ref, fetch, _dearer)
@@ -449,12 +492,3 @@ def _missing(at: BlockRef) -> Iterator[None]:
         ):
             raise
         raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at)) from fault
-
-
-def _simulation(rpc: Rpc, found: Any) -> Simulation:
-    if not isinstance(found, RpcError):
-        return Simulation(True, decoded(rpc, lambda: codec.data(found)))
-    if found.reason is not Reason.REVERTED:
-        raise found
-    shown = found.data if isinstance(found.data, str) and found.data.startswith("0x") else "0x"
-    return Simulation(False, decoded(rpc, lambda: codec.data(shown)), 0, found.message)

@@ -236,13 +236,13 @@ def message(call: Call) -> dict[str, str]:
     return fields
 
 
-def execution(call: Call, at: BlockRef) -> list[Any]:
-    """Return the parameters of `eth_call` and `eth_estimateGas`.
+def execution(call: Call, block: str | dict[str, Any]) -> list[Any]:
+    """Return the parameters of `eth_call` and `eth_estimateGas` at a tag, a number or a `pin`.
 
     Code that is not deployed goes into a state override set, the third of them:
     geth.ethereum.org/docs/interacting-with-geth/rpc/objects. Some clients take it for calls only.
     """
-    params: list[Any] = [message(call), pin(at)]
+    params: list[Any] = [message(call), block]
     return [*params, {to_hex(call.to): {"code": to_hex(call.code)}}] if call.code else params
 
 

@@ -1,4 +1,4 @@
-"""A short visit to chains, for verbs that ask or send something and end."""
+"""Connect to chains for the duration of one command."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeVar
@@ -11,7 +11,7 @@ from keeper.common.units import ChainId
 
 T = TypeVar("T")
 _ASK_S = 10.0
-"""A verb asks once, where a running keeper asks again."""
+"""A longer timeout than a running keeper's, because a command does not try again."""
 
 
 async def over(
@@ -34,7 +34,10 @@ async def over_all(
     Raises:
         FlowkeeperError, ValueError: as `work` does, and not as a group.
     """
-    ports = {chain: EvmChain(chain, urls, attempt_s=_ASK_S) for chain, urls in endpoints.items()}
+    ports = {
+        chain: EvmChain(chain, urls, attempt_s=_ASK_S, failover=True)
+        for chain, urls in endpoints.items()
+    }
     try:
         async with trio.open_nursery() as nursery:
             for port in ports.values():

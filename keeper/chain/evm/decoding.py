@@ -1,8 +1,10 @@
-"""What every reader of an endpoint does with its answers."""
+"""Decode an endpoint's answers, and attribute malformed ones to that endpoint."""
 
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from keeper.chain.evm import codec
+from keeper.chain.port import Simulation
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -23,6 +25,16 @@ def decoded(rpc: Rpc, read: Callable[[], T]) -> T:
         return read()
     except ValueError as error:
         raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
+
+
+def simulation(rpc: Rpc, found: Any) -> Simulation:
+    """Return the result of an `eth_call`. An error other than an EVM failure is raised."""
+    if not isinstance(found, RpcError):
+        return Simulation(True, decoded(rpc, lambda: codec.data(found)))
+    if found.reason is not Reason.REVERTED:
+        raise found
+    shown = found.data if isinstance(found.data, str) and found.data.startswith("0x") else "0x"
+    return Simulation(False, decoded(rpc, lambda: codec.data(shown)), 0, found.message)
 
 
 def absent(rpc: Rpc, at: object) -> RpcError:

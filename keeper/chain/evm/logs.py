@@ -20,8 +20,11 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 
-FIRST_SPAN, WIDEST_SPAN = 1_000, 10_000
-"""Blocks in one query: what free and paid plans of the large providers take, as a rule."""
+FIRST_SPAN = 1_000
+"""Blocks in the first query. The range then grows until the provider refuses it."""
+_WIDEST_SPAN = 1 << 32
+_ROUND_SPANS = tuple(digit * 10**power for power in range(9) for digit in (1, 2, 3, 5))
+"""Providers use round limits, so these are tried after a refusal."""
 _PROVEN = 8
 """Blocks whose receipts are read at once: a full block's are a few MB."""
 
@@ -40,7 +43,12 @@ class Logs:
         self, chain: ChainId, endpoints: Endpoints, headers: HeaderCache, prove: bool
     ) -> None:
         self._chain, self._endpoints, self._headers, self._prove = chain, endpoints, headers, prove
-        self._span, self._widest = FIRST_SPAN, WIDEST_SPAN
+        self._span, self._widest = FIRST_SPAN, _WIDEST_SPAN
+
+    @property
+    def blocks_per_query(self) -> int:
+        """Return the current width of a query."""
+        return self._span
 
     async def of_block(
         self, addresses: Sequence[bytes], at: BlockRef, topics: Sequence[bytes] = ()
@@ -98,10 +106,10 @@ class Logs:
             return end, found
 
     def _narrow(self, blocks: int, refusals: frozenset[EndpointRefusal]) -> None:
-        """Ask for half as much; for good where the width itself was refused."""
+        """Halve the range. If its width was refused, stay at the next lower round number."""
         self._span = max(1, blocks // 2)
         if EndpointRefusal.RANGE in refusals:
-            self._widest = self._span
+            self._span = self._widest = max(span for span in _ROUND_SPANS if span < blocks)
 
     async def _range(
         self,

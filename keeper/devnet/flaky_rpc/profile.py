@@ -1,18 +1,27 @@
-"""What a chain and its provider are like: one TOML file each, and times that can be divided.
+"""Provider profiles: a chain's timing and an RPC provider's limits, one TOML file each.
 
-ethereum.toml ─▶ Profile ─▶ scaled(100): 900 s until final become 9 s, 12 s a block become 1 s
+`Profile.scaled` compresses the chain's times: by 100, finality after 900 s becomes 9 s.
 """
 
 import math
 import tomllib
-from dataclasses import dataclass, fields, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from importlib.resources import files
 
 from keeper.common.errors import ConfigError
 
 MAINNET = ("ethereum", "arbitrum", "base", "polygon", "bnb")
 """The hub's profile, then the others' in the order of their chains."""
-WEATHERS = {"mainnet": MAINNET} | {name: (name,) for name in MAINNET}
+PLANS = (
+    "alchemy-free", "alchemy-paid", "infura-free", "infura-developer", "base-public",
+    "arbitrum-public", "unlimited",
+)  # fmt: skip
+"""Plans of real providers. Each file states which of its limits are assumed."""
+WEATHERS: dict[str, tuple[str, ...]] = {
+    "mainnet": MAINNET,
+    "free-plan": ("alchemy-free", "infura-free"),
+} | {name: (name,) for name in MAINNET + PLANS}
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +33,16 @@ class Profile:
         final_s: how long after its block something is final.
         final_step: blocks by which finality moves at once.
         latency_s: from a request to its answer.
-        log_range: blocks that one query for logs may span.
+        log_range: blocks that one query for logs may span; 0 for any number.
         batch: calls in one batch.
-        calls_per_s: before requests are refused.
+        calls_per_s: a fixed limit per second, above which whole requests are refused; 0 for none.
         limited_every, broken_every, stale_every: one request in so many is refused with 429,
             ends in a 502, or is answered by a node that lags a block behind. 0 for never.
         drop_s: how long a websocket lasts; 0 where the provider has none.
+        units_per_s: a plan's rate limit in its billing units, applied to each call; 0 for none.
+        burst_s: how many seconds of that rate can be spent at once.
+        units: the price of each method, with "default" for the others; 1 if there is none.
+        rate_error: the code and message of a call that exceeds the plan's rate.
     """
 
     block_s: float
@@ -38,14 +51,22 @@ class Profile:
     latency_s: float
     log_range: int
     batch: int
-    calls_per_s: int
-    limited_every: int
-    broken_every: int
-    stale_every: int
-    drop_s: int
+    calls_per_s: int = 0
+    limited_every: int = 0
+    broken_every: int = 0
+    stale_every: int = 0
+    drop_s: int = 0
+    units_per_s: int = 0
+    burst_s: int = 1
+    units: Mapping[str, int] = field(default_factory=dict, hash=False)
+    rate_error: tuple[int, str] = (429, "Too Many Requests")
+
+    def price(self, method: str) -> int:
+        """Return what one call costs in the plan's units."""
+        return self.units.get(method, self.units.get("default", 1))
 
     def scaled(self, times: float) -> "Profile":
-        """Return the same weather with chain times divided; an endpoint's own pace stays."""
+        """Return the profile with the chain's times divided. The provider's limits stay."""
         return replace(self, block_s=self.block_s / times, final_s=self.final_s / times)
 
     @property
@@ -63,7 +84,9 @@ def load(name: str) -> Profile:
     """Return a profile by the name of its file."""
     text = files("keeper.devnet.flaky_rpc").joinpath("profiles", f"{name}.toml").read_text()
     row = tomllib.loads(text)
-    return Profile(**{field.name: row[field.name] for field in fields(Profile)})
+    if "rate_error" in row:
+        row["rate_error"] = tuple(row["rate_error"])
+    return Profile(**row)
 
 
 def forecast(weather: str, chains: int, times: float) -> list[Profile]:

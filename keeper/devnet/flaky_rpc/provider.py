@@ -1,9 +1,9 @@
-"""One provider: JSON-RPC over HTTP in front of a local chain, with a profile's limits and moods.
+"""A JSON-RPC proxy in front of a local chain that applies a profile's limits and faults.
 
-    POST ─▶ too many? 429 ─▶ now and then 429, 502 ─▶ batch too large? refused as a whole
-         ─▶ each call: range too wide? refused; `finalized` is where the profile says ─▶ the chain
+    request ─▶ rate limit (429) ─▶ periodic 429 and 502 ─▶ batch size
+            ─▶ each call: the plan's rate, the log range, the profile's `finalized` ─▶ the chain
 
-What goes wrong is counted, not drawn, so that a run can be repeated.
+Faults are periodic, not random, so that a run can be repeated. `Provider.meter` counts the calls.
 """
 
 import json
@@ -17,6 +17,7 @@ import trio
 
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import RemoteFault
+from keeper.devnet.flaky_rpc.meter import Meter
 from keeper.devnet.flaky_rpc.profile import Profile
 
 _MOST = 8 << 20
@@ -24,11 +25,13 @@ _MOST = 8 << 20
 
 
 class Provider:
-    """What it answers; the sockets are `serve`'s."""
+    """The provider's answers; `serve` adds the sockets. While `down` is set, it answers 503."""
 
     def __init__(self, profile: Profile, chain: Rpc) -> None:
         self.profile, self.chain = profile, chain
         self._requests, self._asked = 0, deque[float]()
+        self.down, self.meter = False, Meter()
+        self._units, self._filled_at = float(profile.units_per_s * profile.burst_s), 0.0
         self.refused: dict[str, int] = {
             "limited": 0,
             "broken": 0,
@@ -39,9 +42,13 @@ class Provider:
 
     async def answer(self, body: Any) -> tuple[int, Any]:
         """Return HTTP status and JSON for one request."""
-        await trio.sleep(self.profile.latency_s)
-        self._requests += 1
         calls = body if isinstance(body, list) else [body]
+        with self.meter.request([call["method"] for call in calls]):
+            await trio.sleep(self.profile.latency_s)
+            return (503, None) if self.down else await self._answer(body, calls)
+
+    async def _answer(self, body: Any, calls: Sequence[Any]) -> tuple[int, Any]:
+        self._requests += 1
         if self._every(self.profile.limited_every) or self._over(len(calls)):
             self.refused["limited"] += 1
             return 429, _error(None, -32005, "too many requests per second")
@@ -54,12 +61,16 @@ class Provider:
         stale = self._every(self.profile.stale_every)
         self.refused["stale"] += stale
         found = await self._all(calls, stale)
-        return 200, found if isinstance(body, list) else found[0]
+        if isinstance(body, list):
+            return 200, found
+        return 429 if found[0].get("error", {}).get("code") == 429 else 200, found[0]
 
     def _every(self, count: int) -> bool:
         return count > 0 and self._requests % count == 0
 
     def _over(self, calls: int) -> bool:
+        if not self.profile.calls_per_s:
+            return False
         now = trio.current_time()
         while self._asked and self._asked[0] < now - 1:
             self._asked.popleft()
@@ -68,19 +79,35 @@ class Provider:
         self._asked.extend([now] * calls)
         return False
 
+    def _refusal(self, method: str, params: Sequence[Any]) -> tuple[int, str] | None:
+        """Return the error for a call that exceeds a limit; bill it unless that is the rate."""
+        plan, now = self.profile, trio.current_time()
+        if plan.units_per_s:
+            refill = max(0.0, now - self._filled_at) * plan.units_per_s
+            self._units = min(plan.units_per_s * plan.burst_s, self._units + refill)
+            self._filled_at = now
+            if self._units < plan.price(method):
+                self.refused["limited"] += 1
+                return plan.rate_error
+            self._units -= plan.price(method)
+        self.meter.bill(method, plan.price(method))
+        if too_wide := self._too_wide(method, params):
+            self.refused["range"] += 1
+            return -32602, too_wide
+        return None
+
     async def _all(self, calls: Sequence[Any], stale: bool) -> list[Any]:
         head = None
         if any(_tag(call) for call in calls):
             head = int(await self.chain.call("eth_blockNumber"), 16)
         asked = [(call["method"], self._params(call, head, stale)) for call in calls]
-        wide = [self._too_wide(method, params) for method, params in asked]
-        known = [one for one, bad in zip(asked, wide, strict=True) if not bad]
+        errors = [self._refusal(method, params) for method, params in asked]
+        known = [one for one, bad in zip(asked, errors, strict=True) if not bad]
         results = iter(await self.chain.batch(known) if known else [])
         found = []
-        for call, bad in zip(calls, wide, strict=True):
+        for call, bad in zip(calls, errors, strict=True):
             if bad:
-                self.refused["range"] += 1
-                found.append(_error(call["id"], -32602, bad))
+                found.append(_error(call["id"], *bad))
                 continue
             one = next(results)
             if isinstance(one, RpcError):
@@ -110,7 +137,7 @@ class Provider:
         except (KeyError, TypeError, ValueError):
             return ""
         most = self.profile.log_range
-        return f"range {width} exceeds limit of {most}" if width > most else ""
+        return f"range {width} exceeds limit of {most}" if 0 < most < width else ""
 
 
 def _tag(call: Any) -> str | None:
@@ -167,7 +194,7 @@ async def _exchange(
         status, answer = 502, None
     raw = b"<html>Bad Gateway</html>" if answer is None else json.dumps(answer).encode()
     headers = [("Content-Length", str(len(raw))), ("Content-Type", "application/json")]
-    if status == 429:
+    if status == 429 and not provider.profile.units_per_s:
         headers.append(("Retry-After", "1"))
     out = [
         connection.send(h11.Response(status_code=status, headers=headers)),

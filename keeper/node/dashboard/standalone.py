@@ -12,8 +12,8 @@ from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
 from keeper.node.dashboard.receipts import book, tell_act
 from keeper.node.dashboard.venues import bids_say, venue_rows
-from keeper.node.monitoring.alerts import Alert, Urgency
-from keeper.node.monitoring.gas_balance import GasBalanceMonitor
+from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.gas_balance import STANDALONE_EVERY_S, GasBalanceMonitor
 from keeper.node.monitoring.network_checks import machine, unread, unworked
 from keeper.policy_runtime.venue.runner import NOT_SENT
 from keeper.settings.config import Config
@@ -54,7 +54,7 @@ class StandaloneDashboard:
         self._chains, self._status, self._desks = tuple(chains), status, desks
         self._began = math.inf
         paying = senders if config.node.mode == "live" else {}
-        self._purse = GasBalanceMonitor(chains, paying, time.time, unsigned)
+        self._purse = GasBalanceMonitor(chains, paying, time.time, unsigned, STANDALONE_EVERY_S)
         self._money = Earnings(diary, ledger, self._purse, lambda _: 0)
         self._diary = diary
 
@@ -106,6 +106,9 @@ class StandaloneDashboard:
                 )
             elif said["trouble"]:
                 yield unread(chain, str(said["trouble"]))
+            elif said.get("warnings"):
+                step = Remedy("Check the endpoints:", "keeper doctor")
+                yield Alert("endpoint", str(chain), "; ".join(said["warnings"])[:300], (step,))
         yield from self._purse.troubles()
         yield from unworked(self._desks())
 

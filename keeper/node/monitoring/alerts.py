@@ -70,6 +70,7 @@ KINDS = {
     "clock": AlertKind(Urgency.SOON, "Your clock is wrong.", "The clock is right again"),
     "little_gas": AlertKind(Urgency.SOON, "Gas runs low.", "There is enough gas again"),
     "little_disk": AlertKind(Urgency.SOON, "The disk fills up.", "There is room on the disk again"),
+    "endpoint": AlertKind(Urgency.SOON, "An RPC endpoint fails.", "The endpoint works again"),
     "venue": AlertKind(Urgency.SOON, "A venue has trouble.", "The venue works again"),
     "breaker": AlertKind(
         Urgency.SOON, "A breaker has tripped.", "The breaker let go", settle_s=3.0

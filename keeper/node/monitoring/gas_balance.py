@@ -1,11 +1,14 @@
 """Coins for gas: what every account that sends holds, and how many transactions that pays."""
 
+import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
 import trio
 
-from keeper.chain.port import Chain
+from keeper.chain.port import Chain, Fees
+from keeper.chain.reads import Reading, read
 from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
@@ -13,9 +16,13 @@ from keeper.node.dashboard.formatting import chain_name, count, gas, short
 from keeper.node.monitoring.alerts import Alert, Remedy
 
 EVERY_S = 12.0
-"""Between two looks: a warning within half a minute costs a handful of reads a minute."""
+"""The time between two reads of a network member. Each read is one billed call per chain."""
+STANDALONE_EVERY_S = 900.0
+"""A standalone keeper has a budget of 1,000 calls a day on a chain that only holds funds."""
 AGAIN_S = 5.0
-"""Where something is wrong, so that its end is heard of as soon."""
+"""The first interval while there is an alert. It then grows, because an alert can last for days."""
+_FEES_S = 4 * 3600
+"""The tip is read this rarely. The base fee comes with every read."""
 ASK_S = 10.0
 GAS = 500_000
 """More than any transaction a keeper sends needs."""
@@ -50,6 +57,7 @@ class GasBalanceMonitor:
             sends nothing.
         clock: unix seconds.
         unsigned: accounts whose keys cannot be had now, and why.
+        every_s: the time between two reads.
     """
 
     def __init__(
@@ -58,7 +66,10 @@ class GasBalanceMonitor:
         senders: Mapping[str, bytes],
         clock: Callable[[], float],
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
+        every_s: float = EVERY_S,
     ) -> None:
+        self._every_s = every_s
+        self._fees: dict[ChainId, tuple[float, Fees]] = {}
         self._chains, self._senders, self._clock = chains, senders, clock
         self._unsigned = unsigned
         self.held: dict[ChainId, dict[str, GasBalance]] = {}
@@ -66,29 +77,40 @@ class GasBalanceMonitor:
 
     async def run(self) -> None:
         """Look until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for chain in self._chains.values():
+                nursery.start_soon(self._watch, chain)
+
+    async def _watch(self, chain: Chain) -> None:
+        healthy_at = trio.current_time()
         while True:
-            async with trio.open_nursery() as nursery:
-                for chain in self._chains.values():
-                    nursery.start_soon(self._look, chain)
-            await rest(AGAIN_S if self.troubles() else EVERY_S)
+            answered, now = await self._look(chain), trio.current_time()
+            short_of_gas = any(each.pays < FEW for each in self.held.get(chain.id, {}).values())
+            if answered and not short_of_gas and self._ahead[chain.id] <= AHEAD_S:
+                await rest(self._every_s)
+                healthy_at = trio.current_time()
+            else:
+                await rest(min(self._every_s, max(AGAIN_S, (now - healthy_at) / 4)))
 
-    async def _look(self, chain: Chain) -> None:
-        """Look at one chain; what cannot be read stays as it was: its silence is told elsewhere."""
-        with trio.move_on_after(ASK_S):
-            try:
-                head = await chain.head()
-                if self._senders:
-                    self.held[chain.id] = await self._holds(chain)
-            except RemoteFault:
-                return
-            self._ahead[chain.id] = int(head.timestamp - self._clock())
+    async def _look(self, chain: Chain) -> bool:
+        """Read one chain and return whether it answered. Its outage has an alert of its own."""
+        with trio.move_on_after(ASK_S), suppress(RemoteFault):
+            reading = await read(chain, (), balances=tuple(self._senders.values()))
+            self._ahead[chain.id] = int(reading.timestamp - self._clock())
+            if self._senders:
+                self.held[chain.id] = await self._holds(chain, reading)
+            return True
+        return False
 
-    async def _holds(self, chain: Chain) -> dict[str, GasBalance]:
-        fees, found = await chain.fees(), await chain.balances(tuple(self._senders.values()))
-        one = max(1, (2 * fees.base + fees.tip) * GAS)
+    async def _holds(self, chain: Chain, reading: Reading) -> dict[str, GasBalance]:
+        read_at, fees = self._fees.get(chain.id, (-math.inf, None))
+        if fees is None or trio.current_time() - read_at > _FEES_S:
+            fees = await chain.fees()
+            self._fees[chain.id] = trio.current_time(), fees
+        one = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * GAS)
         return {
             name: GasBalance(address, wei, wei // one)
-            for (name, address), wei in zip(self._senders.items(), found, strict=True)
+            for (name, address), wei in zip(self._senders.items(), reading.balances, strict=True)
         }
 
     def troubles(self) -> list[Alert]:

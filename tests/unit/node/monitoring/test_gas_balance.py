@@ -22,7 +22,7 @@ class Chain:
         self.wei = wei
 
     async def head(self) -> Any:
-        return SimpleNamespace(timestamp=100)
+        return SimpleNamespace(timestamp=100, ref=SimpleNamespace(number=1), base_fee=0)
 
     async def fees(self) -> Fees:
         return Fees(Wei(10**9), Wei(0))

@@ -1,0 +1,37 @@
+"""Run independent requests concurrently, so that they take one round trip."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+import trio
+
+from keeper.common.errors import RemoteFault
+
+T = TypeVar("T")
+
+
+async def gather(jobs: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+    """Return the results of all jobs in order.
+
+    Raises:
+        RemoteFault: the first one that a job raised, not wrapped in a group. The other jobs are
+            cancelled.
+    """
+    if len(jobs) == 1:  # the usual case needs no nursery
+        return [await jobs[0]()]
+    results: dict[int, T] = {}
+    faults: list[RemoteFault] = []
+
+    async def run(index: int, scope: trio.CancelScope) -> None:
+        try:
+            results[index] = await jobs[index]()
+        except RemoteFault as fault:
+            faults.append(fault)
+            scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for index in range(len(jobs)):
+            nursery.start_soon(run, index, nursery.cancel_scope)
+    if faults:
+        raise faults[0]
+    return [results[index] for index in range(len(jobs))]

@@ -1,0 +1,80 @@
+"""Track the newest block that any request has seen, without making requests for it.
+
+A keeper that does not follow headers derives a chain's status from this. It also detects an
+endpoint that still answers but no longer advances, so that reads move to another endpoint.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+
+import trio
+
+from keeper.chain.endpoints import EndpointHealth, Endpoints
+from keeper.chain.port import Header
+from keeper.chain.reads import Reading
+from keeper.chain.rpc import Rpc
+from keeper.common.errors import RemoteFault
+
+STALE_S = 15
+"""An endpoint is stale if its block is older than another's by more than this, which exceeds
+Ethereum's block time."""
+
+
+class LatestBlock:
+    """The newest block seen on one chain. Times other than `timestamp` are trio times."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self.number: int | None = None
+        self.timestamp = 0
+        self.seen_at = self.advanced_at = self._compared_at = -math.inf
+        self.error, self.failing_since = "", math.inf
+        """Why the last request for the newest block failed, and since when they have failed."""
+
+    def saw(self, number: int, timestamp: int) -> None:
+        """Record a block that an endpoint reported as its newest."""
+        self.seen_at, self.error, self.failing_since = trio.current_time(), "", math.inf
+        if number != self.number:
+            self.number, self.timestamp, self.advanced_at = number, timestamp, self.seen_at
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Record a failure of the request inside the block."""
+        try:
+            yield
+        except RemoteFault as fault:
+            self.error = str(fault)
+            self.failing_since = min(self.failing_since, trio.current_time())
+            raise
+
+    async def read(self, fetch: Callable[[Rpc], Awaitable[Reading]], timeout_s: float) -> Reading:
+        """Return a reading from the best endpoint, or from all if that one stopped advancing."""
+        with self.watching():
+            reading = await self._endpoints.ask(fetch, timeout_s)
+        now = trio.current_time()
+        stuck = reading.number == self.number and now - self.advanced_at > STALE_S
+        fell_back = reading.timestamp < self.timestamp - STALE_S
+        due = fell_back or (stuck and now - self._compared_at > STALE_S)
+        if due and len(self._endpoints.health) > 1:
+            self._compared_at = now
+            answers = await self._endpoints.poll(fetch, enough=self._endpoints.quorum)
+            reading = max([reading, *(each for _, each in answers)], key=lambda each: each.number)
+            for endpoint, each in answers:
+                self._is_stale(endpoint, each.timestamp, reading.timestamp)
+        self.saw(reading.number, reading.timestamp)
+        return reading
+
+    def without_stale(
+        self, answers: Sequence[tuple[EndpointHealth, Header]], heads: Sequence[Header]
+    ) -> list[Header]:
+        """Return the heads, newest first, that are not stale compared with the upper median."""
+        reference = heads[(len(heads) - 1) // 2].timestamp
+        stale = [head for each, head in answers if self._is_stale(each, head.timestamp, reference)]
+        return [head for head in heads if head not in stale]
+
+    def _is_stale(self, endpoint: EndpointHealth, timestamp: int, reference: int) -> bool:
+        lag = reference - timestamp
+        if lag > STALE_S:
+            self._endpoints.failed(endpoint, f"its newest block is {lag} s behind another endpoint")
+        return lag > STALE_S

@@ -1,0 +1,298 @@
+"""Run many calls on one endpoint with as few billed `eth_call`s as it allows.
+
+Three methods are tried in order, and a method that an endpoint does not support is skipped for an
+hour:
+
+1. The deployless program of `aggregator.py`, placed by a state override. It comes first because it
+   is the only method with a gas limit for each call inside one `eth_call`.
+2. Multicall3 at its canonical address, for endpoints without state overrides. It is used for views
+   only, because one call's writes would be visible to the next.
+3. One `eth_call` per call.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import structlog
+import trio
+
+from keeper.chain.evm import aggregator, codec
+from keeper.chain.evm.aggregator import Mode, Status, Target
+from keeper.chain.evm.decoding import absent, decoded, raised, simulation
+from keeper.chain.port import BlockRef, Call, Simulation
+from keeper.chain.provider_limits import EndpointRefusal
+from keeper.chain.reads import Reading
+from keeper.chain.rpc import Request, Rpc, RpcError
+from keeper.common.abi import answers, calldata
+from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
+from keeper.common.text import printable
+from keeper.common.units import BlockNumber, Timestamp, Wei
+
+log = structlog.get_logger(__name__)
+
+MULTICALL3 = bytes.fromhex("cA11bde05977b3631167028862bE2a173976CA11")
+_ARB_BLOCK_NUMBER: Target = ((0x64).to_bytes(20), calldata("arbBlockNumber()"))
+"""On Arbitrum the NUMBER opcode returns a block of the parent chain. ArbSys has the chain's own."""
+_PAYER = codec.to_hex(keccak(b"flowkeeper aggregator payer")[12:])
+_OVERRIDES = {
+    codec.to_hex(aggregator.ADDRESS): {"code": codec.to_hex(aggregator.CODE)},
+    _PAYER: {"balance": hex(1 << 120)},
+}
+_FEES = {"maxFeePerGas": hex(10**15), "maxPriorityFeePerGas": "0x0"}
+"""Nodes report a base fee of 0 to a call without fee fields, so the call has a funded sender."""
+_MAX_CALLS, _MAX_INPUT = 1_000, 100_000
+"""Calls and input bytes of one `eth_call`, which keeps a request well below a megabyte."""
+_MULTICALL3_CALLS = 100
+"""Multicall3 fails as a whole at the gas cap. This many views of 250,000 gas fit into 30M."""
+_ASSUMED_GAS, _ASSUMED_CAP = 30_000, 30_000_000
+"""The gas of a call and the endpoint's gas cap, until they have been measured."""
+_MAX_COSTS = 10_000
+"""Entries in the table of measured gas; untrusted markets can name any number of contracts."""
+_UNSUPPORTED_S = 3600.0
+_ERROR = keccak(b"Error(string)")[:4]
+
+
+class _Unsupported(Exception):
+    """The endpoint cannot run this method of aggregation."""
+
+
+@dataclass(slots=True)
+class _Job:
+    """One read in progress. `results` maps the index of a target to its result."""
+
+    rpc: Rpc
+    targets: list[Target]
+    mode: Mode
+    gas: int
+    tag: Any
+    results: dict[int, Simulation]
+    block: tuple[int, int, int] | None = None
+    """Number, timestamp and base fee."""
+
+    def missing(self) -> list[int]:
+        return [index for index in range(len(self.targets)) if index not in self.results]
+
+    def accepts(self, number: int, timestamp: int, base_fee: int) -> bool:
+        """Fix the block with the first answer; return whether an answer is from that block."""
+        if max(number, timestamp) >= 1 << 63:
+            raise ValueError(f"block number {number} or timestamp {timestamp} is too large")
+        if self.block is None:
+            self.block = number, timestamp, base_fee
+            self.tag = hex(number) if self.tag == "latest" else self.tag
+        return self.block[0] == number
+
+
+class Multicaller:
+    """The aggregated reads of one chain, with what was learned about its endpoints."""
+
+    def __init__(self) -> None:
+        self._unsupported_until: dict[tuple[Rpc, str], float] = {}
+        self._gas_caps: dict[Rpc, int] = {}
+        self._costs: dict[bytes, int] = {}
+        """Mode, contract and selector → average gas used, for sizing the requests."""
+
+    async def read(
+        self,
+        rpc: Rpc,
+        calls: Sequence[Call],
+        at: BlockRef | None,
+        accounts: Sequence[bytes],
+        gas: int,
+    ) -> Reading:
+        """Return views and balances at a block, or at the endpoint's latest one."""
+        job = _job(rpc, calls, at, Mode.STATIC, gas)
+        job.targets += [(account, None) for account in accounts]
+        await self._run(job, calls)
+        if job.block is None:
+            await _read_block(job)
+        assert job.block is not None
+        results = [job.results[index] for index in range(len(job.targets))]
+        balances = tuple([Wei(int.from_bytes(each.output)) for each in results[len(calls) :]])
+        number, timestamp, base_fee = job.block
+        block = BlockNumber(number), Timestamp(timestamp), Wei(base_fee)
+        return Reading(*block, tuple(results[: len(calls)]), balances)
+
+    async def calls(
+        self, rpc: Rpc, calls: Sequence[Call], at: BlockRef, gas: int
+    ) -> tuple[Simulation, ...]:
+        """Return what each call would do if it ran alone on a block."""
+        job = _job(rpc, calls, at, Mode.ISOLATED, gas)
+        await self._run(job, calls)
+        return tuple([job.results[index] for index in range(len(calls))])
+
+    async def _run(self, job: _Job, calls: Sequence[Call]) -> None:
+        alone = {at for at, call in enumerate(calls) if call != Call(call.to, call.data)}
+        methods = [("deployless", self._deployless)]
+        if job.mode is Mode.STATIC:
+            methods.append(("multicall3", _multicall3))
+        elif len(calls) - len(alone) < 2:
+            methods = []
+        for name, method in methods:
+            if trio.current_time() < self._unsupported_until.get((job.rpc, name), -math.inf):
+                continue
+            try:
+                await method(job, [index for index in job.missing() if index not in alone])
+                break
+            except (_Unsupported, ValueError) as error:
+                # If plain calls fail too, the method was not the cause, and they raise here.
+                await _individually(job, calls, job.missing()[:1])
+                self._unsupported_until[job.rpc, name] = trio.current_time() + _UNSUPPORTED_S
+                log.info(
+                    "aggregation_unsupported", endpoint=job.rpc.name, method=name, why=str(error)
+                )
+        await _individually(job, calls, job.missing())
+
+    async def _deployless(self, job: _Job, waiting: list[int]) -> None:
+        """Read until every target has run. A result that is too large stays missing."""
+        prefix = [_ARB_BLOCK_NUMBER] if job.mode is Mode.STATIC else []
+        while True:
+            chunks = self._chunks(job, waiting)
+            requests = [_deployless_call(job, prefix + [job.targets[i] for i in c]) for c in chunks]
+            left: list[int] = []
+            for chunk, answer in zip(chunks, await _send(job.rpc, requests), strict=True):
+                output = aggregator.decode(codec.data(answer))
+                self._gas_caps[job.rpc] = output.available_gas
+                rows = output.rows[len(prefix) :]
+                if len(output.rows) < len(prefix) or len(rows) > len(chunk):
+                    raise _Unsupported(f"{len(output.rows)} results for {len(chunk)} calls")
+                number = _own_number(output.number, output.rows[0][2]) if prefix else output.number
+                if not job.accepts(number, output.timestamp, output.base_fee):
+                    rows = []
+                left += chunk[len(rows) :]
+                for index, (status, used, data) in zip(chunk, rows, strict=False):
+                    self._measured(job, index, used)
+                    if status is not Status.TOO_LARGE:
+                        job.results[index] = _result(status is Status.SUCCEEDED, data)
+            if not left or len(left) == len(waiting):  # no progress: the gas cap is too low
+                return
+            waiting = left
+
+    def _chunks(self, job: _Job, indexes: Sequence[int]) -> list[list[int]]:
+        """Split targets into groups that are expected to fit into one `eth_call` each."""
+        cap = self._gas_caps.get(job.rpc, _ASSUMED_CAP)
+        budget = (cap - aggregator.required_gas(job.gas)) * 9 // 10
+        chunks: list[list[int]] = [[]]
+        gas = size = 0
+        for index in indexes:
+            cost = self._costs.get(_cost_key(job, index), _ASSUMED_GAS)
+            length = 23 + len(job.targets[index][1] or b"")
+            gas, size = gas + cost, size + length
+            if chunks[-1] and (gas > budget or size > _MAX_INPUT or len(chunks[-1]) >= _MAX_CALLS):
+                chunks.append([])
+                gas, size = cost, length
+            chunks[-1].append(index)
+        return chunks
+
+    def _measured(self, job: _Job, index: int, used: int) -> None:
+        if len(self._costs) >= _MAX_COSTS:
+            self._costs.clear()
+        key = _cost_key(job, index)
+        self._costs[key] = (7 * self._costs.get(key, used) + used) // 8
+
+
+def _job(rpc: Rpc, calls: Sequence[Call], at: BlockRef | None, mode: Mode, gas: int) -> _Job:
+    tag = "latest" if at is None else codec.pin(at)
+    return _Job(rpc, [(call.to, call.data) for call in calls], mode, gas, tag, {})
+
+
+def _cost_key(job: _Job, index: int) -> bytes:
+    to, data = job.targets[index]
+    return bytes([job.mode]) + (b"" if data is None else to + data[:4])
+
+
+def _deployless_call(job: _Job, targets: Sequence[Target]) -> Request:
+    data = codec.to_hex(aggregator.encode(targets, job.mode, job.gas))
+    message = {"from": _PAYER, "to": codec.to_hex(aggregator.ADDRESS), "data": data, **_FEES}
+    return "eth_call", [message, job.tag, _OVERRIDES]
+
+
+async def _send(rpc: Rpc, requests: Sequence[Request]) -> list[Any]:
+    """Return the results. An error that is not a known limit means that the method failed."""
+    try:
+        return [raised(answer) for answer in await rpc.batch(requests)]
+    except RpcError as error:
+        if error.refusal in (None, EndpointRefusal.METHOD):
+            raise _Unsupported(error.detail) from error
+        raise
+
+
+async def _multicall3(job: _Job, waiting: list[int]) -> None:
+    """Read through Multicall3. A failure without data stays missing, and is repeated alone.
+
+    Multicall3 has no gas limit per call, so such a failure may be caused by an earlier call that
+    used up the gas.
+    """
+    views = ("getBlockNumber()", "getCurrentBlockTimestamp()", "getBasefee()")
+    prefix = [_ARB_BLOCK_NUMBER, *((MULTICALL3, calldata(view)) for view in views)]
+    size = _MULTICALL3_CALLS
+    chunks = [waiting[at : at + size] for at in range(0, max(len(waiting), 1), size)]
+    requests: list[Request] = []
+    for chunk in chunks:
+        calls = [
+            (MULTICALL3, True, calldata("getEthBalance(address)", to))
+            if data is None
+            else (to, True, data)
+            for to, data in prefix + [job.targets[index] for index in chunk]
+        ]
+        data = calldata("aggregate3((address,bool,bytes)[])", calls)
+        requests.append(("eth_call", [codec.message(Call(MULTICALL3, data)), job.tag]))
+    for chunk, answer in zip(chunks, await job.rpc.batch(requests), strict=True):
+        if isinstance(answer, RpcError) and answer.reason is Reason.REVERTED:
+            continue  # out of gas as a whole
+        (rows,) = answers(["(bool,bytes)[]"], codec.data(raised(answer)))
+        arbitrum, *block = (data for _, data in rows[: len(prefix)])
+        number, timestamp, base_fee = (int.from_bytes(data) for data in block)
+        if job.accepts(_own_number(number, arbitrum), timestamp, base_fee):
+            for index, (ok, data) in zip(chunk, rows[len(prefix) :], strict=True):
+                if ok or data:
+                    job.results[index] = _result(ok, data)
+
+
+async def _individually(job: _Job, calls: Sequence[Call], indexes: Sequence[int]) -> None:
+    if not indexes:
+        return
+    if job.tag == "latest":
+        await _read_block(job)
+    requests: list[Request] = []
+    for index in indexes:
+        if index >= len(calls):
+            requests.append(("eth_getBalance", [codec.to_hex(job.targets[index][0]), job.tag]))
+            continue
+        params = codec.execution(calls[index], job.tag)
+        if job.mode is Mode.STATIC:
+            params[0]["gas"] = hex(job.gas)
+        requests.append(("eth_call", params))
+    for index, answer in zip(indexes, await job.rpc.batch(requests), strict=True):
+        job.results[index] = (simulation if index < len(calls) else _balance)(job.rpc, answer)
+
+
+def _balance(rpc: Rpc, answer: Any) -> Simulation:
+    return Simulation(True, decoded(rpc, lambda: codec.quantity(raised(answer))).to_bytes(32))
+
+
+async def _read_block(job: _Job) -> None:
+    if isinstance(job.tag, dict):
+        block = await job.rpc.call("eth_getBlockByHash", [job.tag["blockHash"], False])
+    else:
+        block = await job.rpc.call("eth_getBlockByNumber", [job.tag, False])
+    if not isinstance(block, dict):
+        raise absent(job.rpc, job.tag)
+    fields = block.get("number"), block.get("timestamp"), block.get("baseFeePerGas") or "0x0"
+    decoded(job.rpc, lambda: job.accepts(*[codec.quantity(field) for field in fields]))
+
+
+def _own_number(number: int, arbitrum: bytes) -> int:
+    return int.from_bytes(arbitrum) if len(arbitrum) == 32 else number
+
+
+def _result(ok: bool, data: bytes) -> Simulation:
+    if ok:
+        return Simulation(True, data)
+    reason = "execution reverted" if data else "execution reverted without data, or ran out of gas"
+    if data[:4] == _ERROR:
+        text = data[68 : 68 + min(int.from_bytes(data[36:68]), 500)]
+        reason += f": {printable(text.decode(errors='replace'))}"
+    return Simulation(False, data, 0, reason)

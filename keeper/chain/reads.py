@@ -1,0 +1,78 @@
+"""Read many contract views and native balances of one block with one billed RPC call.
+
+    reading = await read(chain, [Call(pool, data), ...], balances=[account])
+
+`read` works with every `Chain`. A chain that implements `AggregatingChain`, as `EvmChain` does,
+answers in one `eth_call`. Any other chain is read through the basic methods of the port.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Protocol, runtime_checkable
+
+from keeper.chain.port import BlockRef, Call, Chain, Simulation
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.units import BlockNumber, Timestamp, Wei
+
+READ_GAS = 2_000_000
+"""Default gas limit of one view. It bounds what a broken contract takes from the other views."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The results of one aggregated read.
+
+    Args:
+        number, timestamp: of the block that was read. The EVM cannot see that block's hash.
+        base_fee: of that block, or 0 if the endpoint hides it from `eth_call`.
+        results: one per call. A revert or any other EVM failure has `ok=False`.
+        balances: native balance of each requested account.
+    """
+
+    number: BlockNumber
+    timestamp: Timestamp
+    base_fee: Wei = field(compare=False)
+    results: tuple[Simulation, ...]
+    balances: tuple[Wei, ...] = ()
+
+
+@runtime_checkable
+class AggregatingChain(Protocol):
+    """A chain that can answer `read` by itself."""
+
+    async def aggregate(
+        self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
+    ) -> Reading:
+        """Return the reading; see `read`."""
+        ...
+
+
+async def read(
+    chain: Chain,
+    calls: Sequence[Call],
+    at: BlockRef | None = None,
+    *,
+    balances: Sequence[bytes] = (),
+    gas: int = READ_GAS,
+) -> Reading:
+    """Read views and native balances at one block.
+
+    Args:
+        chain: the chain to read.
+        calls: view functions. A call that writes state fails; use `Chain.calls` for those.
+        at: the block, read from a quorum of endpoints. None reads the latest block of one endpoint.
+        balances: accounts whose native balance is read.
+        gas: the gas limit of each call.
+
+    Raises:
+        RemoteFault: the chain cannot be read. A call that fails is a result, not a fault.
+    """
+    if isinstance(chain, AggregatingChain):
+        return await chain.aggregate(calls, at, balances, gas)
+    header = await (chain.head() if at is None else chain.block(at.hash))
+    if header is None:
+        raise RemoteFault(f"chain {chain.id}", Reason.MISSING_BLOCK, str(at))
+    results = await chain.calls(calls, header.ref) if calls else ()
+    held = await chain.balances(balances) if balances else ()
+    return Reading(header.ref.number, header.timestamp, header.base_fee, results, held)

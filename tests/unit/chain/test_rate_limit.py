@@ -1,0 +1,122 @@
+"""Pacing, priorities and failover behind the providers' plans, on virtual time."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.passive_health import PassiveChainHealth
+from keeper.chain.rate_limit import Priority, priority
+from keeper.chain.reads import read
+from keeper.common.errors import RemoteFault
+from keeper.devnet.flaky_rpc.profile import PLANS, load
+from keeper.devnet.flaky_rpc.provider import Provider
+from tests.support.providers import ClockedNode, InProcess
+
+
+def provider(plan="unlimited", **changes):
+    return Provider(replace(load(plan), **changes), ClockedNode())
+
+
+@pytest.mark.parametrize("plan", ["alchemy-free", "infura-free", "base-public"])
+async def test_a_scan_does_not_starve_the_guard(plan, autojump_clock):
+    limited = provider(plan)
+    endpoints, waits = Endpoints([InProcess(limited)]), []
+
+    async def scan():
+        with priority(Priority.HISTORY):
+            while True:
+                assert await endpoints.batch([("eth_gasPrice", [])] * 10) == ["0x1"] * 10
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scan)
+        nursery.start_soon(scan)
+        with priority(Priority.GUARD):
+            for _ in range(40):
+                began = trio.current_time()
+                await endpoints.call("eth_gasPrice")
+                waits.append(trio.current_time() - began)
+                await trio.sleep(3)
+        nursery.cancel_scope.cancel()
+    assert max(waits) < 1.5
+    assert sorted(waits)[35] < 0.1
+    assert limited.refused["limited"] < limited.meter.billed / 8
+    assert limited.meter.units > 0.6 * 120 * limited.profile.units_per_s, "the plan is well used"
+
+
+async def test_a_single_refusal_sets_no_limit(autojump_clock):
+    endpoints = Endpoints([InProcess(provider(limited_every=150))])
+    for _ in range(400):
+        assert await endpoints.call("eth_gasPrice") == "0x1"
+    assert endpoints.health[0].rpc.limiter.rate == float("inf")
+
+
+@pytest.mark.parametrize("plan", PLANS)
+async def test_log_ranges_reach_the_limit_of_the_plan(plan, autojump_clock):
+    limited = provider(plan)
+    chain = EvmChain(1, [InProcess(limited)])
+    head, first = await chain.head(), 0
+    for _ in range(12):
+        first = (await chain.span([bytes(20)], first, head.ref))[0] + 1
+    assert chain.blocks_per_log_query == (limited.profile.log_range or 1_000 << 12)
+
+
+async def test_failover_uses_the_endpoint_that_answers_and_warns(autojump_clock):
+    dead, alive = provider(), provider()
+    dead.down = True
+    strict = EvmChain(1, [InProcess(dead), InProcess(alive)])
+    with pytest.raises(RemoteFault, match="no_quorum"):
+        await strict.head()
+    chain = EvmChain(1, [InProcess(dead, "dead"), InProcess(alive)], failover=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(chain.endpoints.run)
+        assert await chain.nonce(bytes(20)) == 1
+        (warning,) = chain.endpoints.warnings()
+        assert "dead" in warning
+        assert "503" in warning
+        dead.down = False
+        await trio.sleep(31)
+        assert (chain.endpoints.warnings(), chain.endpoints.quorum) == ([], 2)
+        nursery.cancel_scope.cancel()
+
+
+async def test_failover_does_not_choose_between_contradicting_answers(autojump_clock):
+    honest, other = provider(), provider()
+    other.chain.answer = "0x2"
+    chain = EvmChain(1, [InProcess(honest), InProcess(other)], failover=True)
+    with pytest.raises(RemoteFault, match="no_quorum"):
+        await chain.nonce(bytes(20))
+
+
+async def test_reads_leave_an_endpoint_that_stopped_advancing(autojump_clock):
+    frozen, alive = provider(latency_s=0.01), provider(latency_s=0.02)
+    frozen.chain.frozen = True
+    chain = EvmChain(1, [InProcess(frozen, "frozen"), InProcess(alive)], failover=True)
+    for _ in range(8):
+        await trio.sleep(5)
+        reading = await read(chain, [])
+    assert reading.number == alive.chain.height
+    assert (await chain.head()).ref.number == alive.chain.height
+    assert "behind" in chain.endpoints.warnings()[0]
+
+
+async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
+    counted = provider()
+    chain = EvmChain(1, [InProcess(counted)], failover=True)
+    health = PassiveChainHealth(chain)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(health.run)
+        await trio.sleep(3000)
+        assert health.trouble == ""
+        assert counted.meter.billed <= 5
+        counted.down = True
+        with pytest.raises(RemoteFault):
+            await read(chain, [])
+        await trio.sleep(11)
+        assert "503" in health.trouble
+        counted.down = False
+        await trio.sleep(5)
+        assert health.trouble == ""
+        nursery.cancel_scope.cancel()
