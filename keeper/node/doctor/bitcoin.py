@@ -1,4 +1,4 @@
-"""Do the daemons of a ledger of coins answer, is it the right ledger, and are they up to date?"""
+"""Check that each Bitcoin daemon answers, serves the right chain, is synced and is not pruned."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -6,14 +6,14 @@ from typing import Any
 from keeper.chain.bitcoin.client import network_of
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault
-from keeper.node.doctor.finding import Finding, bad, fine
+from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.settings.network import ChainSpec
 
 Ask = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 
 async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Finding]:
-    """Judge every daemon of a ledger."""
+    """Return one finding for each daemon of a chain."""
     network, found = network_of(chain), []
     for at, url in enumerate(urls):
         check, name = f"chain_{chain.id}_daemon_{at}", shown(url)
@@ -21,8 +21,9 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Findi
             first = await ask(url, "getblockhash", (0,))
             state = await ask(url, "getblockchaininfo", ())
             behind = state["headers"] - state["blocks"]
+            pruned_below = state.get("pruneheight", 0) if state.get("pruned") else None
         except (RemoteFault, KeyError, TypeError) as error:
-            remedy = f"start it, or mend [chains.{chain.id}] in keeper.toml"
+            remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
             found.append(bad(check, f"{name} does not answer as a daemon: {error}", remedy))
             continue
         if first != network.genesis_id[::-1].hex():
@@ -31,6 +32,15 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Findi
         elif behind > 1:
             said = f"{name} is still reading {behind} blocks"
             found.append(bad(check, said, "wait until it has them"))
+        elif pruned_below is not None:
+            grade, said = odd, f"{name} prunes blocks, so a keeper that was offline may miss some"
+            if pruned_below > chain.start_block:
+                said = (
+                    f"{name} has pruned the blocks below {pruned_below}, and a new keeper needs"
+                    f" every block from {chain.start_block} on"
+                )
+                grade = bad
+            found.append(grade(check, said, "run the daemon with prune=0"))
         else:
             found.append(fine(check, f"{name}: {network.name}, block {state['blocks']}"))
     return found

@@ -13,6 +13,7 @@ from tests.support.bitcoin_daemon import NETWORK
 from tests.support.coins import COINS
 
 SPEC = replace(COINS, ledger="bitcoin-regtest")
+SYNCED = {"headers": 9, "blocks": 9}
 FIRST = NETWORK.genesis_id[::-1].hex()
 
 
@@ -22,6 +23,9 @@ FIRST = NETWORK.genesis_id[::-1].hex()
         (FIRST, {"headers": 9, "blocks": 9}, Grade.FINE, "block 9"),
         (FIRST, {"headers": 900, "blocks": 9}, Grade.BAD, "reading 891 blocks"),
         ("00" * 32, {"headers": 9, "blocks": 9}, Grade.BAD, "another ledger"),
+        (FIRST, SYNCED | {"pruned": False}, Grade.FINE, "block 9"),
+        (FIRST, SYNCED | {"pruned": True, "pruneheight": 0}, Grade.ODD, "prunes blocks"),
+        (FIRST, SYNCED | {"pruned": True, "pruneheight": 5}, Grade.BAD, "blocks below 5"),
         (FIRST, {}, Grade.BAD, "does not answer as a daemon"),
         (None, {}, Grade.BAD, "does not answer as a daemon"),
     ],
