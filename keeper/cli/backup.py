@@ -1,4 +1,4 @@
-"""`keeper backup`: a keeper in one file, and a home made of it."""
+"""`keeper backup`: create or restore a backup."""
 
 from pathlib import Path
 from typing import Annotated
@@ -6,10 +6,10 @@ from typing import Annotated
 import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_value
+from keeper.node.backup import left_out, save
 from keeper.node.backup import restore as make_home
-from keeper.node.backup import save
 
-app = typer.Typer(no_args_is_help=True, help="A keeper in one file, and a home made of it.")
+app = typer.Typer(no_args_is_help=True, help="Create or restore a backup.")
 
 
 @app.command()
@@ -18,12 +18,15 @@ def create(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Write settings, sealed keys and this keeper's own records into one file.
+    """Write the settings, encrypted keys and databases into one file.
 
-    The keeper may run meanwhile. The password that opens the keys is not in it: keep it elsewhere.
+    The keeper may keep running. Other files in the home are left out and listed. The password is
+    never included, so store it separately.
     """
+    others = left_out(home.resolve())
     size = save(home.resolve(), file.expanduser())
-    print_value("A backup was made", {"file": str(file), "bytes": size}, as_json=as_json)
+    listed = {"left_out": others} if as_json else {"left out": ", ".join(others) or "nothing"}
+    print_value("A backup was made", {"file": str(file), "bytes": size, **listed}, as_json=as_json)
 
 
 @app.command()
@@ -32,9 +35,9 @@ def restore(
     home: Annotated[Path, typer.Argument(help="Directory to make; it must not exist or be empty.")],
     as_json: JsonFlag = False,
 ) -> None:
-    """Make a home of a backup. Stop the old keeper for good first.
+    """Create a home from a backup. Stop the old keeper permanently first.
 
-    The new one watches for a while before it votes: it cannot know what the old one voted last.
+    The new keeper observes for a while before it votes, because it lacks the old one's last votes.
     """
     make_home(file.expanduser(), home.expanduser())
     value = {"home": str(home), "next": f"keeper doctor --home {home}; keeper run --home {home}"}

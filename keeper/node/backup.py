@@ -1,13 +1,14 @@
-"""A keeper in one file, and a home made of it that can never vote twice.
+"""Back up a keeper into one file, and restore it without ever voting twice.
 
-    HOME ─▶ settings, network.json, keys ─────────────────────────┐
-         └▶ keeper.db ─ without votes, locks and what peers have ─┴─▶ FILE.tar.gz ─▶ new HOME
+    HOME ─▶ settings, network.json, encrypted keys ───────────────┐
+         └▶ databases, without votes, locks and what peers have ──┴─▶ FILE.tar.gz ─▶ new HOME
 
-A backup is older than the last vote, so a home made of it must not rely on what it remembers of
-votes: it remembers none, and says so (`keys/restored`). Such a member first watches until nobody
-can hold a vote of its former self that it would contradict. Of payments of coins it signs none that
-spends a coin of before (`keys/coins.signed`). Transactions, messages on their way, what was earned:
-all that is its own alone is kept. The password is not: keep it elsewhere.
+A backup contains only files that the keeper itself wrote, so it never contains the password.
+
+A backup is older than the keeper's last vote. It therefore holds no votes, and a restored home is
+marked with `keys/restored`. Such a member observes until no vote of the old keeper can conflict
+with a new one. It signs no Bitcoin payment that spends an output from before the restore
+(`keys/coins.signed`). Transactions, messages in transit and earnings are kept.
 """
 
 import gzip
@@ -19,18 +20,20 @@ import tempfile
 import time
 import zlib
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from fnmatch import fnmatch
 from io import BytesIO
 from pathlib import Path
-from typing import IO
+from typing import IO, cast
 
 from keeper.common.errors import ConfigError
+from keeper.common.text import printable
 from keeper.settings import config
+from keeper.settings.keys import IDENTITY, OPERATOR
 from keeper.transactions.bitcoin_lock import MARKER
 
 RESTORED = "restored"
-"""File beside the keys: the unix time at which the home was made of a backup."""
+"""File in `keys` that holds the Unix time at which the home was restored."""
 FORGOTTEN = {
     "agreement": ("agreement_*",),
     "agreement_journal": ("agreement_*",),
@@ -40,49 +43,82 @@ FORGOTTEN = {
     "index": ("index_*",),
     "peer_score": ("peer_score",),
 }
-"""Rooms that stay behind, and their tables: votes, and what chains and peers hold anyway."""
-MOST_FILE = 64 * 2**20
-"""Of a file in a backup, but the database: keys and settings are a few kilobytes."""
-LEFT = ("*.db", "*.db-*", "*.tar.gz", "keeper.lock", "keeper.log", "tick", RESTORED, ".*")
-"""Files of a home that are not copied as they stand, earlier backups among them."""
+"""Schemas that are not backed up, with their tables: votes, and data that chains and peers have."""
+SETTINGS = "keeper.toml"
+FILES = (
+    SETTINGS,
+    "network.json",
+    "under-way.json",
+    *(f"keys/{name}" for name in (OPERATOR, IDENTITY, MARKER, "epoch-*.voted")),
+    *(f"keys/{name}" for name in ("share-*.key", "recovery-*.bin", "group-*.bin")),
+)
+"""The files that are copied unchanged."""
+DATABASES = ("keeper.db", "guard.db")
+TRANSIENT = (
+    "*.db-*",
+    "keeper.lock",
+    "keeper.log",
+    "tick",
+    "keys",
+    f"keys/{RESTORED}",
+    "lost+found",
+)
+"""Entries of a home that a restored keeper does not need, so omitting them is not reported."""
+MAX_FILE = 64 << 20
+"""Size limit of a file other than a database. Keys and settings take a few kilobytes."""
+MAX_TOTAL = 32 << 30
+"""Size limit of the unpacked backup."""
+MAX_MEMBERS = 100_000
+"""Files in a backup. Each epoch adds four."""
+_MAX_HEADER = 64 << 10
+_SQLITE = b"SQLite format 3\0"
 
 
 def save(home: Path, target: Path) -> int:
-    """Write the backup of a home, which may be running; return its size in bytes.
+    """Write the backup of a home, whose keeper may be running, and return its size in bytes.
 
     Raises:
-        ConfigError: the file is there already, or the home is none.
+        ConfigError: the target exists, or the directory is not a keeper's home.
     """
-    settings = config.load(home)
+    config.load(home)
     if target.exists():
         raise ConfigError("this file is there already", where=str(target), remedy="name another")
     target.touch(mode=0o600)
     try:
-        with tarfile.open(target, "w:gz") as archive, tempfile.TemporaryDirectory() as scratch:
-            for path in _files(home, settings.password_file):
-                archive.add(path, path.relative_to(home).as_posix(), recursive=False)
-            for database in sorted(home.glob("*.db")):
-                copy = Path(scratch, database.name)
-                _copy_database(database, copy)
-                archive.add(copy, database.name)
+        with (
+            tarfile.open(target, "w:gz", dereference=True) as archive,
+            tempfile.TemporaryDirectory() as scratch,
+        ):
+            for name in _entries(home):
+                if _matches(name, FILES):
+                    archive.add(home / name, name, recursive=False)
+                elif name in DATABASES:
+                    _copy_database(home / name, Path(scratch, name))
+                    archive.add(Path(scratch, name), name)
     except BaseException:
-        target.unlink()  # half of a backup would pass for one
+        target.unlink()  # a partial backup would be mistaken for a complete one
         raise
     return target.stat().st_size
 
 
-def _files(home: Path, password: Path | None) -> Iterator[Path]:
-    secret = password.resolve() if password is not None else None
+def left_out(home: Path) -> list[str]:
+    """Return the files and folders of a home that the operator must back up separately."""
+    known = (*FILES, *DATABASES, *TRANSIENT)
+    return [printable(name) for name in _entries(home) if not _matches(name, known)]
+
+
+def _entries(home: Path) -> Iterator[str]:
     for folder in (home, home / "keys"):
         for path in sorted(folder.iterdir() if folder.is_dir() else ()):
-            small = path.is_file() and path.stat().st_size <= MOST_FILE
-            left = any(fnmatch(path.name, pattern) for pattern in LEFT)
-            if small and not left and path.resolve() != secret:
-                yield path
+            yield path.relative_to(home).as_posix()
+
+
+def _matches(name: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatch(name, pattern) for pattern in patterns)
 
 
 def _copy_database(source: Path, target: Path) -> None:
-    """Copy a database as it is at one moment, without what must stay behind."""
+    """Copy a consistent snapshot of a database, without the tables in `FORGOTTEN`."""
     with closing(sqlite3.connect(target, isolation_level=None, uri=True)) as copy:
         copy.execute("ATTACH ? AS home", (f"{source.resolve().as_uri()}?mode=ro",))
         copy.execute("BEGIN")
@@ -91,7 +127,7 @@ def _copy_database(source: Path, target: Path) -> None:
             " ORDER BY type = 'index'"
         ).fetchall()
         for kind, name, table, statement in parts:
-            if any(fnmatch(table, one) for room in FORGOTTEN.values() for one in room):
+            if any(_matches(table, tables) for tables in FORGOTTEN.values()):
                 continue
             copy.execute(statement)
             if kind == "table":
@@ -101,45 +137,104 @@ def _copy_database(source: Path, target: Path) -> None:
 
 
 def restore(source: Path, home: Path) -> None:
-    """Make a home of a backup.
+    """Create a home from a backup. If that fails, everything that was written is removed.
 
     Raises:
-        ConfigError: the home is not empty, or the file is no backup.
+        ConfigError: the home is not empty, or the file is damaged, too large or not a backup.
     """
-    if home.exists() and (not home.is_dir() or any(home.iterdir())):
+    if home.exists() and (not home.is_dir() or _contents(home)):
         raise ConfigError("the home is not empty", where=str(home), remedy="choose another one")
+    created = [folder for folder in (home, *home.parents) if not folder.exists()]
     try:
-        with gzip.open(source) as whole:  # its sum stands at the end, where tarfile stops
-            while whole.read(1 << 20):
-                pass
-        with tarfile.open(source, "r:gz") as archive:
-            members = archive.getmembers()
-            names = {member.name for member in members}
-            if "keeper.toml" not in names or not all(map(_belongs, members)):
-                raise ConfigError("this is no backup of a keeper", where=str(source))
-            home.mkdir(parents=True, exist_ok=True, mode=0o700)
-            # first, so that a home which is only half made knows it too
-            _write(home / "keys" / RESTORED, BytesIO(f"{int(time.time())}\n".encode()))
-            _write(home / "keys" / MARKER, BytesIO(b"these keys may have signed payments\n"))
-            for member in members:
+        home.mkdir(parents=True, exist_ok=True, mode=0o700)
+        # The markers come first and the settings last, so that a killed restore cannot vote.
+        _write(home / "keys" / RESTORED, BytesIO(f"{int(time.time())}\n".encode()))
+        _write(home / "keys" / MARKER, BytesIO(b"these keys may have signed payments\n"))
+        _unpack(source, home)
+        (home / f"{SETTINGS}.part").rename(home / SETTINGS)
+    except BaseException as error:
+        for path in _contents(home) if home.is_dir() else ():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        for folder in created:
+            with suppress(OSError):
+                folder.rmdir()
+        if isinstance(error, OSError | EOFError | ValueError | tarfile.TarError | zlib.error):
+            why = printable(str(error))
+            raise ConfigError(f"cannot read the backup: {why}", where=str(source)) from error
+        raise
+
+
+def _contents(home: Path) -> list[Path]:
+    """Return the entries of a directory, except the one that a new file system has."""
+    return [path for path in home.iterdir() if path.name != "lost+found"]
+
+
+class _Metered:
+    """A stream that refuses to go past a limit. tarfile reads headers of any size into memory."""
+
+    def __init__(self, file: gzip.GzipFile) -> None:
+        self._file, self.left = file, _MAX_HEADER
+
+    def read(self, size: int) -> bytes:
+        if self.left < 0:
+            raise ValueError(f"it has a header or trailer of more than {_MAX_HEADER >> 10} KiB")
+        data = self._file.read(size)
+        self.left -= len(data)
+        return data
+
+
+def _unpack(source: Path, home: Path) -> None:
+    total = 0
+    with gzip.open(source) as compressed:
+        stream = _Metered(compressed)
+        with tarfile.open(fileobj=cast(IO[bytes], stream), mode="r|") as archive:
+            for count, member in enumerate(archive, 1):
+                total += member.size
+                _check(member, count, total)
+                stream.left = member.size + _MAX_HEADER
                 if member.name in (f"keys/{RESTORED}", f"keys/{MARKER}"):
-                    continue  # when the saved home itself was made of a backup: that is long ago
+                    continue  # markers of an earlier restore; the new ones replace them
                 file = archive.extractfile(member)
-                assert file is not None, "only plain files belong to a backup"
-                _write(home / member.name, file)
-    except (OSError, EOFError, tarfile.TarError, zlib.error) as error:
-        raise ConfigError(f"cannot read the backup: {error}", where=str(source)) from error
+                assert file is not None, "only plain files pass the check"
+                if member.name.endswith(".db"):
+                    _write_database(home / member.name, file)
+                else:
+                    _write(home / (member.name + ".part" * (member.name == SETTINGS)), file)
+        while stream.read(_MAX_HEADER):  # gzip verifies its checksum at the end of the file
+            pass
+    if not (home / f"{SETTINGS}.part").exists():
+        raise ValueError(f"this is no backup of a keeper: it has no {SETTINGS}")
 
 
-def _belongs(member: tarfile.TarInfo) -> bool:
-    """Return whether a member is a plain file of a home, and nowhere else."""
+def _check(member: tarfile.TarInfo, count: int, total: int) -> None:
+    """Refuse a member that is not a plain file of a home, or that exceeds a limit."""
     folder, _, name = member.name.rpartition("/")
-    plain = member.isfile() and folder in ("", "keys") and name not in ("", ".", "..")
-    return plain and (member.size <= MOST_FILE or name.endswith(".db"))
+    plain = member.isfile() and not member.issparse() and member.size >= 0
+    inside = member.name == (f"keys/{name}" if folder else name) and name not in ("", ".", "..")
+    if not (plain and inside):
+        raise ValueError(f"this is no backup of a keeper: it contains {member.name[:80]}")
+    if member.size > MAX_FILE and not name.endswith(".db"):
+        raise ValueError(f"{name} is larger than {MAX_FILE >> 20} MiB")
+    if total > MAX_TOTAL or count > MAX_MEMBERS:
+        raise ValueError(f"it holds more than {MAX_TOTAL >> 30} GiB or {MAX_MEMBERS:,} files")
 
 
-def _write(path: Path, file: IO[bytes]) -> None:
-    """Write a file that only its owner can read."""
+def _write_database(path: Path, file: IO[bytes]) -> None:
+    if file.read(len(_SQLITE)) != _SQLITE:
+        raise ValueError(f"{path.name} is not an SQLite database")
+    _write(path, file, _SQLITE)
+    try:
+        with closing(sqlite3.connect(path)) as database:
+            (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
+    except sqlite3.Error as error:
+        verdict = str(error)
+    if verdict != "ok":
+        raise ValueError(f"{path.name} is damaged: {verdict}")
+
+
+def _write(path: Path, file: IO[bytes], start: bytes = b"") -> None:
+    """Write a new file that only its owner can read: `start`, then the rest of `file`."""
     path.parent.mkdir(exist_ok=True, mode=0o700)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as target:
+        target.write(start)
         shutil.copyfileobj(file, target)

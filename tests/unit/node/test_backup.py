@@ -3,6 +3,7 @@
 import stat
 import tarfile
 from contextlib import closing
+from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,7 +12,7 @@ import pytest
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.node import backup
-from keeper.node.backup import restore, save
+from keeper.node.backup import left_out, restore, save
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.epoch.session import Session
 from keeper.node.monitoring.alerts import Urgency
@@ -123,7 +124,7 @@ def test_a_home_made_of_a_backup_can_be_saved_and_restored_again(
         assert "keeper.tar.gz" not in archive.getnames()
 
 
-def test_what_breaks_off_leaves_no_half_backup_and_no_home_that_would_vote(
+def test_what_breaks_off_leaves_no_partial_backup_and_no_partial_home(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "keeper.tar.gz"
@@ -141,7 +142,7 @@ def test_what_breaks_off_leaves_no_half_backup_and_no_home_that_would_vote(
     monkeypatch.setattr(tarfile.TarFile, "extractfile", full)
     with pytest.raises(ConfigError, match="No space"):
         restore(file, tmp_path / "new")
-    assert (tmp_path / "new" / "keys" / "restored").exists()
+    assert not (tmp_path / "new").exists()
 
 
 def test_a_damaged_backup_makes_no_home(home: Path, tmp_path: Path) -> None:
@@ -185,3 +186,41 @@ def test_another_archive_is_refused_and_writes_nothing(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("x")
     with pytest.raises(ConfigError, match="cannot read"):
         restore(tmp_path / "text", tmp_path / "home")
+
+
+def test_a_backup_packs_known_files_only_and_names_the_others(home, tmp_path):
+    (home / "keeper.toml").write_text(FILE.replace('password_file = "password"\n', ""))
+    for name in ("password~", ".env", "keys/password.txt", "keys/share-1.key", "keeper.log"):
+        (home / name).write_text("secret")
+    save(home, tmp_path / "file")
+    with tarfile.open(tmp_path / "file") as archive:
+        keys = {"keys/operator.key", "keys/epoch-1.voted", "keys/share-1.key"}
+        assert set(archive.getnames()) == {"keeper.toml", *keys}
+    assert left_out(home) == [".env", "password", "password~", "records", "keys/password.txt"]
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "why"),
+    [
+        ("keeper.db", bytes(4_096), "keeper.db is not an SQLite database"),
+        ("keeper.db", b"SQLite format 3\0" + bytes(4_096), "keeper.db is damaged"),
+        ("network.json", bytes(2_000), "network.json is larger than"),
+        ("guard.db", bytes(20_000), "it holds more than"),
+        ("x" * 100_000, b"", "a header or trailer of more than 64 KiB"),
+        ("/absolute", b"", "no backup"),
+    ],
+    ids=range(6),
+)
+def test_a_refused_restore_leaves_a_new_volume_as_it_was(tmp_path, monkeypatch, name, content, why):
+    monkeypatch.setattr(backup, "MAX_FILE", 1_000)
+    monkeypatch.setattr(backup, "MAX_TOTAL", 10_000)
+    with tarfile.open(tmp_path / "file", "w:gz") as archive:
+        archive.addfile(tarfile.TarInfo("keeper.toml"))
+        member = tarfile.TarInfo(name)
+        member.size = len(content)
+        archive.addfile(member, BytesIO(content))
+    (tmp_path / "volume/lost+found").mkdir(parents=True)
+    for home in ("volume", "volume/deep/home"):
+        with pytest.raises(ConfigError, match=why):
+            restore(tmp_path / "file", tmp_path / home)
+        assert [path.name for path in (tmp_path / "volume").iterdir()] == ["lost+found"]
