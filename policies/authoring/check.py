@@ -119,8 +119,7 @@ async def _serve(
         await child.close()
     if fault is not None:
         raise fault
-    prints = child.prints.decode(errors="replace")
-    return _Run(tuple(answers), tuple(times), boot_ms, child.ready, prints)
+    return _Run(tuple(answers), tuple(times), boot_ms, child.ready, child.printed)
 
 
 def first_difference(one: Sequence[api.Answer], other: Sequence[api.Answer]) -> int | None:

@@ -65,7 +65,7 @@ async def run_policy(
         await child.close()
     if isinstance(found, Exception):
         raise found
-    found.prints = child.prints.decode(errors="replace")
+    found.prints = child.printed
     return found
 
 

@@ -30,6 +30,7 @@ from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.trial import Settings, Trial, opened
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker
+from policies.sandbox.diagnosis import rejected
 
 BATCH = 2_000
 """Rows sent to the host at once: far below the longest frame."""
@@ -151,15 +152,32 @@ class _Player:
             decisions, state = self._policy.decide(view, self._state)
             self._state = bytes(state)
             if decisions:
-                reply = self._encode(api.Answer(view.view, tuple(decisions), b""))
-                decisions = self._decode(reply).decisions
+                answer = api.Answer(view.view, tuple(decisions), b"")
+                try:
+                    reply = self._encode(answer)
+                except (TypeError, OverflowError, ValueError) as error:
+                    return worker.encoding_fault(error, answer)
+                try:
+                    decisions = self._decode(reply).decisions
+                except msgspec.ValidationError as error:
+                    return self._wrong_type(view.view, reply, error)
                 if why := self._too_much(reply, decisions):
                     return api.Fault("oversize", why)
         except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
-            return worker.refused(self._wire) or worker.describe_fault(error)
+            return worker.refused(self._wire) or worker.describe_fault(error, view.view)
         if len(self._state) > api.MAX_STATE_BYTES:
             return api.Fault("oversize", f"state of {len(self._state)} bytes")
         return worker.refused(self._wire) or tuple(decisions)
+
+    def _wrong_type(self, view: int, reply: bytes, error: Exception) -> api.Fault:
+        """Return the fault for the first decision that has a field of the wrong type."""
+        decode = api.decoder(api.Decision)
+        for raw in self._sized(reply).decisions:
+            try:
+                decode(raw)
+            except msgspec.ValidationError as own:
+                return api.Fault("schema", rejected(view, raw, own))
+        return api.Fault("schema", f"view {view}: {error}")
 
     def _too_much(self, reply: bytes, decisions: tuple[api.Decision, ...]) -> str:
         """Return which bound of an answer a node would refuse it for, or an empty text."""

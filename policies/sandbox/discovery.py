@@ -11,7 +11,6 @@ import contextlib
 import importlib.util
 import json
 import subprocess
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from importlib.machinery import PathFinder
@@ -19,8 +18,11 @@ from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from keeper.common.files import any_figure, json_of, read_text, toml_of
-from policies.sandbox.process import PolicyFault, PolicySpec, search_path
+from policies.sandbox.kernel import Isolation
+from policies.sandbox.process import QUIET_NUMPY, PolicyFault, PolicySpec, child_command
 
 GROUP = "keeper.policies"
 DESCRIBE_S = 20.0
@@ -156,23 +158,35 @@ def read_settings(path: Path) -> dict[str, Any]:
     return found
 
 
-_DESCRIBE = (
-    "import sys,os;sys.path[:]=sys.argv[1].split(os.pathsep);"
-    "from policies.sandbox.worker import describe;describe(sys.argv[2])"
-)
-
-
 def describe(target: str) -> dict[str, Any]:
-    """Return what a policy says of itself: manifest and the JSON schema of its configuration.
+    """Return the manifest of a policy and the JSON schema of its configuration.
 
     Raises:
-        PolicyFault: it cannot be loaded.
+        PolicyFault: the policy cannot be loaded.
     """
+    code = "from policies.sandbox.worker import describe;describe(sys.argv[2])"
+    found: dict[str, Any] = json.loads(_output_of(child_command(target, code, target)))
+    return found
+
+
+def isolation() -> Isolation:
+    """Return the isolation that policies get here, by confining a child that runs none.
+
+    Raises:
+        PolicyFault: the sandbox cannot be set up.
+    """
+    code = "from policies.sandbox.worker import print_isolation;print_isolation()"
+    return msgspec.json.decode(_output_of(child_command("policies:", code)), type=Isolation)
+
+
+def _output_of(command: list[str]) -> bytes:
     try:
         done = subprocess.run(  # noqa: S603  our own interpreter; the target is an argument
-            [sys.executable, "-S", "-s", "-P", "-B", "-c", _DESCRIBE, search_path(target), target],
+            command,
+            stdin=subprocess.DEVNULL,
             capture_output=True,
-            env={"PYTHONHASHSEED": "0"},
+            env={"PYTHONHASHSEED": "0", **QUIET_NUMPY},
+            start_new_session=True,
             timeout=DESCRIBE_S,
             check=False,
         )
@@ -181,8 +195,7 @@ def describe(target: str) -> dict[str, Any]:
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip().splitlines()[-1:]
         raise PolicyFault("boot", last[0] if last else f"exit status {done.returncode}")
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    return done.stdout
 
 
 def fields_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -2,8 +2,8 @@
 
     Child.open ──▶ Ready | Fault          ask(request) ──▶ Answer, or PolicyFault with its cause
 
-A child gets no site hooks, no environment but a fixed hash seed, and where the kernel allows it no
-network. It leads a session of its own, so that killing it kills whatever it started.
+A child gets no site hooks and no environment except a fixed hash seed. It confines itself before it
+imports the policy (kernel.py). It leads its own session, so killing it kills everything it started.
 """
 
 import contextlib
@@ -11,7 +11,6 @@ import fcntl
 import importlib.util
 import math
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -23,7 +22,9 @@ from typing import Annotated, Any
 import msgspec
 import trio
 
+from keeper.common.text import printable
 from policies import api
+from policies.sandbox.diagnosis import rejected
 
 BOOT_S = 10.0
 """Longest start of a child: imports from a cold disk."""
@@ -65,6 +66,7 @@ class PolicyFault(Exception):
     """A plug-in broke its contract: `cause` is its name in metrics, `detail` shows it."""
 
     def __init__(self, cause: str, detail: str) -> None:
+        cause, detail = printable(cause), printable(detail)
         super().__init__(f"{cause}: {detail}")
         self.cause, self.detail = cause, detail
 
@@ -80,7 +82,6 @@ class PolicySpec:
         budget_ms: time for one view, or 0 for the manifest's wish.
         mem_mb: address space of the child, or 0 for the manifest's wish.
         hash_seed: PYTHONHASHSEED; fixed, so that every keeper iterates alike.
-        isolate: run without a network where the kernel allows it.
     """
 
     name: str
@@ -89,7 +90,6 @@ class PolicySpec:
     budget_ms: int = 0
     mem_mb: int = 0
     hash_seed: int = 0
-    isolate: bool = True
 
 
 def search_path(target: str) -> str:
@@ -110,23 +110,6 @@ def search_path(target: str) -> str:
     return os.pathsep.join(dict.fromkeys(paths))
 
 
-_UNSHARE: list[bool] = []
-
-
-def _can_unshare() -> bool:
-    """Return whether this machine lets an ordinary process drop its network, asked once."""
-    if not _UNSHARE:
-        tool = shutil.which("unshare")
-        _UNSHARE.append(
-            tool is not None
-            and subprocess.run(  # noqa: S603  a fixed command, no input
-                [tool, "-rn", "true"], capture_output=True, check=False
-            ).returncode
-            == 0
-        )
-    return _UNSHARE[0]
-
-
 # msgspec asks for typing_extensions, which takes 40 ms to import and is not needed from 3.11 on.
 _BOOT = (
     f"import sys;sys.path[:]=sys.argv[1].split({os.pathsep!r});"
@@ -137,6 +120,11 @@ _ASKED = (
     "main(sys.argv[2],sys.argv[3].encode(),int(sys.argv[4]),float(sys.argv[5]))"
 )
 _STAGE = "from policies.backtest.worker import main;main()"
+
+
+def child_command(target: str, code: str, *words: str) -> list[str]:
+    """Return the command line of a child that can import `target` and runs `code`."""
+    return [sys.executable, "-S", "-s", "-P", "-B", "-c", _BOOT + code, search_path(target), *words]
 
 
 def _widen(process: trio.Process) -> None:
@@ -194,12 +182,8 @@ class Child:
 
     @classmethod
     async def _start(cls, spec: PolicySpec, does: str, *words: str, quiet: bool) -> "Child":
-        command = [sys.executable, "-S", "-s", "-P", "-B", "-c", _BOOT + does]
-        command += [search_path(spec.target), *words]
-        if spec.isolate and _can_unshare():
-            command = [str(shutil.which("unshare")), "-rn", *command]
         process = await trio.lowlevel.open_process(
-            command,
+            child_command(spec.target, does, *words),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if quiet else subprocess.PIPE,
@@ -236,6 +220,12 @@ class Child:
         except (trio.ClosedResourceError, trio.BrokenResourceError):
             return
 
+    @property
+    def printed(self) -> str:
+        """The tail of what the policy printed, with control characters escaped."""
+        lines = self.prints.decode(errors="replace").expandtabs().split("\n")
+        return "\n".join(map(printable, lines))
+
     async def let_go(self) -> None:
         """Ask for nothing more: the child ends by itself, and `drain` with its last print."""
         if self.process.stdin is not None:
@@ -255,7 +245,7 @@ class Child:
             raise PolicyFault("protocol", f"answered view {reply.view} when asked for {view}")
         if len(reply.state) > api.MAX_STATE_BYTES:
             raise PolicyFault("oversize", f"state of {len(reply.state)} bytes")
-        return api.Answer(reply.view, await self._decisions(reply.decisions), reply.state)
+        return api.Answer(reply.view, await self._decisions(view, reply.decisions), reply.state)
 
     async def _in_time(self, budget_s: float) -> bytes:
         """Send what is left, and return the next frame.
@@ -281,7 +271,9 @@ class Child:
         except (OSError, ValueError, IndexError):
             return 0.0
 
-    async def _decisions(self, raws: tuple[msgspec.Raw, ...]) -> tuple[api.Decision, ...]:
+    async def _decisions(
+        self, view: int, raws: tuple[msgspec.Raw, ...]
+    ) -> tuple[api.Decision, ...]:
         """Return the decisions, a few at a time: the event loop is never away for long."""
         found: list[api.Decision] = []
         done = steps = 0
@@ -296,7 +288,7 @@ class Child:
             try:
                 decision: api.Decision = self._decision(raw)
             except (msgspec.DecodeError, ValueError) as error:
-                raise PolicyFault("protocol", str(error)) from None
+                raise PolicyFault("protocol", rejected(view, raw, error)) from None
             steps += len(decision.steps) if isinstance(decision, api.Act) else 0
             if steps > api.MAX_ALL_STEPS:
                 raise PolicyFault("oversize", f"more than {api.MAX_ALL_STEPS} steps")

@@ -1,12 +1,11 @@
-"""The child process of one policy: framed msgpack in and out, nothing else.
+"""The child process of one policy. It exchanges msgpack frames with the host and nothing else.
 
     host ── 4-byte length + Request ──▶ child ── 4-byte length + Reply ──▶ host
 
-Before any plug-in code runs, its prints are sent to stderr and limits are set on memory, files and
-core dumps. An audit hook refuses sockets, processes and files that are not modules. The hook is a
-trip-wire for mistakes and for honest reviews, NOT a security boundary: code that means harm can get
-around it, so run strangers' policies as another user or in a container. What it sees is reported
-even when the plug-in swallows the refusal.
+Before any plug-in code runs, the child redirects prints to stderr, sets resource limits and lets
+the kernel confine it (kernel.py). An audit hook also refuses sockets, processes and files that are
+not modules. The hook is not a security boundary. It names a mistake for the policy's author, even
+if the policy catches the exception.
 """
 
 import gc
@@ -22,6 +21,9 @@ from typing import Any
 import msgspec
 
 from policies import api
+from policies.sandbox.diagnosis import invalid_field
+from policies.sandbox.kernel import confine
+from policies.sandbox.readable import MODULE_SUFFIXES
 
 DENIED = (
     ("socket.", "network"),
@@ -38,9 +40,10 @@ DENIED = (
     ("os.remove", "file"),
     ("os.rename", "file"),
     ("os.mkdir", "file"),
+    ("os.truncate", "file"),
+    ("os.chmod", "file"),
     ("os.putenv", "process"),
 )
-MODULE_SUFFIXES = (".py", ".pyc", ".so", ".pyd")
 MAX_DETAIL = 400
 
 
@@ -107,9 +110,14 @@ class NumpyFinder:
         return spec
 
 
-def load(target: str) -> type[Any]:
-    """Return the class named `module:Class` or `path/to/file.py:Class`."""
+def load(target: str, wire: TripWire) -> type[Any]:
+    """Enter the sandbox, then import the class named `module:Class` or `file.py:Class`."""
     place, _, name = target.rpartition(":")
+    if place.endswith(".py"):
+        sys.path.insert(0, os.path.dirname(os.path.abspath(place)))
+    confine(sys.path)
+    sys.addaudithook(wire)
+    sys.meta_path.insert(0, NumpyFinder(wire))
     if place.endswith(".py"):
         from importlib import util
 
@@ -118,7 +126,6 @@ def load(target: str) -> type[Any]:
             raise ImportError(f"{place} is not a Python file")
         module: ModuleType = util.module_from_spec(spec)
         sys.modules["flowkeeper_policy"] = module
-        sys.path.insert(0, os.path.dirname(os.path.abspath(place)))
         spec.loader.exec_module(module)
     else:
         module = importlib.import_module(place)
@@ -178,8 +185,8 @@ class Pipe:
         self._write.flush()
 
 
-def describe_fault(error: BaseException) -> api.Fault:
-    """Return an exception of a plug-in by its cause, with the line it was raised in."""
+def describe_fault(error: BaseException, view: int | None = None) -> api.Fault:
+    """Return a plug-in's exception as a fault, with the line and the view that raised it."""
     cause = {
         MemoryError: "memory",
         PermissionError: "forbidden",
@@ -193,7 +200,15 @@ def describe_fault(error: BaseException) -> api.Fault:
     where = ""
     if trace is not None and not isinstance(error, SyntaxError):  # which says where itself
         where = f" ({os.path.basename(trace.tb_frame.f_code.co_filename)}:{trace.tb_lineno})"
+    if view is not None:
+        where += f" in view {view}"
     return api.Fault(cause, f"{type(error).__name__}: {error}"[:MAX_DETAIL] + where)
+
+
+def encoding_fault(error: Exception, answer: api.Answer) -> api.Fault:
+    """Return the fault for an answer that cannot be encoded."""
+    detail = invalid_field(answer.view, answer.decisions) or f"view {answer.view}: {error}"
+    return api.Fault("schema", detail[:MAX_DETAIL])
 
 
 def refused(wire: TripWire) -> api.Fault | None:
@@ -203,10 +218,8 @@ def refused(wire: TripWire) -> api.Fault | None:
 
 def start(pipe: Pipe, target: str, raw: bytes, wire: TripWire) -> Any:
     """Return the policy, loaded under the wire, and tell the host; None when it did not load."""
-    sys.addaudithook(wire)
-    sys.meta_path.insert(0, NumpyFinder(wire))
     try:
-        kind = load(target)
+        kind = load(target, wire)
         policy = configure(kind, raw)
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
         pipe.send(refused(wire) or describe_fault(error))
@@ -222,12 +235,14 @@ def start(pipe: Pipe, target: str, raw: bytes, wire: TripWire) -> Any:
 
 
 def _answer(policy: Any, body: bytearray, decode: Any, wire: TripWire) -> api.Reply:
+    view = None
     try:
         request: api.Request = decode(body)
+        view = request.view.view
         decisions, state = policy.decide(request.view, request.state)
         reply: api.Reply = api.Answer(request.view.view, tuple(decisions), bytes(state))
     except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
-        reply = describe_fault(error)
+        reply = describe_fault(error, view)
     return refused(wire) or reply
 
 
@@ -258,10 +273,16 @@ def main(target: str, raw: bytes, memory_bytes: int, alarm_s: float) -> None:
         try:
             pipe.send(reply)
         except (TypeError, OverflowError, ValueError) as error:
-            reply = api.Fault("schema", f"{type(error).__name__}: {error}"[:MAX_DETAIL])
+            assert isinstance(reply, api.Answer)
+            reply = encoding_fault(error, reply)
             pipe.send(reply)
         if isinstance(reply, api.Fault):
             return
+
+
+def print_isolation() -> None:
+    """Enter the sandbox without a policy, and print the isolation in force as JSON."""
+    sys.stdout.buffer.write(msgspec.json.encode(confine(sys.path)))
 
 
 def describe(target: str) -> None:
@@ -270,10 +291,8 @@ def describe(target: str) -> None:
     os.dup2(2, 1)
     limit(1 << 30)
     wire = TripWire()
-    sys.addaudithook(wire)
-    sys.meta_path.insert(0, NumpyFinder(wire))
     try:
-        kind = load(target)
+        kind = load(target, wire)
         manifest: api.Manifest = kind.manifest
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
         sys.exit((refused(wire) or describe_fault(error)).detail)

@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import trio
 import typer
 from rich.text import Text
@@ -145,6 +146,7 @@ def check(
         spec = discovery.spec_of(policy, read_config(config), budget_ms)
         views = views_for(record, data, reading(market, decimal, dates, skip_bad))
         about = discovery.describe(spec.target)
+        isolation = discovery.isolation()
         found = with_progress(
             len(views),
             as_json,
@@ -159,7 +161,8 @@ def check(
     if found.prints:
         typer.echo(f"printed by {policy}:\n{found.prints.rstrip()}", err=True)
     if as_json:
-        print_json({**asdict(found), "ok": found.ok})
+        sandbox = {**msgspec.structs.asdict(isolation), "complete": isolation.complete}
+        print_json({**asdict(found), "ok": found.ok, "isolation": sandbox})
     else:
         marks = {True: Text("ok", "green"), False: Text("FAILED", "red"), None: "-"}
         print_table(
@@ -170,6 +173,7 @@ def check(
             f"{found.views} views, boot {found.boot_ms:.0f} ms,"
             f" p50 {found.p50_us} µs, p99 {found.p99_us} µs"
         )
+        console().print(f"isolation: {isolation}", style=None if isolation.complete else "yellow")
     if not found.ok:
         raise typer.Exit(1)
 

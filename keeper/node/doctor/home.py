@@ -15,7 +15,8 @@ from keeper.settings.keys import IDENTITY, OPERATOR, Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.transport.multiaddrs import endpoint
-from policies.sandbox.discovery import spec_of
+from policies.sandbox.discovery import isolation, spec_of
+from policies.sandbox.process import PolicyFault
 
 DIAL_S = 3.0
 
@@ -127,14 +128,24 @@ def database(settings: Config) -> Finding:
 
 
 def policies(settings: Config) -> Finding:
-    """Judge whether the policies named are installed."""
+    """Check that the configured policies are installed, and name their isolation."""
     for kind, name in settings.policies.items():
         try:
             spec_of(name)
         except LookupError as error:
             remedy = "see `keeper policy list`, or mend [policies] in keeper.toml"
             return bad("policies", f"{kind}: {error}", remedy)
-    return fine("policies", ", ".join(f"{k} = {n}" for k, n in settings.policies.items()) or "none")
+    if not settings.policies:
+        return fine("policies", "none")
+    names = ", ".join(f"{kind} = {name}" for kind, name in settings.policies.items())
+    try:
+        found = isolation()
+    except PolicyFault as fault:
+        return bad("policies", f"{names}; {fault.detail}", "no policy can run; report this error")
+    if found.complete:
+        return fine("policies", f"{names}; isolation: {found}")
+    remedy = "run only policies that you trust, or use Linux with Landlock and libseccomp"
+    return odd("policies", f"{names}; isolation: {found}", remedy)
 
 
 def _bindable(host: str, port: int) -> OSError | None:
