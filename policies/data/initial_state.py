@@ -35,6 +35,8 @@ CHAIN = 137
 PERPS, POOL, DEX = b"\x01" * 20, b"\x02" * 20, b"\x03" * 20
 FUNDS = 2_000_000 * 10**6
 """µUSD of own funds, of each asset that is lent."""
+_BY_DEBT = Wide(0)
+"""`max_size` of a lending template: the simulator derives each task's bound from the debt."""
 _LOT = 10**17
 """Least size of a coin at `_LOT_PRICE`: a tenth of it. Others are scaled to the same worth."""
 _LOT_PRICE = 2_000 * PRICE_UNIT
@@ -111,7 +113,7 @@ def with_coin_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
     for coin in owed:
         terms = tuple(Term(price, 50_000, 825_000) for price in sorted(prices) if price != coin)
         loans.append(
-            Task(b"", b"", CHAIN, POOL, coin, Wide(2**100), terms, 0, 0, 450_000, close_ppm=500_000)
+            Task(b"", b"", CHAIN, POOL, coin, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000)
         )
         funds.append(Holding(CHAIN, coin, Wide(FUNDS * 10**20 // prices[coin])))
     dollars = Depth(CHAIN, DEX, USDC, tuple((Wide(200 * 10**6 * n), ppm) for n, ppm in _DEPTH))
@@ -167,5 +169,5 @@ def _perp(market: bytes) -> Task:
 def _loan(markets: list[bytes]) -> Task:
     terms = tuple(Term(market, 50_000, 825_000) for market in markets)
     return Task(
-        b"", b"", CHAIN, POOL, USDC, Wide(2**100), terms, 0, 0, 450_000, close_ppm=500_000
+        b"", b"", CHAIN, POOL, USDC, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000
     )  # fmt: skip

@@ -1,18 +1,19 @@
-"""Reading decisions back: why a task was bid on, and whether the policy would say so again.
+"""Read decisions back from a record, and ask a policy again.
 
-`explain` collects everything a record holds about one task and asks the policy the same question in
-a fresh child; `compare` follows a record that a node is writing and sets a policy that sends
-nothing beside the keeper that won.
+`story_of` collects everything that a record holds about one task. `replay` checks whether a policy
+decides as it did then. `compare` sets a policy that sends nothing beside the actual winners.
 """
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import trio
 
+from keeper.common.text import printable
 from policies import api
 from policies.api import Act, Decision, MarketView
 from policies.backtest.recorded import need_decisions
@@ -161,34 +162,47 @@ MAX_CHANGES = 100
 class Replay:
     """How a second run of the same policy over the same views went.
 
-    `digest` hashes every decision of the second run: equal digests are equal decisions.
+    Args:
+        views: how many views the policy was asked about.
+        different: the views on which it decided differently. The wording of a reason is ignored.
+        digest: a hash of every decision of the second run, including the reasons.
+        changes: the first `MAX_CHANGES` decisions that differ.
+        reworded: the number of views on which only the reasons differ.
     """
 
     views: int
     different: tuple[int, ...]
     digest: str = ""
     changes: tuple[Change, ...] = ()
+    reworded: int = 0
 
 
 def sentence(decision: Decision | None) -> str:
-    """Return a decision in words, its reason last."""
+    """Return a decision in words, followed by its reason."""
+    if decision is None:
+        return "nothing"
+    why = printable(decision.why)
     match decision:
-        case None:
-            return "nothing"
         case Act():
-            return f"bid {decision.price / 10**6:,.2f} USD: {decision.why}"
+            return f"bid {decision.price / 10**6:,.2f} USD: {why}"
         case api.Defer():
-            return f"wait until {decision.until_ms}: {decision.why}"
+            return f"wait until {decision.until_ms}: {why}"
         case _:
-            return f"left it: {decision.why}"
+            return f"left it: {why}"
+
+
+def _without_reasons(decisions: Iterable[Decision]) -> tuple[Decision, ...]:
+    return tuple(msgspec.structs.replace(decision, why="") for decision in decisions)
 
 
 def _changes(view: int, then: tuple[Decision, ...], now: tuple[Decision, ...]) -> Iterator[Change]:
     before, after = {bid.task: bid for bid in then}, {bid.task: bid for bid in now}
+    changed = False
     for task in sorted(before.keys() | after.keys()):
         old, new = before.get(task), after.get(task)
-        if old == new:
+        if old and new and _without_reasons([old]) == _without_reasons([new]):
             continue
+        changed = True
         words = sentence(old), sentence(new)
         if words[0] == words[1]:
             names = [
@@ -198,7 +212,7 @@ def _changes(view: int, then: tuple[Decision, ...], now: tuple[Decision, ...]) -
             ]
             words = words[0], f"the same, with another {' and '.join(names)}"
         yield Change(view, task, *words)
-    if before == after:
+    if not changed:
         yield Change(view, b"", "the same decisions", "in another order")
 
 
@@ -230,7 +244,7 @@ async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | Non
     need_decisions(path)
     different: list[int] = []
     changes: list[Change] = []
-    digest, count = hashlib.blake2b(digest_size=16), 0
+    digest, count, reworded = hashlib.blake2b(digest_size=16), 0, 0
     async with _Asker(spec) as asker:
         view: MarketView | None = None
         for entry in entries_in(path):
@@ -241,15 +255,16 @@ async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | Non
                 if entry.view != view.view or entry.source == "fallback":
                     continue
                 decisions = await asker.ask(view)
-                answer = decisions_bytes(decisions)
-                digest.update(answer)
+                digest.update(decisions_bytes(decisions))
                 count += 1
-                if answer != decisions_bytes(entry.decisions):
+                if _without_reasons(decisions) == _without_reasons(entry.decisions):
+                    reworded += decisions != entry.decisions
+                else:
                     different.append(view.view)
                     changed = _changes(view.view, entry.decisions, decisions)
                     changes += (one for one in changed if task in (None, one.task))
                     del changes[MAX_CHANGES:]
-    return Replay(count, tuple(different), digest.hexdigest(), tuple(changes))
+    return Replay(count, tuple(different), digest.hexdigest(), tuple(changes), reworded)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
-from policies.api import Act, Skip
+from policies.api import Act, Skip, Wide
 from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of
 from policies.liquidation import Liquidation, LiquidationConfig
@@ -24,7 +25,9 @@ CONFIG = {"max_volume": 40_000_000_000, "window_ms": 4_000}
 
 def fall(path: Path) -> bytes:
     """Return the record of the built-in policy in a falling market."""
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7))
+    start = book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7)
+    released = tuple(replace(task, max_size=Wide(2**100)) for task in start.tasks)
+    world = MarketSimulator(replace(start, tasks=released))  # as released records start
     policy, state = Liquidation(LiquidationConfig(**CONFIG)), b""
     with RecordWriter(path, {"keeper": "01" * 20}) as record:
         for n in range(1, 9):

@@ -197,10 +197,9 @@ def replay_(
     desk: Annotated[str, typer.Option(help="Venue; none: the network's own tasks.")] = "",
     as_json: JsonFlag = False,
 ) -> None:
-    """Ask a policy everything a node asked it, and compare the decisions byte for byte.
+    """Show a policy the views of a record again, and compare its decisions with the recorded ones.
 
-    Ends with status 1 at the first difference: another policy, another configuration, or one that
-    is not pure.
+    Exits with status 1 if a decision differs. The wording of a reason is not compared.
     """
     with plain_errors():
         named = context.get_parameter_source("policy")
@@ -215,6 +214,8 @@ def replay_(
         differ = len(found.different)
         said = f"{differ} of {found.views} views differ" if differ else "every decision is the same"
         console().print(f"{policy} over {found.views} views of {record}: {said}")
+        if found.reworded:
+            console().print(f"{found.reworded} views differ only in the wording of a reason")
         rows = [
             (change.view, change.task.hex()[:12], change.then, change.now)
             for change in found.changes

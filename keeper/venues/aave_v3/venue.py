@@ -263,7 +263,7 @@ class AaveVenue:
     ) -> Task:
         market, owed = book.market, who.size(LegKind.DEBT, debt.asset)
         lent, premium = self._loan(book, who, debt, owed)
-        most = lent * PPM // (PPM + MARGIN_PPM) if self._borrows(book, who) else 2**100
+        most = lent * PPM // (PPM + MARGIN_PPM) if self._borrows(book, who) else owed
         terms = [self._term(book, who, debt, asset, owed) for asset in who.terms]
         if [term.asset for term in terms] == [debt.asset]:
             other = next(

@@ -263,7 +263,7 @@ class MorphoVenue:
             self.chain.id,
             self._blue,
             one.loan,
-            Wide(2**100),
+            Wide(one.owed),
             (Term(one.pledged, one.market.bonus_ppm, threshold),),
             0,
             0,

@@ -268,6 +268,9 @@ class MarketSimulator:
                 holder.tasks[key] = change(template, task=digest, account=holder.id)
             if leg.kind == PERP:
                 most = self._target_size(leg, margin, template)
+            else:  # older records state a fixed bound, and keep it so that their results hold
+                most = template.max_size or ceil_div(leg.size * template.close_ppm, PPM)
+            if holder.tasks[key].max_size != most:
                 holder.tasks[key] = change(holder.tasks[key], max_size=Wide(most))
 
     def _target_size(self, leg: Leg, margin: Margin, task: Task) -> int:

@@ -9,11 +9,13 @@ from typer.testing import CliRunner
 
 from keeper.cli.policy import records
 from keeper.cli.policy.app import app
-from policies.api import Act, MarketView
+from policies.api import DEBT, Act, MarketView, legs_of
+from policies.authoring.sample_views import crash
 from policies.backtest.recorded import is_recorded, length_of, rerun_policy
 from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.sweep import sweep
 from policies.data.initial_state import ETH, PRICE_UNIT, book_of
+from policies.lib.view_index import is_lending
 from policies.liquidation import Liquidation
 from policies.records.folder import RecordFolder
 from policies.records.format import (
@@ -263,3 +265,25 @@ def test_replay_says_when_the_policy_that_decided_is_not_here(tmp_path: Path) ->
     done = CliRunner().invoke(app, ["replay", str(path), "--desk", "aave"])
     assert "mine decided, which is not installed here" in str(done.exception)
     assert "--policy" in str(done.exception)
+
+
+@pytest.mark.parametrize(("price", "different", "reworded"), [(1, (), 1), (2, (1,), 0)])
+async def test_a_reworded_reason_is_not_a_different_decision(tmp_path, price, different, reworded):
+    view = market_view(1, accounts=2)
+    then = tuple(msgspec.structs.replace(one, why="older words") for one in bids(view, price))
+    with RecordWriter(tmp_path / "a.fkrec") as record:
+        record.append(Viewed(view))
+        record.append(Decided(1, "Honest", "Honest", then, b""))
+    found = await replay(PolicySpec("Honest", plugin("Honest")), tmp_path / "a.fkrec")
+    assert (found.different, found.reworded) == (different, reworded)
+    assert bool(found.changes) == bool(different)
+
+
+def test_a_lending_task_is_bounded_by_the_debt_that_may_be_repaid():
+    view = crash()[-1]
+    accounts = {account.account: account for account in view.accounts}
+    loans = [task for task in view.tasks if is_lending(task)]
+    assert loans
+    for task in loans:
+        (debt,) = (leg.size for leg in legs_of(accounts[task.account]) if leg.kind == DEBT)
+        assert task.max_size == (debt + 1) // 2
