@@ -1,8 +1,8 @@
-"""Fixtures every test may ask for, and `--update`, which rewrites golden files.
+"""Common fixtures, and the options `--update` (rewrite golden files) and `--no-skips` (for CI).
 
 Hypothesis draws the same examples on every machine. Tests that measure real time between processes
-(`CROWDED`) are tried up to three times: another program on the same two cores is no fault of ours.
-A second try is said in the output.
+(`CROWDED`) are tried up to three times, because other programs may load the machine. The output
+reports each retry.
 """
 
 from collections.abc import Callable
@@ -28,6 +28,29 @@ _GOLDEN = Path(__file__).parent / "vectors" / "golden"
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the flag; golden files change only by it, in their own commit."""
     parser.addoption("--update", action="store_true", help="rewrite golden files")
+    parser.addoption("--no-skips", action="store_true", help="fail a test that would be skipped")
+
+
+def _fail_if_skipped(
+    report: pytest.TestReport | pytest.CollectReport, config: pytest.Config
+) -> None:
+    if report.skipped and not hasattr(report, "wasxfail") and config.getoption("--no-skips"):
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
+        report.outcome, report.longrepr = "failed", f"unexpected skip: {reason}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    _fail_if_skipped(report, item.config)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    report = yield
+    _fail_if_skipped(report, collector.config)
+    return report
 
 
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:

@@ -13,7 +13,7 @@ from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import home
 from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
-from tests.support.coins import install_litecoind
+from tests.support.coins import require_litecoind
 from tests.support.frost import deal
 from tests.support.shared import ROOT
 
@@ -24,7 +24,7 @@ MEDIAN_OF = 11
 
 @pytest.fixture(autouse=True)
 def _daemon() -> None:
-    install_litecoind()
+    require_litecoind()
 
 
 async def keeper(*arguments: str) -> subprocess.CompletedProcess[bytes]:

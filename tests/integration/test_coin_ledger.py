@@ -19,7 +19,7 @@ from keeper.common.store import Store
 from keeper.contracts.records import vault
 from keeper.contracts.records.events import LEAF_USED
 from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
-from tests.support.coins import COINS, LTC, Hub, chain_of, install_litecoind, signed
+from tests.support.coins import COINS, LTC, Hub, chain_of, require_litecoind, signed
 from tests.support.frost import deal
 
 NETWORK = NETWORKS["litecoin-regtest"]
@@ -28,7 +28,7 @@ RESERVE = (INPUT_VSIZE + SPEND_VSIZE) * NETWORK.stress_rate
 
 @pytest.fixture(autouse=True)
 def _daemon() -> None:
-    install_litecoind()
+    require_litecoind()
 
 
 async def table_of(chain, daemon: Litecoind) -> Table:

@@ -7,7 +7,7 @@ import pytest
 from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
 from tests.integration import test_devnet_scenarios as scenarios
-from tests.support.coins import install_litecoind
+from tests.support.coins import require_litecoind
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 def test_coins_secure_a_position_pay_its_loss_and_go_home(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    install_litecoind()
+    require_litecoind()
     try:
         ensure_anvil(Path.home() / ".cache" / "flowkeeper")
     except FlowkeeperError as error:

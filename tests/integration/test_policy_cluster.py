@@ -1,31 +1,47 @@
 """A sweep gives the same bytes on a Ray cluster as on this machine."""
 
-import warnings
-from pathlib import Path
+import os
+import subprocess
+import sys
 
 import pytest
 
-import policies
 from policies.api import Kind
 from policies.authoring import scaffold
+
+SWEEP = """
+from pathlib import Path
+
+import policies
 from policies.data.sources import Opening
 
+for out, on in (("here.csv", ""), ("there.csv", "ray")):
+    policies.sweep(
+        Path("eth.csv"),
+        f"{Path.cwd()}/mine/mine.py:Mine",
+        {"share_ppm": [100_000, 700_000]},
+        opening=Opening(accounts=30, step_s=60),
+        out=Path(out),
+        on=on,
+    )
+"""
+# Ray listens on all interfaces and probes for cloud providers, so it gets a loopback-only network.
+LOOPBACK_ONLY = ["unshare", "-rn", "sh", "-c", 'ip link set lo up && "$@"', "-"]
+LOCAL_RAY = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 
-def test_a_sweep_runs_unchanged_on_a_cluster(tmp_path: Path) -> None:
+
+def test_a_sweep_runs_unchanged_on_a_cluster(tmp_path) -> None:
     pytest.importorskip("ray", reason="the extra `cluster` is not installed")
-    series = tmp_path / "eth.csv"
+    if subprocess.run(["env", *LOOPBACK_ONLY, "true"], check=False).returncode:
+        pytest.skip("needs unshare, ip and permission to create a network namespace")
     rows = [f"{1_700_000_000 + 60 * n},{2_000 - 8 * n}" for n in range(40)]
-    series.write_text("time,close\n" + "\n".join(rows))
+    (tmp_path / "eth.csv").write_text("time,close\n" + "\n".join(rows))
     scaffold.write(tmp_path, "mine", Kind.LIQUIDATION)
-    for out, on in (("here.csv", ""), ("there.csv", "ray")):
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # Ray's own, of a process it leaves to end by itself
-            policies.sweep(
-                series,
-                f"{tmp_path / 'mine' / 'mine.py'}:Mine",
-                {"share_ppm": [100_000, 700_000]},
-                opening=Opening(accounts=30, step_s=60),
-                out=tmp_path / out,
-                on=on,
-            )
+    subprocess.run(
+        [*LOOPBACK_ONLY, sys.executable, "-c", SWEEP],
+        cwd=tmp_path,
+        env=os.environ | LOCAL_RAY,
+        check=True,
+        timeout=300,
+    )
     assert (tmp_path / "there.csv").read_bytes() == (tmp_path / "here.csv").read_bytes()

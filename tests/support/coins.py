@@ -1,8 +1,5 @@
 """A vault of coins in a test: a hub that says what the test says, and members that sign at once."""
 
-import os
-import shutil
-import subprocess
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -32,18 +29,8 @@ from p2p.frost.tweak import tweaked_group, tweaked_share
 from tests.support.frost import seeded
 
 
-def install_litecoind() -> None:
-    """Install the daemon where this may be done; skip the test where there is none.
-
-    It is Debian's package, and it is installed as the build tools are (`scripts/setup`).
-    """
-    if shutil.which("litecoind") is None and os.geteuid() == 0 and shutil.which("apt-get"):
-        quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-        for command in ("update", "install -y --no-install-recommends litecoind"):
-            subprocess.run(
-                ["apt-get", "-qq", *command.split()],
-                env=quiet, capture_output=True, timeout=300, check=False,
-            )  # fmt: skip
+def require_litecoind() -> None:
+    """Skip the test if the daemon is not installed."""
     try:
         find_litecoind()
     except UnreachableError as error:

@@ -7,11 +7,11 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from tests.support.shared import shared_path
+from tests.support.shared import FORMAT_1
 
 
 def test_a_record_of_the_first_release_replays(tmp_path: Path) -> None:
-    packed = shared_path("compat/data/files/flight.bin.xz")
+    packed = FORMAT_1 / "files/flight.bin.xz"
     record = tmp_path / "flight.bin"
     record.write_bytes(lzma.decompress(packed.read_bytes()))
     said = CliRunner().invoke(app, ["replay", str(record), "--json"])

@@ -26,7 +26,7 @@ from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
 from keeper.snapshot.state import Registered, SnapshotState, book_from_bytes
 from p2p.types import Member
-from tests.support.shared import shared_path
+from tests.support.shared import FORMAT_1
 
 Golden = Callable[[str, bytes], None]
 
@@ -126,7 +126,7 @@ def test_a_state_has_its_bytes(golden: Golden, name: str, encode, decode, value)
 def test_what_the_first_release_stored_opens_and_is_written_alike(
     home: str, tmp_path: Path
 ) -> None:
-    packed = shared_path(f"compat/data/{home}/keeper.db.xz")
+    packed = FORMAT_1 / f"{home}/keeper.db.xz"
     database = tmp_path / "keeper.db"
     database.write_bytes(lzma.decompress(packed.read_bytes()))
     rows = sqlite3.connect(database)

@@ -15,7 +15,7 @@ from keeper.snapshot.archive import HISTORY, Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import is_sealed
 from keeper.snapshot.summary import account_of, prove_account, summary
-from tests.support.shared import shared_path
+from tests.support.shared import FORMAT_1
 from tests.support.snapshots import (
     NETWORK,
     EchoRule,
@@ -134,7 +134,7 @@ def test_what_is_not_sealed_or_not_known_is_not_proven() -> None:
 
 def test_the_archive_of_the_first_release_opens_whole(tmp_path: Path) -> None:
     file = tmp_path / "keeper.db"
-    file.write_bytes(lzma.decompress(shared_path("compat/data/home4/keeper.db.xz").read_bytes()))
+    file.write_bytes(lzma.decompress((FORMAT_1 / "home4/keeper.db.xz").read_bytes()))
     read = Archive(Store(file, read_only=True)).since(0)
     assert any(view.decisions for view in read)
     archive = Archive(Store(file))
