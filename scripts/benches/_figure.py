@@ -1,4 +1,4 @@
-"""One measured figure is one JSON line: name, value, unit, goal, ok."""
+"""Print each measured figure as a JSON line. `scripts/bench` fails if any line is not ok."""
 
 import json
 import sys
