@@ -77,6 +77,7 @@ class LaneTerms:
         value: native coin of the origin that a send costs besides gas.
         capacity: most that it takes.
         fault: why it must not be used, or empty.
+        unwraps: a plain transfer would arrive as the native token instead of the ERC-20.
     """
 
     fee_fixed: int = 0
@@ -84,6 +85,7 @@ class LaneTerms:
     value: int = 0
     capacity: int = UNBOUNDED
     fault: str = ""
+    unwraps: bool = False
 
 
 @dataclass(frozen=True, slots=True)

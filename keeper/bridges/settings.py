@@ -17,6 +17,7 @@ from keeper.bridges.settings_ccip import token_of
 from keeper.bridges.settings_hyperlane import fits, route_of
 from keeper.bridges.settings_relayed import across_of, cctp_of
 from keeper.common.errors import ConfigError
+from keeper.settings.config import Config
 
 
 def bridges_of(
@@ -42,10 +43,19 @@ def bridges_of(
             raise ConfigError(
                 f"[bridges.{name}]: {said}",
                 where=where,
-                remedy="docs/explanation/routing.md shows a section",
+                remedy="docs/how-to/configure-bridges.md shows a section",
             ) from error
         found.append(bridge)
     return tuple(found)
+
+
+def bridges_of_home(config: Config) -> tuple[Bridge, ...]:
+    """Return the bridges of a home for moving the keeper's own funds, without a committee.
+
+    Raises:
+        ConfigError: see `bridges_of`.
+    """
+    return bridges_of(config.bridges, bytes(32), str(config.home / "keeper.toml"))
 
 
 def _bridge(row: Mapping[str, Any], verifier: bytes) -> Bridge:

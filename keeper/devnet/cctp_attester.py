@@ -1,19 +1,23 @@
-"""The issuer of a local CCTP: signs burns that it sees, and serves what it attests as the real one.
+"""A local stand-in for Circle's CCTP service. It follows the published API (openapi/cctp.yaml).
 
 DevCctp's MessageSent ─▶ nonce, fee and finality filled in, signed ─▶ GET /v2/messages/DOMAIN
+
+It also serves the fee and allowance endpoints. A burn that offers less than the fee, or exceeds the
+allowance, stays pending with a `delayReason`; the real service would attest it after finality.
 """
 
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import permutations
 from typing import Any
 from urllib.parse import parse_qs
 
 import trio
 
 from keeper.bridges.cctp.lane import SENT
-from keeper.bridges.cctp.message import BODY, FAST, HEAD
+from keeper.bridges.cctp.message import BODY, FAST, FINALIZED, HEAD, decode
 from keeper.common.abi import answers
 from keeper.common.ecdsa import sign
 from keeper.common.hashing import keccak
@@ -34,28 +38,45 @@ class CctpAttester:
     Args:
         key: of the attester whom all contracts trust.
         places: contracts by the chain's number in CCTP.
+        fee_ppm: the fee of a fast transfer.
+        allowance: whole USDC left for fast transfers.
+        status: an HTTP status other than 200 makes every request fail with it.
     """
 
     key: bytes
     places: Mapping[int, Contract]
+    fee_ppm: int = FEE_PPM
+    allowance: int = 10_000_000
+    status: int = 200
     attested: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
 
-    async def run(self, port: int) -> None:
+    async def run(self, port: int, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
         routes: dict[str, Route] = {
             f"/v2/messages/{domain}": partial(self._answer) for domain in self.places
         }
+        routes["/v2/fastBurn/USDC/allowance"] = lambda _: self._json({"allowance": self.allowance})
+        for source, destination in permutations(self.places, 2):
+            routes[f"/v2/burn/USDC/fees/{source}/{destination}"] = self._fees
         async with trio.open_nursery() as nursery:
             await nursery.start(Server("127.0.0.1", port, routes).run)
+            task_status.started()
             for contract in self.places.values():
                 nursery.start_soon(self._follow, contract)
 
     def _answer(self, query: str) -> Response:
         transaction = parse_qs(query).get("transactionHash", [""])[0].lower()
         found = self.attested.get(transaction)
-        if found is None:
+        if found is None and self.status == 200:
             return Response(b'{"error": "Message not found"}', 404)
-        return Response(json.dumps({"messages": found}).encode())
+        return self._json({"messages": found})
+
+    def _fees(self, _: str) -> Response:
+        fees = {FAST: self.fee_ppm / 100, FINALIZED: 0}
+        return self._json([{"finalityThreshold": at, "minimumFee": fees[at]} for at in fees])
+
+    def _json(self, body: object) -> Response:
+        return Response(json.dumps(body).encode() if self.status == 200 else b"", self.status)
 
     async def _follow(self, contract: Contract) -> None:
         rpc, seen = contract.chain.anvil.rpc, set[tuple[str, str]]()
@@ -76,14 +97,19 @@ class CctpAttester:
             message = bytearray(raw)
             name = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
             amount = int.from_bytes(raw[HEAD + 68 : HEAD + 100], "big")
-            fee = ceil_div(amount * FEE_PPM, 10**6)
+            fee = ceil_div(amount * self.fee_ppm, 10**6)
             message[12:44] = name
             message[144:148] = FAST.to_bytes(4, "big")
             message[HEAD + 164 : HEAD + 196] = fee.to_bytes(32, "big")
             assert len(message) == HEAD + BODY
             seal = sign(self.key, keccak(bytes(message)))
-            row = {
+            row: dict[str, Any] = {
                 "message": "0x" + message.hex(), "eventNonce": "0x" + name.hex(),
                 "attestation": "0x" + seal.hex(), "cctpVersion": 2, "status": "complete",
             }  # fmt: skip
+            if decode(raw).most_fee < fee or amount > self.allowance * 10**6:
+                too_cheap = decode(raw).most_fee < fee
+                delay = "insufficient_fee" if too_cheap else "insufficient_allowance_available"
+                row |= {"message": "0x", "attestation": "PENDING", "delayReason": delay}
+                row |= {"status": "pending_confirmations"}
             self.attested.setdefault(log["transactionHash"].lower(), []).append(row)

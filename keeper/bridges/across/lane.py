@@ -1,12 +1,12 @@
-"""Across as a lane: the sender names what must arrive, and whoever finds that worth it pays it.
+"""Across: the sender states the amount that must arrive, and a relayer pays it from its own funds.
 
     origin        SpokePool.depositNow(in, out, message) ─▶ FundsDeposited
-    destination   a relayer's fillRelay ─▶ recipient has `out`, or a handler makes calls with it
-                  nobody fills it in time ─▶ given back on the origin with a later bundle
+    destination   fillRelay ─▶ the recipient has `out`, or the handler makes calls with it
+                  no fill before the deadline ─▶ refunded on the origin with a later bundle
 
-What relayers are offered is the section's to say. A message is a list of calls that the handler
-makes with the money within the fill, so a debt can be repaid before anybody else moves; what is
-left, or all of it where a call fails, goes to the fallback recipient.
+A message is a list of calls that the handler makes within the fill. The handler sends what is left,
+or everything if a call fails, to the fallback recipient. A SpokePool unwraps the wrapped native
+token for an account without code, so that token always goes through the handler.
 Contracts: npm @across-protocol/contracts 5.0.27, SpokePool and MulticallHandler, unmodified.
 """
 
@@ -15,6 +15,8 @@ from dataclasses import dataclass
 
 from eth_abi.abi import encode
 
+from keeper.bridges import known
+from keeper.bridges.across import fees
 from keeper.bridges.deployments import Ends
 from keeper.bridges.port import (
     BridgeCall,
@@ -27,10 +29,11 @@ from keeper.bridges.port import (
     Transfer,
     brings,
 )
+from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.port import Call, Log
 from keeper.common.abi import answers, calldata, word
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
 
 DEPOSITED = type_hash(
@@ -67,17 +70,23 @@ class AcrossEnd:
     handler: bytes = b""
 
 
+def _forward_to(recipient: bytes) -> bytes:
+    """Return a message without calls: the handler passes the ERC-20 token to the recipient."""
+    return encode([_MESSAGE], [([], recipient.rjust(20, b"\0"))])
+
+
 class Across(Ends[AcrossEnd]):
     """One token over two or more SpokePools.
 
     Args:
         asset: its symbol.
         ends: where it is.
-        fee_fixed, fee_ppm: what relayers are offered, of what goes in.
+        fee_fixed, fee_ppm: the most that relayers are offered, of the input amount.
         patience_s: until when a fill is good; at most what the pools allow, six hours.
         verifier: who can break it, 32 bytes.
         timing: advertised times.
         security: its class.
+        api: the quote service.
     """
 
     name = "across"
@@ -93,10 +102,11 @@ class Across(Ends[AcrossEnd]):
         verifier: bytes,
         timing: LaneTiming,
         security: BridgeClass = BridgeClass.OPTIMISTIC,
+        api: fees.AcrossApi | None = None,
     ) -> None:
         super().__init__(asset, ends, verifier, timing, security)
         self._fee = fee_fixed, fee_ppm
-        self._patience = patience_s
+        self._patience, self._api = patience_s, api or fees.AcrossApi()
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the SpokePool on the origin."""
@@ -107,36 +117,62 @@ class Across(Ends[AcrossEnd]):
         return self._ends[crossing.origin].token, self._ends[crossing.destination].token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
-        """Return whether deposits here or fills there are stopped, and the longest deadline."""
+        """Return reads of the pause flags, the longest deadline and the wrapped native token."""
         here, there = self._pair(crossing)
         return (
             BridgeRead(here.chain, Call(here.pool, calldata("pausedDeposits()"))),
             BridgeRead(here.chain, Call(here.pool, calldata("fillDeadlineBuffer()"))),
             BridgeRead(there.chain, Call(there.pool, calldata("pausedFills()"))),
+            BridgeRead(there.chain, Call(there.pool, calldata("wrappedNativeToken()"))),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
-        """Return what relayers are offered, and what is wrong with the pools."""
-        del crossing
+        """Return the fee ceiling, and any reason why the pools cannot be used."""
+        there = self._ends[crossing.destination]
         fixed, ppm = self._fee
         try:
-            (stopped,), (longest,), (closed,) = (
+            (no_deposits,), (longest,), (no_fills,), (wrapped,) = (
                 answers((kind,), reply)
-                for kind, reply in zip(("bool", "uint32", "bool"), replies, strict=True)
+                for kind, reply in zip(("bool", "uint32", "bool", "bytes32"), replies, strict=True)
             )
         except ValueError:
-            return LaneTerms(fault="its contracts do not answer as SpokePools do")
-        fault = ""
-        if stopped or closed:
-            fault = "its deposits are stopped" if stopped else "its fills are stopped"
+            return LaneTerms(fault="the configured addresses are not Across SpokePools")
+        unwraps, fault = wrapped == word(there.token), ""
+        if no_deposits or no_fills:
+            fault = "deposits are paused" if no_deposits else "fills are paused"
         elif self._patience > longest:
-            fault = f"its pool takes deadlines of at most {longest} s"
-        return LaneTerms(fee_fixed=fixed, fee_ppm=ppm, fault=fault)
+            fault = f"the pool takes deadlines of at most {longest} s"
+        elif unwraps and not there.handler:
+            fault = (
+                f"the token would arrive on {known.chain_name(there.chain)} as the native token;"
+                " set `handler` for that chain to receive the wrapped token"
+            )
+        return LaneTerms(fee_fixed=fixed, fee_ppm=ppm, fault=fault, unwraps=unwraps)
+
+    async def service_quote(
+        self, crossing: Crossing, amount: int, terms: LaneTerms, fetch: Fetch
+    ) -> ServiceQuote:
+        """Return the fee, limits and time that Across suggests for an amount."""
+        here, there = self._pair(crossing)
+        seconds = ceil_div(self.timing.p95_ms, 1000)
+        if not self._api.url:
+            return ServiceQuote(terms, seconds)
+        route: dict[str, str | int] = {
+            "inputToken": "0x" + here.token.hex(), "outputToken": "0x" + there.token.hex(),
+            "originChainId": here.chain, "destinationChainId": there.chain,
+        }  # fmt: skip
+        return await fees.quote(
+            self._api, route, amount, terms, seconds=seconds, with_calls=bool(there.handler),
+            fetch=fetch,
+        )  # fmt: skip
 
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:
         """Return the approval and the deposit."""
+        if terms.unwraps:
+            handler = self.handler(crossing)
+            return self._deposit(crossing, amount, sender, handler, terms, _forward_to(recipient))
         return self._deposit(crossing, amount, sender, recipient, terms, b"")
 
     def handler(self, crossing: Crossing) -> bytes:
@@ -192,7 +228,10 @@ class Across(Ends[AcrossEnd]):
                 until, alone, said,
             )  # fmt: skip
             payload = encode([_RELAY, "uint256"], [relay, there.chain])
-            found.append(Transfer(keccak(payload), crossing, to[12:], out, payload))
+            fallback = said[76:96]
+            forwards = to[12:] == there.handler and fallback and said == _forward_to(fallback)
+            recipient = fallback if forwards else to[12:]
+            found.append(Transfer(keccak(payload), crossing, recipient, out, payload))
         return tuple(found)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:

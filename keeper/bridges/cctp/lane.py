@@ -1,19 +1,20 @@
-"""CCTP v2 as a lane: burnt here, attested by the issuer, minted there by whoever brings the proof.
+"""CCTP v2: USDC is burned on the origin, attested by Circle and minted on the destination.
 
     origin        TokenMessenger.depositForBurn ─▶ MessageSent(message)
-    issuer        GET /v2/messages/DOMAIN?transactionHash=… ─▶ message, attestation
-    destination   MessageTransmitter.receiveMessage(message, attestation) ─▶ recipient has it
+    Circle        GET /v2/messages/DOMAIN?transactionHash=… ─▶ message, attestation
+    destination   MessageTransmitter.receiveMessage(message, attestation) ─▶ the recipient has it
 
-Nobody brings the proof by himself: who sent the transfer asks for it and delivers it (`Proven` in
-`port.py`). The fee is taken on arrival; the section says the most that may be, and a burn that
-offers too little waits until it is final. The proof of one that did not wait runs out at a block of
-the destination; then the issuer signs again if he is asked to (POST /v2/reattest/NONCE).
+The sender fetches the attestation and delivers it (`Proven` in `port.py`). The fee is taken on
+arrival, and a burn that offers too little waits for finality. A fast attestation expires at a block
+of the destination; Circle then signs again on request (POST /v2/reattest/NONCE).
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from keeper.bridges import known
+from keeper.bridges.cctp import fees
 from keeper.bridges.cctp.message import BODY, FAST, HEAD, attests, decode
 from keeper.bridges.deployments import Ends
 from keeper.bridges.port import (
@@ -27,10 +28,11 @@ from keeper.bridges.port import (
     Transfer,
     brings,
 )
+from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.port import Call, Log
 from keeper.common.abi import address, answers, calldata, word
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.units import ChainId
+from keeper.common.units import ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
 
 SENT = type_hash("MessageSent(bytes)")
@@ -91,7 +93,7 @@ class Cctp(Ends[CctpEnd]):
         return self._ends[crossing.origin].token, self._ends[crossing.destination].token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
-        """Return whom both messengers trust, and whether messages are stopped."""
+        """Return reads of both messengers' peers, the pause flags and the domains."""
         here, there = self._pair(crossing)
         remote = "remoteTokenMessengers(uint32)"
         return (
@@ -100,26 +102,45 @@ class Cctp(Ends[CctpEnd]):
             BridgeRead(there.chain, Call(there.messenger, calldata("localMessageTransmitter()"))),
             BridgeRead(here.chain, Call(here.transmitter, calldata("paused()"))),
             BridgeRead(there.chain, Call(there.transmitter, calldata("paused()"))),
+            BridgeRead(here.chain, Call(here.transmitter, calldata("localDomain()"))),
+            BridgeRead(there.chain, Call(there.transmitter, calldata("localDomain()"))),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
-        """Return the most that the issuer may take, and what is wrong with the contracts."""
+        """Return the fee ceiling, and any mismatch between the settings and the contracts."""
         here, there = self._pair(crossing)
+        for end, domain in zip((here, there), replies[5:], strict=True):
+            if fault := _misconfigured(end, domain):
+                return LaneTerms(fault=fault)
         kinds = ("bytes32", "bytes32", "address", "bool", "bool")
         try:
-            out, back, transmitter, *stopped = (
-                answers((kind,), reply)[0] for kind, reply in zip(kinds, replies, strict=True)
+            out, back, transmitter, *paused = (
+                answers((kind,), reply)[0] for kind, reply in zip(kinds, replies[:5], strict=True)
             )
         except ValueError:
-            return LaneTerms(fault="its contracts do not answer as CCTP v2's do")
+            return LaneTerms(fault="the configured addresses are not CCTP v2 contracts")
         fault = ""
         if out != word(there.messenger) or back != word(here.messenger):
-            fault = "its messengers do not name each other"
+            wrong = there if out != word(there.messenger) else here
+            fault = (
+                f"domain {wrong.domain} does not lead to the messenger configured for"
+                f" {known.chain_name(wrong.chain)}; check its domain and messenger"
+            )
         elif address(transmitter) != there.transmitter:
-            fault = "another contract takes its messages"
-        elif any(stopped):
-            fault = "its messages are stopped"
+            fault = f"the messenger on {known.chain_name(there.chain)} uses another transmitter"
+        elif any(paused):
+            fault = "CCTP is paused"
         return LaneTerms(fee_ppm=self._fee_ppm, fault=fault)
+
+    async def service_quote(
+        self, crossing: Crossing, amount: int, terms: LaneTerms, fetch: Fetch
+    ) -> ServiceQuote:
+        """Return Circle's current fee, limit and time for an amount."""
+        here, there = self._pair(crossing)
+        return await fees.quote(
+            self._service, (here.domain, there.domain), amount, terms, fetch=fetch,
+            fast_s=ceil_div(self.timing.p95_ms, 1000), standard_s=known.cctp_standard_s(here.chain),
+        )  # fmt: skip
 
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
@@ -241,6 +262,28 @@ class Cctp(Ends[CctpEnd]):
             if log.address == there.transmitter and named and any(nonce):
                 return Delivery(transfer, log.block, log.transaction)
         return None
+
+
+def _misconfigured(end: CctpEnd, reported_domain: bytes) -> str:
+    """Return why one end's domain or token is wrong, or an empty string.
+
+    The messenger has one address on all public chains, so a wrong domain passes every other check
+    and would mint on another chain.
+    """
+    chain = known.chain_name(end.chain)
+    public = "0x" + end.messenger.hex() == known.table()["cctp"]["messenger"].lower()
+    domain = known.cctp_domain(end.chain) if public else None
+    if len(reported_domain) == 32:
+        domain = int.from_bytes(reported_domain, "big")
+    if domain not in (None, end.domain):
+        return f"the CCTP domain of {chain} is {domain}, but {end.domain} is configured"
+    native = known.tokens(end.chain).get("USDC", end.token)
+    if end.token != native and (public or known.token_symbol(end.chain, end.token)):
+        return (
+            f"the token on {chain} is {known.describe_token(end.chain, end.token)},"
+            f" but CCTP carries only {known.describe_token(end.chain, native)}"
+        )
+    return ""
 
 
 def _parts(transfer: Transfer) -> tuple[bytes, bytes]:

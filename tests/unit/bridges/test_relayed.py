@@ -145,14 +145,12 @@ def test_what_is_no_burn_of_this_token(raw: bytes) -> None:
 def test_a_deposit_names_what_arrives_and_who_may_make_calls() -> None:
     lane, _ = lanes()
     assert isinstance(lane, CallingBridge)
-    terms = lane.quoted(OUT, [bytes(32), (21_600).to_bytes(32, "big"), bytes(32)])
+    no, yes, six_hours = (number.to_bytes(32, "big") for number in (0, 1, 21_600))
+    terms = lane.quoted(OUT, [no, six_hours, no, no])
     assert terms == LaneTerms(fee_fixed=50, fee_ppm=1000)
-    stopped = lane.quoted(OUT, [(1).to_bytes(32, "big"), (21_600).to_bytes(32, "big"), bytes(32)])
-    assert stopped.fault == "its deposits are stopped"
-    assert (
-        "at most 60 s" in lane.quoted(OUT, [bytes(32), (60).to_bytes(32, "big"), bytes(32)]).fault
-    )
-    assert lane.quoted(OUT, [b"", b"", b""]).fault
+    assert lane.quoted(OUT, [yes, six_hours, no, no]).fault == "deposits are paused"
+    assert "at most 60 s" in lane.quoted(OUT, [no, (60).to_bytes(32, "big"), no, no]).fault
+    assert lane.quoted(OUT, [b""] * 4).fault
     _, deposit = lane.sends(OUT, 10_000, ME, ME, terms)
     kinds = ["bytes32"] * 4 + ["uint256"] * 3 + ["bytes32", "uint32", "uint32", "bytes"]
     sent = decode(kinds, deposit.data[4:])

@@ -1,0 +1,117 @@
+"""Built-in deployments of CCTP and Across, and the tokens that they carry (`known.toml`)."""
+
+import json
+import tomllib
+from collections.abc import Iterable, Mapping
+from functools import cache
+from importlib.resources import files
+from typing import Any
+
+from keeper.common.units import ChainId
+
+CCTP_SERVICE = "https://iris-api.circle.com"
+ACROSS_SERVICE = "https://app.across.to/api"
+BRIDGED_USDC = ("USDC.e", "USDbC")
+ASSETS = {"cctp": ("USDC",), "across": ("USDC", "USDT", "WETH")}
+_STANDARD_S = 1_140
+"""Time of a standard CCTP transfer from a chain that is not built in: that of Ethereum."""
+_CCTP_FEE_PPM = 1_400
+"""Circle's highest published fee for a fast transfer, 14 basis points."""
+_ACROSS_FEE_PPM = 2_000
+_ACROSS_FEE_FIXED = {"USDC": 2 * 10**6, "USDT": 2 * 10**6, "WETH": 10**15}
+
+
+@cache
+def table() -> dict[str, Any]:
+    """Return the content of `known.toml`."""
+    return tomllib.loads((files("keeper.bridges") / "known.toml").read_text(encoding="utf-8"))
+
+
+def _chain(chain: ChainId) -> Mapping[str, Any]:
+    found: Mapping[str, Any] = table()["chains"].get(str(chain), {})
+    return found
+
+
+def chain_name(chain: ChainId) -> str:
+    """Return "base (8453)" for a built-in chain and "chain 31501" for another."""
+    return f"{_chain(chain)['name']} ({chain})" if _chain(chain) else f"chain {chain}"
+
+
+def chain_ids() -> dict[str, ChainId]:
+    """Return the IDs of the built-in chains by name."""
+    return {row["name"]: ChainId(int(chain)) for chain, row in table()["chains"].items()}
+
+
+def tokens(chain: ChainId) -> dict[str, bytes]:
+    """Return the built-in tokens of a chain by symbol."""
+    return {name: bytes.fromhex(at[2:]) for name, at in _chain(chain).get("tokens", {}).items()}
+
+
+def token_symbol(chain: ChainId, token: bytes) -> str:
+    """Return the symbol of a built-in token, or an empty string."""
+    return next((name for name, at in tokens(chain).items() if at == token), "")
+
+
+def describe_token(chain: ChainId, token: bytes) -> str:
+    """Return a token's address, and its name if it is built in."""
+    name = token_symbol(chain, token)
+    if name in BRIDGED_USDC:
+        name = f"bridged {name}"
+    elif name == "USDC":
+        name = "native USDC"
+    return f"{name} (0x{token.hex()})" if name else f"0x{token.hex()}"
+
+
+def cctp_domain(chain: ChainId) -> int | None:
+    """Return the CCTP domain of a built-in chain."""
+    found: int | None = _chain(chain).get("cctp", {}).get("domain")
+    return found
+
+
+def cctp_standard_s(chain: ChainId) -> int:
+    """Return how long Circle takes to attest a standard transfer from a chain."""
+    return int(_chain(chain).get("cctp", {}).get("standard_s", _STANDARD_S))
+
+
+def is_across_pool(chain: ChainId, pool: bytes) -> bool:
+    """Return whether a SpokePool is the public one of its chain."""
+    return bool(_chain(chain).get("across", {}).get("pool", "").lower() == "0x" + pool.hex())
+
+
+def supported(kind: str, asset: str, chains: Iterable[ChainId]) -> list[ChainId]:
+    """Return those of the chains on which a bridge for an asset is built in."""
+    if asset not in ASSETS.get(kind, ()):
+        return []
+    return sorted(chain for chain in chains if kind in _chain(chain) and asset in tokens(chain))
+
+
+def section(kind: str, asset: str, chains: Iterable[ChainId]) -> dict[str, Any]:
+    """Return the `[bridges.NAME]` section that joins chains returned by `supported`."""
+    row: dict[str, Any] = {"kind": kind, "asset": asset}
+    if kind == "cctp":
+        row |= {"fee_ppm": _CCTP_FEE_PPM, "service": CCTP_SERVICE}
+    else:
+        row |= {"fee_ppm": _ACROSS_FEE_PPM, "fee_fixed": _ACROSS_FEE_FIXED[asset]}
+        row |= {"service": ACROSS_SERVICE}
+    ends = {}
+    for chain in chains:
+        known = _chain(chain)
+        end = {"domain": cctp_domain(chain), **table()["cctp"]} if kind == "cctp" else known[kind]
+        ends[str(chain)] = {**end, "token": known["tokens"][asset]}
+    return row | {"p95_s": 30, "chains": ends}
+
+
+def section_name(kind: str, asset: str) -> str:
+    """Return the name under which a built-in section is written."""
+    return f"{asset.lower()}_{kind}"
+
+
+def section_text(name: str, row: Mapping[str, Any]) -> str:
+    """Return a section as TOML."""
+
+    def lines(header: str, values: Mapping[str, Any]) -> str:
+        pairs = (f"{key} = {json.dumps(values[key])}\n" for key in values if key != "chains")
+        return f"\n[{header}]\n" + "".join(pairs)
+
+    ends = (lines(f"bridges.{name}.chains.{chain}", end) for chain, end in row["chains"].items())
+    return lines(f"bridges.{name}", row) + "".join(ends)

@@ -1,0 +1,271 @@
+"""Check the whole path of a bridge transfer before any funds leave.
+
+    contracts on both chains ─▶ token and decimals ─▶ the bridge's service ─▶ gas on both chains
+
+The result is a `RouteQuote` with either the terms or the first reason why the route is unusable.
+One check costs one batch of calls per chain for all routes together.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.bridges import known
+from keeper.bridges.port import (
+    Bridge,
+    BridgeCall,
+    BridgeRead,
+    CallingBridge,
+    Crossing,
+    LaneTerms,
+    Proven,
+    brings,
+)
+from keeper.bridges.reader import read_all, read_heads
+from keeper.bridges.services import Fetch, QuotingBridge, fetch_json
+from keeper.chain.port import BlockRef, Call, Chain
+from keeper.common.abi import balance_of, calldata
+from keeper.common.errors import RemoteFault
+from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
+
+SEND_GAS = 350_000
+"""Gas budget for the approval and the deposit or burn."""
+DELIVERY_GAS = 300_000
+"""Gas budget for delivering an attested transfer."""
+_APPROVE = "approve(address,uint256)"
+
+
+@dataclass(frozen=True, slots=True)
+class GasFunds:
+    """An account's native balance on a chain and the gas price there, in wei."""
+
+    balance: int
+    price: int
+
+
+@dataclass(frozen=True, slots=True)
+class RouteQuote:
+    """The result of checking one route for one account. Amounts are in token units.
+
+    Args:
+        bridge, crossing: the route.
+        account: sends and receives.
+        terms: the current fee and limit; `terms.fault` is the reason.
+        seconds: expected time until the funds arrive.
+        min_amount: the smallest amount that the bridge takes within the fee ceiling.
+        balance, allowance: the account's on the origin.
+        decimals: of the token on both chains.
+        warning: a limitation that leaves the route usable.
+    """
+
+    bridge: Bridge
+    crossing: Crossing
+    account: bytes
+    terms: LaneTerms
+    seconds: int
+    min_amount: int = 1
+    balance: int = 0
+    allowance: int = 0
+    decimals: int = 0
+    warning: str = ""
+
+    @property
+    def reason(self) -> str:
+        """Why the route is unusable; empty if it is usable."""
+        return self.terms.fault
+
+    @property
+    def capacity(self) -> int:
+        """The largest amount that the bridge takes on these terms."""
+        return self.terms.capacity
+
+    @property
+    def token_in(self) -> bytes:
+        """The token that leaves."""
+        return self.bridge.tokens(self.crossing)[0]
+
+    @property
+    def token_out(self) -> bytes:
+        """The ERC-20 token that arrives."""
+        return self.bridge.tokens(self.crossing)[1]
+
+    @property
+    def can_call(self) -> bool:
+        """Whether the bridge can make calls with the funds as they arrive."""
+        return isinstance(self.bridge, CallingBridge) and bool(self.bridge.handler(self.crossing))
+
+    def sends(
+        self, amount: int, calls: Sequence[tuple[bytes, bytes]] = ()
+    ) -> tuple[BridgeCall, ...]:
+        """Return the transactions that send an amount, and make (contract, data) calls with it.
+
+        Raises:
+            ValueError: the route is unusable, or the quote does not cover the amount or the calls.
+        """
+        if self.reason:
+            raise ValueError(f"{self.bridge.name} is unusable: {self.reason}")
+        if not self.min_amount <= amount <= self.capacity:
+            raise ValueError(
+                f"{self.bridge.name} takes {amount_text(self.min_amount, self.decimals)} to"
+                f" {amount_text(self.capacity, self.decimals)},"
+                f" not {amount_text(amount, self.decimals)}"
+            )
+        bridge, crossing, account = self.bridge, self.crossing, self.account
+        if not calls:
+            sends = bridge.sends(crossing, amount, account, account, self.terms)
+        elif isinstance(bridge, CallingBridge) and self.can_call:
+            sends = bridge.sends_calls(crossing, amount, account, self.terms, calls)
+        else:
+            raise ValueError(f"{bridge.name} cannot make calls on arrival")
+        if not self.allowance:
+            return sends
+        # A failed transfer left an allowance, and USDT accepts a new one only after a reset.
+        reset = calldata(_APPROVE, bridge.address(crossing), 0)
+        return BridgeCall(crossing.origin, self.token_in, reset), *sends
+
+    def unusable(self, reason: str) -> "RouteQuote":
+        """Return this quote with a reason; an earlier reason is kept."""
+        return replace(self, terms=replace(self.terms, fault=self.reason or reason))
+
+
+def amount_text(units: int, decimals: int) -> str:
+    """Return an amount of a token as an exact decimal number."""
+    text = format(Decimal(f"{units}e-{decimals}"), "f")
+    return text.rstrip("0").rstrip(".") if "." in text else text
+
+
+def token_mismatch(bridge: Bridge, crossing: Crossing, token: bytes, symbol: str) -> str:
+    """Explain why a route for the same asset cannot pay a debt; empty for another asset."""
+    chain, arrives = crossing.destination, bridge.tokens(crossing)[1]
+    asset = symbol_text(crossing.asset).upper()
+    bridged = asset == "USDC" and known.token_symbol(chain, token) in known.BRIDGED_USDC
+    if arrives == token or not (bridged or symbol.upper().startswith(asset)):
+        return ""
+    return (
+        f"it delivers {known.describe_token(chain, arrives)},"
+        f" but the debt is in {known.describe_token(chain, token)}"
+    )
+
+
+async def read_gas(chains: Mapping[ChainId, Chain], account: bytes) -> dict[ChainId, GasFunds]:
+    """Return the account's gas funds on each chain that answers."""
+    found = {}
+    for chain, port in chains.items():
+        try:
+            (balance,), fees = await port.balances([account]), await port.fees()
+        except RemoteFault:
+            continue  # the callers report a chain that is missing here
+        found[chain] = GasFunds(balance, fees.base + fees.tip)
+    return found
+
+
+async def check_routes(
+    chains: Mapping[ChainId, Chain],
+    routes: Sequence[tuple[Bridge, Crossing, int]],
+    account: bytes,
+    heads: Mapping[ChainId, BlockRef] | None = None,
+    gas: Mapping[ChainId, GasFunds] | None = None,
+    fetch: Fetch = fetch_json,
+) -> list[RouteQuote]:
+    """Return a quote for each (bridge, crossing, amount). An amount of 0 means the whole balance.
+
+    Args:
+        chains: those that have endpoints.
+        routes: what to check.
+        account: sends and receives.
+        heads: the blocks to read; they are requested if not given.
+        gas: the account's gas funds; they are requested if not given.
+        fetch: queries the bridges' services.
+    """
+    ends = {chain for _, crossing, _ in routes for chain in (crossing.origin, crossing.destination)}
+    used = {chain: port for chain, port in chains.items() if chain in ends}
+    heads = await read_heads(used) if heads is None else heads
+    funds = await read_gas(used, account) if gas is None else gas
+    reads = [_reads(bridge, crossing, account) for bridge, crossing, _ in routes]
+    replies = iter(await read_all(used, [read for group in reads for read in group], heads))
+    quotes = [
+        _on_chain(bridge, crossing, account, [(read, next(replies)) for read in group])
+        for (bridge, crossing, _), group in zip(routes, reads, strict=True)
+    ]
+
+    async def finish(index: int) -> None:
+        quote = await _with_service(quotes[index], routes[index][2], fetch)
+        quotes[index] = quote.unusable(_missing_gas(quote, funds))
+
+    async with trio.open_nursery() as nursery:
+        for index, quote in enumerate(quotes):
+            if not quote.reason:
+                nursery.start_soon(finish, index)
+    return quotes
+
+
+def _reads(bridge: Bridge, crossing: Crossing, account: bytes) -> tuple[BridgeRead, ...]:
+    token_in, token_out = bridge.tokens(crossing)
+    allowance = calldata("allowance(address,address)", account, bridge.address(crossing))
+    return (
+        BridgeRead(crossing.origin, Call(token_in, balance_of(account))),
+        BridgeRead(crossing.origin, Call(token_in, allowance)),
+        BridgeRead(crossing.origin, Call(token_in, calldata("decimals()"))),
+        BridgeRead(crossing.destination, Call(token_out, calldata("decimals()"))),
+        *bridge.quote_reads(crossing),
+    )
+
+
+def _on_chain(
+    bridge: Bridge,
+    crossing: Crossing,
+    account: bytes,
+    replies: Sequence[tuple[BridgeRead, bytes | None]],
+) -> RouteQuote:
+    quote = RouteQuote(bridge, crossing, account, LaneTerms(), ceil_div(bridge.timing.p95_ms, 1000))
+    outputs = []
+    for read, output in replies:
+        if output is None:
+            return quote.unusable(f"no RPC endpoint of {known.chain_name(read.chain)} answers")
+        outputs.append(output)
+    balance, allowance, decimals, arriving = (int.from_bytes(x[:32], "big") for x in outputs[:4])
+    quote = replace(quote, terms=bridge.quoted(crossing, outputs[4:]))
+    for read, output in replies[2:4]:
+        if not output or int.from_bytes(output[:32], "big") > 255:
+            where = known.chain_name(read.chain)
+            return quote.unusable(f"0x{read.call.to.hex()} is not a token on {where}")
+    quote = replace(quote, balance=balance, allowance=allowance, decimals=decimals)
+    if decimals != arriving:
+        return quote.unusable(f"the token has {decimals} decimals here and {arriving} on arrival")
+    return quote
+
+
+async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQuote:
+    if isinstance(quote.bridge, QuotingBridge):
+        offer = await quote.bridge.service_quote(
+            quote.crossing, amount or quote.balance, quote.terms, fetch
+        )
+        quote = replace(
+            quote, terms=offer.terms, seconds=offer.seconds, min_amount=offer.min_amount,
+            warning=offer.warning,
+        )  # fmt: skip
+    terms = quote.terms
+    covers_fee = ceil_div((terms.fee_fixed + 1) * PPM, max(PPM - terms.fee_ppm, 1))
+    if brings(terms, quote.min_amount) < 1:
+        quote = replace(quote, min_amount=covers_fee)
+    return quote
+
+
+def _missing_gas(quote: RouteQuote, funds: Mapping[ChainId, GasFunds]) -> str:
+    needs = [(quote.crossing.origin, SEND_GAS, quote.terms.value, "send")]
+    if isinstance(quote.bridge, Proven):
+        needs.append((quote.crossing.destination, DELIVERY_GAS, 0, "deliver"))
+    for chain, gas, value, action in needs:
+        if chain not in funds:
+            return f"the gas balance on {known.chain_name(chain)} is unknown"
+        needed = gas * funds[chain].price + value
+        if funds[chain].balance < needed:
+            return (
+                f"{to_checksum_address(quote.account)} needs {amount_text(needed, 18)} of the"
+                f" native token on {known.chain_name(chain)} to {action} the transfer,"
+                f" and has {amount_text(funds[chain].balance, 18)}"
+            )
+    return ""

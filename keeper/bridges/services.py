@@ -1,0 +1,105 @@
+"""Query the HTTP services of bridges: fee quotes, limits and attestations."""
+
+import json
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol, runtime_checkable
+
+from keeper import __version__
+from keeper.bridges.port import Crossing, LaneTerms, Proven, Transfer
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.web.client import request
+
+TIMEOUT_S = 5.0
+MAX_BYTES = 1 << 20
+_MAX_QUOTED = 160
+"""Characters of a service's own error message that are shown to the user."""
+_DELAYS = {
+    "insufficient_fee": "the fee offered is too low for a fast transfer",
+    "amount_above_max": "the amount is above the limit for a fast transfer",
+    "insufficient_allowance_available": "Circle's fast transfer allowance is used up",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceAnswer:
+    """A JSON body, or the reason why there is none. The status is 0 without an HTTP response."""
+
+    body: Any = None
+    error: str = ""
+    status: int = 200
+
+
+Fetch = Callable[..., Awaitable[ServiceAnswer]]
+"""Takes the method, the URL and optionally the headers, like `fetch_json`."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceQuote:
+    """The terms that a bridge's service offers; `terms.fault` is set if it offers none."""
+
+    terms: LaneTerms
+    seconds: int
+    min_amount: int = 1
+    warning: str = ""
+
+
+@runtime_checkable
+class QuotingBridge(Protocol):
+    """A bridge whose fee, limits and time come from a service."""
+
+    async def service_quote(
+        self, crossing: Crossing, amount: int, terms: LaneTerms, fetch: Fetch
+    ) -> ServiceQuote:
+        """Return the terms for an amount. The configured fee in `terms` is the ceiling."""
+        ...
+
+
+async def fetch_json(
+    method: str, url: str, headers: Mapping[str, str] | None = None
+) -> ServiceAnswer:
+    """Send a request without a body and return the answer. Failures are returned, not raised."""
+    sent = {"user-agent": f"flowkeeper/{__version__}", "accept": "application/json"}
+    try:
+        response = await request(
+            method,
+            url,
+            headers=sent | dict(headers or {}),
+            timeout_s=TIMEOUT_S,
+            max_bytes=MAX_BYTES,
+        )
+    except (RemoteFault, ConfigError) as error:
+        return ServiceAnswer(error=str(error), status=0)
+    return _parsed(response.origin, response.status, response.body)
+
+
+def _parsed(host: str, status: int, raw: bytes) -> ServiceAnswer:
+    try:
+        body = json.loads(raw)
+    except (ValueError, RecursionError):
+        body = None
+    if status == 200:
+        return ServiceAnswer(body, "" if body is not None else f"{host} did not answer with JSON")
+    message = (body.get("message") or body.get("error")) if isinstance(body, dict) else None
+    detail = f": {str(message)[:_MAX_QUOTED]!r}" if message else ""
+    return ServiceAnswer(error=f"{host} answered HTTP {status}{detail}", status=status)
+
+
+async def fetch_proof(
+    bridge: Proven, transfer: Transfer, fetch: Fetch = fetch_json
+) -> tuple[Transfer | None, str]:
+    """Return the transfer with its attestation, or None and the reason for the delay."""
+    answer = await fetch("GET", bridge.proof_url(transfer))
+    if answer.status == 404:
+        return None, "the attestation service has not seen the transfer yet (HTTP 404)"
+    if answer.error:
+        return None, f"the attestation service failed: {answer.error}"
+    proven = bridge.proven(transfer, answer.body)
+    if proven is not None:
+        return proven, ""
+    rows = answer.body.get("messages") if isinstance(answer.body, dict) else None
+    for row in rows if isinstance(rows, list) else ():
+        if isinstance(row, dict) and row.get("delayReason"):
+            code = str(row["delayReason"])[:_MAX_QUOTED]
+            return None, f"the attestation waits for finality: {_DELAYS.get(code, repr(code))}"
+    return None, "the attestation service is waiting for block confirmations"

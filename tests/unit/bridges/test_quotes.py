@@ -1,0 +1,199 @@
+"""Route checks name each fault of the contracts, the services or the gas before funds leave."""
+
+from types import SimpleNamespace
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+import trio
+from eth_abi.abi import decode
+
+from keeper.bridges import known
+from keeper.bridges.port import Crossing, Transfer, brings
+from keeper.bridges.quotes import GasFunds, amount_text, check_routes, token_mismatch
+from keeper.bridges.services import ServiceAnswer, fetch_json, fetch_proof
+from keeper.bridges.settings import bridges_of
+from keeper.chain.port import BlockRef, Simulation
+from keeper.common.hashing import keccak
+from keeper.common.units import symbol
+from keeper.devnet.chains import free_port
+from keeper.web.server import Response, Server
+
+BASE, ARBITRUM, USD, ME = 8453, 42161, 10**6, b"\x77" * 20
+GAS = dict.fromkeys((BASE, ARBITRUM), GasFunds(10**18, 10**9))
+FEES = [
+    {"finalityThreshold": 1000, "minimumFee": 1.3},
+    {"finalityThreshold": 2000, "minimumFee": 0},
+]
+
+
+def bridge_of(kind, asset="USDC", origin=None, **changes):
+    row = known.section(kind, asset, (BASE, ARBITRUM)) | {"service": "http://127.0.0.1:9"} | changes
+    row["chains"][str(ARBITRUM)] |= origin or {}
+    row = {key: value for key, value in row.items() if value is not None}
+    return bridges_of({"it": row}, bytes(32), "keeper.toml")[0]
+
+
+def chain_of(chain, allowance):
+    """Return a chain on which the built-in contracts answer as their sources define."""
+    cctp = known.table()["cctp"]
+    values = {
+        "balanceOf(address)": 5_000 * USD, "allowance(address,address)": allowance, "decimals()": 6,
+        "remoteTokenMessengers(uint32)": int(cctp["messenger"], 16), "fillDeadlineBuffer()": 21_600,
+        "localMessageTransmitter()": int(cctp["transmitter"], 16),
+        "localDomain()": known.cctp_domain(chain),
+        "wrappedNativeToken()": int.from_bytes(known.tokens(chain)["WETH"]),
+    }  # fmt: skip
+    answers = {keccak(name.encode())[:4]: value for name, value in values.items()}
+
+    async def calls(calls, _):
+        return [Simulation(True, answers.get(call.data[:4], 0).to_bytes(32)) for call in calls]
+
+    return SimpleNamespace(calls=calls)
+
+
+def service(status=200, fees=FEES, allowance=10**7, gas=10_000, ppm=300, instant=20_000 * USD):
+    async def fetch(_, url, _headers=None):
+        path, query = urlsplit(url).path, parse_qs(urlsplit(url).query)
+        if status != 200:
+            return ServiceAnswer(error=f"it answered HTTP {status}", status=status)
+        if path.endswith("/suggested-fees"):
+            total = gas + int(query["amount"][0]) * ppm // 10**6
+            parts = {"totalRelayFee": {"total": str(total)}, "relayerGasFee": {"total": str(gas)}}
+            return ServiceAnswer(parts | {"estimatedFillTimeSec": 45})
+        if path.endswith("/limits"):
+            return ServiceAnswer({"minDeposit": "50000", "maxDepositInstant": str(instant)})
+        bodies = {
+            "/v2/burn/USDC/fees/3/6": fees,
+            "/v2/fastBurn/USDC/allowance": {"allowance": allowance},
+        }
+        return ServiceAnswer(bodies[path])
+
+    return fetch
+
+
+async def check(bridge, gas=GAS, approved=0, down=None, **answers):
+    chains = {chain: chain_of(chain, approved) for chain in GAS}
+    heads = {chain: BlockRef(chain, 1, bytes(32)) for chain in GAS if chain != down}
+    route = (bridge, Crossing(ARBITRUM, BASE, bridge.asset), 0)
+    return (await check_routes(chains, [route], ME, heads, gas, service(**answers)))[0]
+
+
+async def test_a_fast_cctp_transfer_offers_twice_the_fee_within_the_allowance():
+    quote = await check(bridge_of("cctp"), allowance=7_000.5)
+    assert (quote.reason, quote.warning, quote.seconds) == ("", "", 30)
+    assert (quote.terms.fee_ppm, quote.capacity, quote.balance) == (260, 7_000_500_000, 5_000 * USD)
+    assert len(quote.sends(USD)) == 2
+    with pytest.raises(ValueError, match=r"to 7000\.5, not 8000"):
+        quote.sends(8_000 * USD)
+
+
+@pytest.mark.parametrize(
+    ("changes", "answers", "warning"),
+    [({"fee_ppm": 100}, {}, "the fast fee is 130 ppm"), ({}, {"allowance": 4_999}, "only 4,999"),
+     ({}, {"fees": FEES[1:]}, "no fast transfer")],
+)  # fmt: skip
+async def test_cctp_without_a_fast_transfer_is_quoted_as_slow(changes, answers, warning):
+    quote = await check(bridge_of("cctp", **changes), **answers)
+    assert (quote.reason, quote.seconds) == ("", 19 * 60)
+    assert warning in quote.warning
+
+
+@pytest.mark.parametrize(
+    ("kind", "origin", "situation", "reason"),
+    [
+        ("cctp", {}, {"status": 403}, "attestation service is unavailable: it answered HTTP 403"),
+        ("cctp", {}, {"fees": {"error": 1}}, "unknown format"),
+        ("cctp", {"domain": 2}, {}, "domain of arbitrum (42161) is 3, but 2 is configured"),
+        ("cctp", {"token": "0x" + known.tokens(ARBITRUM)["USDC.e"].hex()}, {}, "bridged USDC.e"),
+        ("cctp", {}, {"gas": GAS | {BASE: GasFunds(0, 10**9)}}, "0.0003 of the native token"),
+        ("cctp", {}, {"down": BASE}, "no RPC endpoint of base (8453) answers"),
+        ("across", {}, {"status": 401}, "set api_key"),
+        ("across", {}, {"ppm": 2_500}, "2500 ppm, above fee_ppm = 2000"),
+        ("across", {}, {"instant": 0}, "relayers have no funds"),
+    ],
+)  # fmt: skip
+async def test_an_unusable_route_is_named(kind, origin, situation, reason):
+    quote = await check(bridge_of(kind, origin=origin), **situation)
+    assert reason in quote.reason
+    with pytest.raises(ValueError, match="unusable"):
+        quote.sends(USD)
+
+
+async def test_across_offers_the_suggested_fee_and_needs_no_gas_at_the_destination():
+    quote = await check(bridge_of("across"), gas=GAS | {BASE: GasFunds(0, 10**9)})
+    assert (quote.reason, quote.seconds, quote.capacity) == ("", 45, 20_000 * USD - 1)
+    assert (quote.terms.fee_ppm, quote.terms.fee_fixed) == (375, 62_500)
+    assert brings(quote.terms, quote.min_amount) > 0
+
+
+async def test_an_across_fee_never_exceeds_the_ceiling():
+    bridge = bridge_of("across")
+    (quote,) = await check_routes(
+        {chain: chain_of(chain, 0) for chain in GAS},
+        [(bridge, Crossing(ARBITRUM, BASE, bridge.asset), 0)],
+        ME, {chain: BlockRef(chain, 1, bytes(32)) for chain in GAS}, GAS, service(gas=USD),
+    )  # fmt: skip
+    for amount in (quote.min_amount, quote.capacity):
+        assert amount - brings(quote.terms, amount) <= 2 * USD + amount * 2_000 // 10**6 + 1
+    assert quote.min_amount > 1_000 * USD
+
+
+async def test_an_across_section_without_a_service_falls_back_to_its_fee_and_warns():
+    quote = await check(bridge_of("across", service=None), status=403)
+    assert (quote.reason, quote.terms.fee_ppm) == ("", 2_000)
+    assert "HTTP 403" in quote.warning
+
+
+async def test_weth_goes_through_the_handler_or_not_at_all():
+    quote = await check(bridge_of("across", "WETH"))
+    kinds = ["bytes32"] * 4 + ["uint256"] * 3 + ["bytes32", "uint32", "uint32", "bytes"]
+    deposit = decode(kinds, quote.sends(USD)[-1].data[4:])
+    assert deposit[1][12:] == quote.bridge.handler(quote.crossing)
+    assert decode(["((address,bytes,uint256)[],address)"], deposit[-1]) == (((), "0x" + ME.hex()),)
+    row = known.section("across", "WETH", (BASE, ARBITRUM)) | {"service": "http://127.0.0.1:9"}
+    del row["chains"][str(BASE)]["handler"]
+    assert "as the native token" in (await check(*bridges_of({"it": row}, b"", ""))).reason
+
+
+async def test_a_leftover_allowance_is_reset_first():
+    reset, approve, _ = (await check(bridge_of("across", "USDT"), approved=5)).sends(USD)
+    assert (reset.to, reset.data[:36], reset.data[36:]) == (
+        approve.to,
+        approve.data[:36],
+        bytes(32),
+    )
+
+
+def test_a_debt_in_bridged_usdc_is_named():
+    bridge, tokens = bridge_of("cctp"), known.tokens(BASE)
+    crossing = Crossing(ARBITRUM, BASE, symbol("USDC"))
+    assert "debt is in bridged USDbC" in token_mismatch(bridge, crossing, tokens["USDbC"], "USDbC")
+    assert not token_mismatch(bridge, crossing, tokens["USDC"], "USDC")
+    assert not token_mismatch(bridge, crossing, tokens["WETH"], "WETH")
+
+
+async def test_the_reason_for_a_late_attestation_is_reported():
+    port, answer = free_port(), [Response(b"", 403)]
+    bridge = bridge_of("cctp", service=f"http://127.0.0.1:{port}")
+    transfer = Transfer(b"", Crossing(ARBITRUM, BASE, bridge.asset), ME, 1, bytes(32))
+    assert (await fetch_json("GET", bridge.proof_url(transfer))).status == 0
+    async with trio.open_nursery() as nursery:
+        await nursery.start(Server("127.0.0.1", port, {"/v2/messages/3": lambda _: answer[0]}).run)
+        for answer[0], reason in (
+            (Response(b"", 403), "HTTP 403"),
+            (Response(b"<html>"), "not answer with JSON"),
+            (
+                Response(b'{"messages": [{"delayReason": "insufficient_fee"}]}'),
+                "fee offered is too low",
+            ),
+        ):
+            proven, text = await fetch_proof(bridge, transfer)
+            assert proven is None
+            assert reason in text
+        nursery.cancel_scope.cancel()
+
+
+def test_amounts_are_exact():
+    assert [amount_text(*pair) for pair in ((0, 6), (100, 0), (10**30 + 1, 18))] == [
+        "0", "100", "1000000000000.000000000000000001",
+    ]  # fmt: skip
