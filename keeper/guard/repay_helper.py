@@ -1,0 +1,73 @@
+"""Build calls of `ConditionalRepay`, which repays only while the health factor is below a bound.
+
+The contract has the same address on every chain, derived from its code (EIP-1014). The payer
+approves that address. A call that is no longer needed reverts with `NOT_NEEDED` and moves nothing.
+"""
+
+from collections.abc import Iterable
+from functools import cache
+
+from keeper.bridges.port import BridgeCall
+from keeper.chain.port import Call, Log
+from keeper.common.hashing import keccak
+from keeper.common.units import PPM, ChainId
+from keeper.contracts import artifact, encode_call, topic
+from keeper.venues.close_contract import DEPLOYER, SALT
+
+NAME = "ConditionalRepay"
+NOT_NEEDED = "repay: health factor not below bound"
+DEPLOY_GAS = 800_000
+_WAD_PER_PPM = 10**18 // PPM
+
+
+@cache
+def helper_address() -> bytes:
+    """Return the contract's address."""
+    return keccak(b"\xff" + DEPLOYER + SALT + keccak(artifact(NAME).bytecode))[12:]
+
+
+def deployed_read() -> Call:
+    """Return the read whose output `is_deployed` takes."""
+    return Call(helper_address(), encode_call(NAME, "version"))
+
+
+def is_deployed(output: bytes) -> bool:
+    """Return whether the output of `deployed_read` came from the contract."""
+    return any(output)
+
+
+def deploy_call(chain: ChainId) -> BridgeCall:
+    """Return the transaction that deploys the contract. Any account may send it."""
+    return BridgeCall(chain, DEPLOYER, SALT + artifact(NAME).bytecode)
+
+
+def repay_aave(
+    chain: ChainId, pool: bytes, owner: bytes, token: bytes, amount: int, below_ppm: int
+) -> BridgeCall:
+    """Return the call that repays up to `amount` at Aave v3 and refunds the rest."""
+    data = encode_call(NAME, "repay_aave", pool, token, owner, amount, below_ppm * _WAD_PER_PPM)
+    return BridgeCall(chain, helper_address(), data)
+
+
+def repay_morpho(
+    chain: ChainId,
+    morpho: bytes,
+    market: tuple[bytes, bytes, bytes, bytes, int],
+    owner: bytes,
+    amount: int,
+    below_ppm: int,
+) -> BridgeCall:
+    """Return the call that repays up to `amount` in a Morpho Blue market and refunds the rest."""
+    below = below_ppm * _WAD_PER_PPM
+    data = encode_call(NAME, "repay_morpho", morpho, market, owner, amount, below)
+    return BridgeCall(chain, helper_address(), data)
+
+
+def repaid_in(logs: Iterable[Log]) -> int:
+    """Return the token units that the contract repaid according to a transaction's logs."""
+    event = (topic(NAME, "DebtRepaid"),)
+    return sum(
+        int.from_bytes(log.data, "big")
+        for log in logs
+        if log.address == helper_address() and log.topics[:1] == event
+    )

@@ -1,0 +1,79 @@
+"""`ConditionalRepay` on unmodified Aave v3 and Morpho Blue: a repayment cannot be doubled."""
+
+from pathlib import Path
+
+import pytest
+
+from keeper.chain.evm.connect import over
+from keeper.common.errors import LocalError
+from keeper.devnet.contract_harness import MOST
+from keeper.devnet.morpho import deploy_morpho
+from keeper.guard import repay_helper
+from keeper.venues.port import outputs
+from tests.support.lending import CACHE, ETHER, USD, lending
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+BOUND = 1_250_000
+
+
+async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None:
+    async with lending(anvil_binary) as world:
+        shop, chain, usdc = world.shop, world.shop.anvil.chain, world.usdc
+        owner, payer, stranger = shop.people[1], shop.people[6], shop.people[7]
+        helper, raw_owner = "0x" + repay_helper.helper_address().hex(), bytes.fromhex(owner[2:])
+
+        async def on_chain(work):
+            return await over([shop.anvil.url], chain, work)
+
+        async def deployed(port):
+            (found,) = await outputs(port, [repay_helper.deployed_read()], (await port.head()).ref)
+            return repay_helper.is_deployed(found)
+
+        async def spend(call, sender=payer):
+            before = await usdc.call("balanceOf", sender)
+            sent = await shop.send("0x" + call.to.hex(), "0x" + call.data.hex(), sender)
+            name = bytes.fromhex(sent["transactionHash"][2:])
+            logged = repay_helper.repaid_in((await on_chain(lambda port: port.receipt(name))).logs)
+            assert logged == before - await usdc.call("balanceOf", sender)
+            assert await usdc.call("balanceOf", helper) == 0
+            return logged
+
+        async def refused(call):
+            request = {"to": helper, "data": "0x" + call.data.hex(), "from": payer}
+            with pytest.raises(Exception, match=repay_helper.NOT_NEEDED):
+                await shop.anvil.rpc.call("eth_call", [request, "latest"])
+
+        assert not await on_chain(deployed)
+        await spend(repay_helper.deploy_call(chain))
+        assert await on_chain(deployed)
+        await usdc.tx("mint", payer, 100_000 * USD)
+        await usdc.tx("approve", helper, MOST, sender=payer)
+        await world.aave.borrow(owner, world.weth, 10 * ETHER, usdc, 12_000 * USD)
+        morpho = await deploy_morpho(shop, usdc, world.weth, 1_000_000 * USD, CACHE)
+        await morpho.price(ETHER, 2_000 * USD)
+        await morpho.borrow(owner, 10 * ETHER, 12_000 * USD)
+
+        def at_aave(amount, below=BOUND):
+            pool = world.aave.pool.raw
+            return repay_helper.repay_aave(chain, pool, raw_owner, usdc.raw, amount, below)
+
+        def at_morpho(amount, below=BOUND):
+            blue = morpho.blue.raw
+            return repay_helper.repay_morpho(chain, blue, morpho.market, raw_owner, amount, below)
+
+        await refused(at_aave(2_000 * USD))
+        await refused(at_morpho(2_000 * USD))
+        await world.fall(1_700)
+        await morpho.price(ETHER, 1_700 * USD)
+        # 17,000 · 0.83 / 12,000 and 17,000 · 0.86 / 12,000
+        for repay, health in ((at_aave, 1_175_833), (at_morpho, 1_218_333)):
+            await refused(repay(2_000 * USD, health - 50))
+            with pytest.raises(LocalError, match="reverted"):  # the payer's approval is not its
+                await spend(repay(2_000 * USD), stranger)
+            assert await spend(repay(2_000 * USD, health + 50)) == 2_000 * USD
+            await refused(repay(2_000 * USD))
+            assert 10_000 * USD <= await spend(repay(30_000 * USD, 2_000_000)) < 10_001 * USD
+            await refused(repay(USD, 10**12))
+        assert (await morpho.blue.call("position", morpho.id, owner))[1] == 0
+        for spender in (world.aave.pool, morpho.blue):
+            assert await usdc.call("allowance", helper, spender.address) == 0
