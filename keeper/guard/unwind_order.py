@@ -1,12 +1,11 @@
-"""The owner's order to unwind: what a wallet signs, and what `Unwind` is called with. Pure.
+"""An owner's unwind order: the data that a wallet signs, and the calls that use it. Pure.
 
-    owner signs ─┬─ Permit of the collateral's aToken ─▶ permit(…)     brought once, by anybody
-                 └─ Order of `Unwind`                 ─▶ unwind(…)     while it stands
+    owner signs ─┬─ Permit of the collateral's aToken ─▶ lets the helper take the aToken
+                 └─ Order                             ─▶ unwind(…), until it expires
 
-Both are EIP-712, and the owner sends no transaction. Once the permit was brought, he takes it back
-by setting the aToken's allowance to 0; before, he has to use up its nonce. `Unwind` has no owner:
-one for each pool serves everybody, at an address that follows from its code, so nobody has to be
-believed about what stands there.
+Both are EIP-712, so the owner sends no transaction. Version 2 orders are for `UnwindV2` and have a
+maximum amount, an executor and a nonce. Version 1 orders are for `Unwind`. Each pool has one helper
+of each version, without an owner, at an address derived from its code.
 """
 
 from dataclasses import dataclass
@@ -18,32 +17,35 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts import deploy_data, encode_call
 from keeper.venues.close_contract import DEPLOYER, SALT
 
-MOST = 2**256 - 1
-_DOMAIN = [
-    {"name": "name", "type": "string"},
-    {"name": "version", "type": "string"},
-    {"name": "chainId", "type": "uint256"},
-    {"name": "verifyingContract", "type": "address"},
-]
-_ORDER = (
-    *(("owner", "address"), ("collateral", "address"), ("debt", "address"), ("below", "uint256")),
-    *(("above", "uint256"), ("slip", "uint256"), ("fee", "uint256"), ("until", "uint256")),
-)
-_PERMIT = (
-    *(("owner", "address"), ("spender", "address"), ("value", "uint256")),
-    *(("nonce", "uint256"), ("deadline", "uint256")),
-)
+UNLIMITED = 2**256 - 1
+CURRENT = 2
+CONTRACTS = {1: "Unwind", 2: "UnwindV2"}
+RECOMMENDED_BELOW_PPM = 1_100_000
+"""The health factor below which the guard unwinds a volatile pair, if the order allows it."""
+_DOMAIN = "string name,string version,uint256 chainId,address verifyingContract"
+_SHARED = "address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip"
+_ORDER = {
+    1: f"{_SHARED},uint256 fee,uint256 until",
+    2: f"{_SHARED},uint256 maxAmount,bool allowFull,address executor,uint256 nonce,uint256 until",
+}
+_PERMIT = "address owner,address spender,uint256 value,uint256 nonce,uint256 deadline"
 
 
 @dataclass(frozen=True, slots=True)
 class UnwindOrder:
-    """What the owner allows.
+    """The limits within which an owner's collateral may be sold. Field names are stored.
 
     Args:
-        owner, collateral, debt: 20 bytes each: whose position, what is sold, what is repaid.
-        below_ppm, above_ppm: health below which anybody may act, and that is not exceeded by it.
-        slip_bps: most that the collateral may cost above the venue's own price.
-        until: unix seconds.
+        owner, collateral, debt: addresses of the borrower, the token sold and the token repaid.
+        below_ppm: the order applies only below this health factor.
+        above_ppm: the health factor must not end above this.
+        slip_bps: how much the collateral may cost above the oracle price.
+        until: Unix seconds.
+        version: of the helper contract. The remaining fields apply from version 2.
+        max_amount: debt token units that all uses of the order may repay together.
+        allow_full: whether the account's whole debt may be repaid, regardless of `above_ppm`.
+        executor: the only account that may use the order; zero allows any.
+        nonce: using an order cancels the owner's orders with a lower one.
     """
 
     owner: bytes
@@ -53,27 +55,33 @@ class UnwindOrder:
     above_ppm: int
     slip_bps: int
     until: int
+    version: int = 1
+    max_amount: int = 0
+    allow_full: bool = False
+    executor: bytes = bytes(20)
+    nonce: int = 0
 
     def row(self) -> tuple[Any, ...]:
-        """Return the struct of `Unwind`; this keeper asks no fee."""
+        """Return the contract's struct. A version 1 order pays no fee to its executor."""
         scale = 10**18 // PPM
-        below, above = self.below_ppm * scale, self.above_ppm * scale
+        limits = (self.max_amount, self.allow_full, "0x" + self.executor.hex(), self.nonce)
         return (
             "0x" + self.owner.hex(), "0x" + self.collateral.hex(), "0x" + self.debt.hex(),
-            below, above, self.slip_bps, 0, self.until,
+            self.below_ppm * scale, self.above_ppm * scale, self.slip_bps,
+            *((0,) if self.version == 1 else limits), self.until,
         )  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
 class SignedOrder:
-    """An order with its signatures.
+    """An order with its signatures. Field names are stored.
 
     Args:
-        order: what is allowed.
+        order: the limits.
         signature: of the order.
-        helper: the `Unwind` that it is for.
+        helper: the contract that it is for.
         share: the collateral's aToken.
-        permit: signature that lets the helper take it; empty where the owner allowed that himself.
+        permit: signature of the aToken's permit; empty if the owner sent an approval instead.
     """
 
     order: UnwindOrder
@@ -83,81 +91,88 @@ class SignedOrder:
     permit: bytes = b""
 
 
-def helper_data(pool: bytes) -> bytes:
-    """Return what the deployer is called with to create the `Unwind` of a pool."""
-    return SALT + deploy_data("Unwind", "0x" + pool.hex())
+def helper_data(pool: bytes, version: int = CURRENT) -> bytes:
+    """Return the call data with which the deterministic deployer creates a pool's helper."""
+    return SALT + deploy_data(CONTRACTS[version], "0x" + pool.hex())
 
 
-def helper_of(pool: bytes) -> bytes:
-    """Return where the `Unwind` of a pool stands on every chain (EIP-1014)."""
-    return keccak(b"\xff" + DEPLOYER + SALT + keccak(helper_data(pool)[32:]))[12:]
+def helper_of(pool: bytes, version: int = CURRENT) -> bytes:
+    """Return the address of a pool's helper (EIP-1014)."""
+    return keccak(b"\xff" + DEPLOYER + SALT + keccak(helper_data(pool, version)[32:]))[12:]
 
 
 def order_data(order: UnwindOrder, helper: bytes, chain: ChainId) -> dict[str, Any]:
-    """Return what the owner's wallet signs to order an unwinding (EIP-712)."""
-    names = [name for name, _ in _ORDER]
-    message = dict(zip(names, order.row(), strict=True))
-    return _typed("Unwind", "1", chain, helper, "Order", _ORDER, message)
+    """Return the EIP-712 data of an order."""
+    domain = ("Unwind", str(order.version), int(chain), "0x" + helper.hex())
+    return _typed(domain, "Order", _ORDER[order.version], order.row())
 
 
 def permit_data(
     order: UnwindOrder, helper: bytes, chain: ChainId, token: bytes, name: str, nonce: int
 ) -> dict[str, Any]:
-    """Return what the owner's wallet signs to let `Unwind` take the collateral (EIP-2612).
-
-    Args:
-        order: whose collateral, and until when.
-        helper: the contract.
-        chain: where.
-        token: the aToken.
-        name: its name.
-        nonce: the owner's there.
-    """
-    owner, spender = "0x" + order.owner.hex(), "0x" + helper.hex()
-    message = dict(
-        zip([key for key, _ in _PERMIT], (owner, spender, MOST, nonce, order.until), strict=True)
-    )
-    return _typed(name, "1", chain, token, "Permit", _PERMIT, message)
+    """Return the EIP-2612 data that lets the helper take an aToken with this name and nonce."""
+    values = ("0x" + order.owner.hex(), "0x" + helper.hex(), UNLIMITED, nonce, order.until)
+    return _typed((name, "1", int(chain), "0x" + token.hex()), "Permit", _PERMIT, values)
 
 
 def _typed(
-    name: str,
-    version: str,
-    chain: ChainId,
-    at: bytes,
-    kind: str,
-    fields: tuple[tuple[str, str], ...],
-    message: dict[str, Any],
+    domain: tuple[Any, ...], kind: str, members: str, values: tuple[Any, ...]
 ) -> dict[str, Any]:
-    domain = {"name": name, "version": version, "chainId": int(chain)}
+    types = {
+        name: [{"name": part.split()[1], "type": part.split()[0]} for part in text.split(",")]
+        for name, text in (("EIP712Domain", _DOMAIN), (kind, members))
+    }
+
+    def named(name: str, row: tuple[Any, ...]) -> dict[str, Any]:
+        return dict(zip((member["name"] for member in types[name]), row, strict=True))
+
     return {
-        "types": {
-            "EIP712Domain": _DOMAIN,
-            kind: [{"name": key, "type": type_} for key, type_ in fields],
-        },
+        "types": types,
         "primaryType": kind,
-        "domain": domain | {"verifyingContract": "0x" + at.hex()},
-        "message": message,
+        "domain": named("EIP712Domain", domain),
+        "message": named(kind, values),
     }
 
 
+def normalized(signature: bytes) -> bytes:
+    """Return an ECDSA signature with v = 27 or 28. Some hardware wallets write 0 or 1."""
+    if len(signature) == 65 and signature[64] < 2:
+        return signature[:64] + bytes([signature[64] + 27])
+    return signature
+
+
 def permit_call(signed: SignedOrder) -> bytes:
-    """Return the call of the aToken that brings the owner's permit."""
-    r, s, v = signed.permit[:32], signed.permit[32:64], signed.permit[64]
+    """Return the aToken call that submits the owner's permit."""
+    permit = normalized(signed.permit)
     return calldata(
         "permit(address,address,uint256,uint256,uint8,bytes32,bytes32)",
-        signed.order.owner, signed.helper, MOST, signed.order.until, v, r, s,
+        signed.order.owner, signed.helper, UNLIMITED, signed.order.until,
+        permit[64], permit[:32], permit[32:64],
     )  # fmt: skip
 
 
-def unwind_call(signed: SignedOrder, amount: int, venue: bytes, path: bytes = b"") -> bytes:
-    """Return the call of `Unwind` that repays an amount of the debt.
+def unwind_call(
+    signed: SignedOrder,
+    amount: int,
+    venue: bytes,
+    path: bytes = b"",
+    *,
+    router02: bool = True,
+    with_permit: bool = False,
+) -> bytes:
+    """Return the helper call that repays an amount of the debt token.
 
     Args:
         signed: the order.
-        amount: in the debt's unit.
-        venue: a swap pool of both tokens; with a path, a router.
-        path: for the router.
+        amount: in units of the debt token.
+        venue: a swap pool of both tokens, or a router if there is a path.
+        path: from the debt token back to the collateral.
+        router02: whether the router is a SwapRouter02, the only kind that version 1 can use.
+        with_permit: submit the permit in the same call; version 2 only.
     """
-    way = ("0x" + venue.hex(), path)
-    return encode_call("Unwind", "unwind", signed.order.row(), signed.signature, amount, way)
+    order = signed.order
+    if order.version == 1:
+        return encode_call("Unwind", "unwind", order.row(), signed.signature, amount, (venue, path))
+    permit = permit_call(signed)[4:] if with_permit else b""
+    route = (venue, path, router02)
+    return encode_call("UnwindV2", "unwind", order.row(), signed.signature, amount, route, permit)

@@ -1,92 +1,143 @@
-"""What an owner's order needs to know of the chain, and whether his signatures are good."""
+"""Read what an unwind order needs from the chain, and check the owner's signatures."""
 
 from dataclasses import dataclass
 from typing import Any
 
 from eth_account import Account
 from eth_account.messages import encode_typed_data
+from eth_keys.exceptions import BadSignature
+from eth_utils.exceptions import ValidationError
 
-from keeper.chain.port import Call, Chain
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.port import Call
 from keeper.common.abi import answers, calldata
 from keeper.common.units import ChainId
-from keeper.guard.position import TokenPosition
-from keeper.guard.service import Explained
-from keeper.guard.unwind_order import SignedOrder, helper_of
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.unwind_order import (
+    CONTRACTS,
+    SignedOrder,
+    UnwindOrder,
+    helper_of,
+    normalized,
+    order_data,
+    permit_data,
+)
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.port import outputs
+
+MAX_SIGNATURE = 2_048
+"""Bytes of a signature that the helper contracts accept."""
+_DELEGATION = "0xef0100"
+"""The code prefix of an EIP-7702 account, which still signs with its own key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Signing:
-    """Facts that go into what a wallet signs.
+    """The on-chain facts that go into an order and its permit.
 
     Args:
-        chain: where.
-        helper: `Unwind` of the pool.
-        collateral, debt: tokens.
-        share, share_name, nonce: the collateral's aToken, its name, the owner's nonce there.
-        allowed: what the helper may take of it already.
+        chain: of the pool.
+        helper, version: the newest helper that is deployed for the pool.
+        collateral, debt: the two sides of the position.
+        a_token, a_token_name, permit_nonce: the collateral's aToken and the owner's nonce there.
+        allowance: what the helper may take of it already.
+        order_nonce: the owner's nonce at the helper.
+        is_contract: whether the owner is a contract wallet, such as a Safe.
     """
 
     chain: ChainId
     helper: bytes
-    collateral: bytes
-    debt: bytes
-    share: bytes
-    share_name: str
-    nonce: int
-    allowed: int
+    version: int
+    collateral: TokenPosition
+    debt: TokenPosition
+    a_token: bytes
+    a_token_name: str
+    permit_nonce: int
+    allowance: int
+    order_nonce: int
+    is_contract: bool
 
-    def fault(self, signed: SignedOrder, order: dict[str, Any], permit: dict[str, Any]) -> str:
-        """Return what is wrong with an owner's signatures, or nothing.
+    def order_data(self, order: UnwindOrder) -> dict[str, Any]:
+        """Return the EIP-712 data of an order."""
+        return order_data(order, self.helper, self.chain)
 
-        A contract's signature of an order is left to the chain to judge.
+    def permit_data(self, order: UnwindOrder) -> dict[str, Any]:
+        """Return the EIP-712 data of its permit."""
+        return permit_data(
+            order, self.helper, self.chain, self.a_token, self.a_token_name, self.permit_nonce
+        )
+
+    def signed(self, order: UnwindOrder, signature: bytes, permit: bytes) -> SignedOrder:
+        """Return the order with its signatures in the form that the contracts take.
+
+        A contract wallet's signature is kept as it is, because a Safe gives v = 0 and 1 their own
+        meanings. Only the chain can judge it (ERC-1271).
+
+        Raises:
+            ValueError: a signature is missing or is not the owner's.
         """
-        pairs = [("order", order, signed.signature)]
-        if signed.permit or not self.allowed:
-            pairs.append(("permit", permit, signed.permit))
-        for name, typed, seal in pairs:
-            if len(seal) != 65:
-                return f"there is no signature of the {name}: 65 bytes in hex"
-            made = Account.recover_message(encode_typed_data(full_message=typed), signature=seal)
-            if bytes.fromhex(made[2:]) != signed.order.owner:
-                return f"{made} signed the {name}, not its owner, or another {name} was signed"
-        return ""
+        if self.is_contract:
+            if len(signature) > MAX_SIGNATURE:
+                raise ValueError(f"the signature has more than {MAX_SIGNATURE} bytes")
+            if permit:
+                raise ValueError("a contract wallet cannot sign a permit; it sends an approval")
+            return SignedOrder(order, signature, self.helper, self.a_token)
+        signature = _checked("order", self.order_data(order), signature, order.owner)
+        if permit or not self.allowance:
+            permit = _checked("permit", self.permit_data(order), permit, order.owner)
+        return SignedOrder(order, signature, self.helper, self.a_token, permit)
+
+
+def _checked(name: str, typed: dict[str, Any], signature: bytes, owner: bytes) -> bytes:
+    signature = normalized(signature)
+    if len(signature) != 65 or signature[64] not in (27, 28):
+        raise ValueError(f"there is no signature of the {name}: 65 bytes in hex")
+    try:
+        signer = Account.recover_message(encode_typed_data(full_message=typed), signature=signature)
+    except (BadSignature, ValidationError) as error:
+        raise ValueError(f"the signature of the {name} is malformed") from error
+    if bytes.fromhex(signer[2:]) != owner:
+        raise ValueError(f"{signer} signed the {name}, not its owner, or another {name} was signed")
+    return signature
 
 
 async def signing_of(
-    chain: Chain, pool: bytes, found: Explained, collateral: str, debt: str
+    chain: EvmChain, pool: bytes, position: Position, collateral: str, debt: str
 ) -> Signing:
-    """Return what is needed of the chain for an order.
+    """Return the facts for an order that sells one collateral for one debt, given by symbol.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
-        ValueError: the position has no such tokens, or `Unwind` is not deployed.
+        RemoteFault: the chain cannot be read.
+        ValueError: the position has no such tokens, or no helper is deployed.
     """
-    sold = _named(found.position.collaterals, collateral, "collateral")
-    owed = _named(found.position.debts, debt, "debt")
-    helper, at = helper_of(pool), (await chain.head()).ref
+    sold = _named(position.collaterals, collateral, "collateral")
+    owed = _named(position.debts, debt, "debt")
+    owner, at = position.owner, (await chain.head()).ref
     reads = [
-        Call(helper, calldata("pool()")),
         aave_v3.stored_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
+        *(Call(helper_of(pool, version), calldata("pool()")) for version in CONTRACTS),
     ]
-    stands, listed = await outputs(chain, reads, at)
-    if stands[12:32] != pool:
+    reserve, *pools = await outputs(chain, reads, at)
+    deployed = [version for version, at_ in zip(CONTRACTS, pools, strict=True) if at_[12:] == pool]
+    if not deployed:
         raise ValueError(
-            f"there is no helper contract at 0x{helper.hex()} on chain {chain.id}:"
-            " `keeper guard deploy-helper` makes it"
+            f"there is no helper contract at 0x{helper_of(pool).hex()} on chain {chain.id}:"
+            " `keeper guard deploy-helper` deploys it"
         )
-    share = aave_v3.reserve_of(b"", sold.token, listed).share
-    owner = found.position.owner
+    helper = helper_of(pool, max(deployed))
+    a_token = aave_v3.reserve_of(b"", sold.token, reserve).share
     reads = [
-        Call(share, calldata("name()")),
-        Call(share, calldata("nonces(address)", owner)),
-        Call(share, calldata("allowance(address,address)", owner, helper)),
+        Call(a_token, calldata("name()")),
+        Call(a_token, calldata("nonces(address)", owner)),
+        Call(a_token, calldata("allowance(address,address)", owner, helper)),
+        Call(helper, calldata("nonces(address)", owner)),
     ]
-    name, nonce, allowed = await outputs(chain, reads, at)
+    name, *numbers = await outputs(chain, reads, at)
+    permit_nonce, allowance, order_nonce = (int.from_bytes(raw, "big") for raw in numbers)
+    code = str(await chain.endpoints.call("eth_getCode", ("0x" + owner.hex(), "latest")))
     return Signing(
-        chain.id, helper, sold.token, owed.token, share, str(answers(("string",), name)[0]),
-        int.from_bytes(nonce, "big"), int.from_bytes(allowed, "big"),
+        chain.id, helper, max(deployed), sold, owed, a_token, str(answers(("string",), name)[0]),
+        permit_nonce, allowance, order_nonce, code != "0x" and not code.startswith(_DELEGATION),
     )  # fmt: skip
 
 

@@ -1,8 +1,8 @@
-"""One signature of a browser's wallet: a page on this machine asks for it and hands it over."""
+"""Collect signatures from a browser wallet through a page served on this machine."""
 
 import json
 import webbrowser
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import parse_qs
 
@@ -13,41 +13,64 @@ from keeper.common.errors import ConfigError
 from keeper.web.assets import page_file
 from keeper.web.server import Response, Server
 
-PATIENCE_S = 600.0
-"""What a person may take to find the wallet, read and sign."""
+TIMEOUT_S = 600.0
+"""Time for a person to open the wallet, read and sign."""
+_MAX_EXACT = 2**53
+"""JavaScript rounds integers from here on."""
 
 
 def sign_in_browser(typed: Mapping[str, Any], port: int) -> bytes:
-    """Return the signature of typed data, once a person has signed it in the browser.
+    """Return the signature of a statement of account.
 
     Raises:
-        ConfigError: nobody signed in time, or the port is taken.
+        ConfigError: it was not signed in time, or the port is taken.
     """
-    return trio.run(_sign, typed, port)
+    return trio.run(_collect, "wallet", typed, port, lambda signature: len(signature) == 65)[0]
 
 
-async def _sign(typed: Mapping[str, Any], port: int) -> bytes:
-    found: list[bytes] = []
+def sign_order_in_browser(page: Mapping[str, Any], port: int) -> tuple[bytes, bytes]:
+    """Return the signatures of an unwind order and of its permit.
+
+    A contract wallet's signature may have any length, and it has no permit.
+
+    Raises:
+        ConfigError: it was not signed in time, or the port is taken.
+    """
+    return trio.run(_collect, "order", _exact(page), port, lambda _: True)
+
+
+def _exact(value: Any) -> Any:
+    """Return a JSON value with large integers as decimal strings, which wallets accept."""
+    if isinstance(value, Mapping):
+        return {key: _exact(part) for key, part in value.items()}
+    return str(value) if isinstance(value, int) and value >= _MAX_EXACT else value
+
+
+async def _collect(
+    page: str, data: Mapping[str, Any], port: int, plausible: Callable[[bytes], bool]
+) -> tuple[bytes, bytes]:
+    found: list[tuple[bytes, bytes]] = []
     signed = trio.Event()
 
     def take(query: str) -> Response:
-        text = parse_qs(query).get("signature", [""])[0]
+        fields = parse_qs(query)
         try:
-            raw = bytes.fromhex(text.removeprefix("0x"))
-        except ValueError:
-            raw = b""
-        if len(raw) != 65:
+            signature = bytes.fromhex(fields["signature"][0].removeprefix("0x"))
+            permit = bytes.fromhex(fields.get("permit", [""])[0].removeprefix("0x"))
+        except (KeyError, ValueError):
             return Response(b'{"error": "no signature"}', 400)
-        found.append(raw)
+        if not plausible(signature):
+            return Response(b'{"error": "no signature"}', 400)
+        found.append((signature, permit))
         signed.set()
         return Response(b"{}")
 
     routes = {
-        "/": page_file("wallet.html", "text/html"),
-        "/wallet.js": page_file("wallet.js", "text/javascript"),
+        "/": page_file(f"{page}.html", "text/html"),
+        f"/{page}.js": page_file(f"{page}.js", "text/javascript"),
         "/page.css": page_file("page.css", "text/css"),
         "/wallet.css": page_file("wallet.css", "text/css"),
-        "/sign.json": lambda _: Response(json.dumps(typed).encode()),
+        "/sign.json": lambda _: Response(json.dumps(data).encode()),
         "/signed": take,
     }
     async with trio.open_nursery() as nursery:
@@ -55,10 +78,14 @@ async def _sign(typed: Mapping[str, Any], port: int) -> bytes:
         url = f"http://127.0.0.1:{port}/"
         console(err=True).print(f"sign at {url}")
         webbrowser.open(url)
-        with trio.move_on_after(PATIENCE_S):
+        with trio.move_on_after(TIMEOUT_S):
             await signed.wait()
-            await trio.sleep(0.5)  # the page is told that it worked
+            await trio.sleep(0.5)  # lets the page receive its confirmation
         nursery.cancel_scope.cancel()
     if not found:
-        raise ConfigError("nobody signed", where=url, remedy="sign sign.json with another wallet")
+        raise ConfigError(
+            f"no signature arrived in {TIMEOUT_S:g} s",
+            where=url,
+            remedy="repeat the command, or sign the data with another wallet",
+        )
     return found[0]

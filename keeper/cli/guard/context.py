@@ -18,7 +18,6 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Explained, Guard
 from keeper.guard.store import GuardStore
-from keeper.guard.unwind_signing import Signing, signing_of
 from keeper.guard.wiring import book_of, guard_of
 from keeper.settings import config, keys
 from keeper.transactions.accounts import account_of
@@ -151,19 +150,6 @@ class GuardContext:
             return await guard.explain(ward)
 
         found: Explained = self._with_guard(look, f"mend [venues.{ward.venue.partition('/')[0]}]")
-        return found
-
-    def signing(self, ward: GuardedAccount, collateral: str, debt: str) -> Signing:
-        """Return what an owner's order needs to know of his position."""
-        pool = self.pool(ward.venue)
-
-        async def look(guard: Guard) -> Signing:
-            place = guard.place(ward.venue)
-            return await signing_of(
-                place.market.chain, pool, await guard.explain(ward), collateral, debt
-            )
-
-        found: Signing = self._with_guard(look, "`keeper guard explain` shows the position")
         return found
 
     def _with_guard(self, work: Any, remedy: str) -> Any:

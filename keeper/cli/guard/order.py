@@ -1,152 +1,330 @@
 """`keeper guard order` and `deploy-helper`: unwind orders and the guard's helper contracts."""
 
+import json
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
+import trio
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.quotes import amount_text
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over
+from keeper.chain.port import Call
+from keeper.cli.common.amounts import units_of
 from keeper.cli.common.onchain import send
-from keeper.cli.common.output import (
-    Home,
-    address_of,
-    console,
-    print_json,
-    print_rows,
-)
+from keeper.cli.common.output import Home, address_of, console, print_json, print_rows
+from keeper.cli.common.wallet import sign_order_in_browser
 from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import number_of
+from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
-from keeper.common.units import ChainId
+from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.contracts import encode_call
+from keeper.guard import repay_helper
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import (
+    CURRENT,
+    RECOMMENDED_BELOW_PPM,
+    UNLIMITED,
     SignedOrder,
     UnwindOrder,
     helper_data,
     helper_of,
-    order_data,
-    permit_data,
 )
+from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
+from keeper.guard.unwind_signing import Signing, signing_of
 from keeper.settings import keys
-from keeper.transactions.accounts import sender_of_lane
+from keeper.transactions.accounts import account_of, sender_of_lane
+from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.request import SenderRole
+from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.close_contract import DEPLOYER
+from keeper.venues.port import outputs
+from keeper.venues.settings import venues_of
 
-Account = Annotated[str, typer.Argument(help="Address that borrows.")]
-VenueName = Annotated[
-    str,
-    typer.Option(
-        "--venue",
-        help="Where it borrows: a section of [venues] or KIND@PLACE, at Morpho with /MARKET.",
-    ),
-]
-
-OneVenue = Annotated[str, typer.Option("--venue", help="Where, if it is guarded at several.")]
 DEPLOY_GAS = 2_500_000
 DAYS = 30
-
-
-@contextmanager
-def _ward(
-    desk: GuardContext, address: str, venue: str
-) -> Iterator[tuple[GuardStore, GuardedAccount]]:
-    """Yield an account under guard.
-
-    Raises:
-        ConfigError: it is not, or it is at several venues.
-    """
-    owner, venue = address_of(address, "ADDRESS"), desk.section(venue)
-    with desk.book() as book:
-        found = [ward for ward in book.wards() if ward.owner == owner and venue in ("", ward.venue)]
-        if len(found) != 1:
-            said = "is not under guard" if not found else "is under guard at several venues"
-            raise ConfigError(
-                f"{to_checksum_address(owner)} {said}",
-                where=str(desk.settings.home / "guard.db"),
-                remedy="`keeper guard list` shows who is; --venue names one",
-            )
-        yield book, found[0]
+DRAFT = "unwind-order-{owner}.json"
+"""Holds the values of a printed order that could change before its signature comes back."""
 
 
 def order(
-    address: Account,
-    collateral: Annotated[str, typer.Option(help="Symbol of what may be sold.")],
-    debt: Annotated[str, typer.Option(help="Symbol of what it repays.")],
-    venue: OneVenue = "",
-    below: Annotated[str, typer.Option(help="Health below which it may be sold.")] = "1.05",
-    above: Annotated[str, typer.Option(help="Health that selling must not exceed.")] = "1.2",
-    slip: Annotated[
-        str, typer.Option(help="Most percent it may cost over the venue's price.")
-    ] = "1",
-    days: Annotated[int, typer.Option(min=1, max=3650, help="How long the order stands.")] = DAYS,
-    until: Annotated[
-        int, typer.Option(help="Unix seconds of an order that was printed before.")
-    ] = 0,
+    context: typer.Context,
+    address: Annotated[str, typer.Argument(help="Address of the borrower.")],
+    collateral: Annotated[str, typer.Option(help="Symbol of the collateral that may be sold.")],
+    debt: Annotated[str, typer.Option(help="Symbol of the debt that it repays.")],
+    venue: Annotated[str, typer.Option(help="The venue, if the account has several.")] = "",
+    below: Annotated[
+        str,
+        typer.Option(
+            help="Health factor below which collateral may be sold. `auto` is the recommended"
+            " 1.10, and the default with --browser."
+        ),
+    ] = "1.05",
+    above: Annotated[str, typer.Option(help="Health factor that a sale must not exceed.")] = "1.2",
+    slip: Annotated[str, typer.Option(help="Maximum cost above the oracle price, in %.")] = "1",
+    max_amount: Annotated[
+        str, typer.Option(help="Total debt that the order may repay; by default the current debt.")
+    ] = "",
+    allow_full: Annotated[
+        bool, typer.Option("--allow-full", help="Allow the whole debt to be repaid at once.")
+    ] = False,
+    days: Annotated[int, typer.Option(min=1, max=3650, help="Days until it expires.")] = DAYS,
+    browser: Annotated[
+        bool, typer.Option("--browser", help="Sign with a browser wallet, in one step.")
+    ] = False,
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port of the signing page.")] = 9643,
+    until: Annotated[int, typer.Option(min=0, help="The `until` of a printed order.")] = 0,
     signature: Annotated[str, typer.Option(help="The wallet's signature of the order.")] = "",
-    permit: Annotated[str, typer.Option(help="Its signature of the permit.")] = "",
+    permit: Annotated[str, typer.Option(help="The wallet's signature of the permit.")] = "",
     home: Home = Path(),
 ) -> None:
-    """Let an owner order that his own collateral is sold at the last, by signatures alone.
+    """Let the guard sell an account's collateral as a last resort, within signed limits.
 
-    Without signatures it prints what his wallet is to sign (eth_signTypedData_v4); the same command
-    with the printed --until and both signatures takes the order in.
+    With --browser, the owner signs on a local page. Otherwise the command prints the data to sign
+    (eth_signTypedData_v4); repeat it with the printed --until and the signatures. The order is
+    simulated before it is accepted.
     """
-    desk = GuardContext(home)
-    with _ward(desk, address, venue) as (_, ward):
-        pass
-    facts = desk.signing(ward, collateral, debt)
+    guard = GuardContext(home)
+    account, previous = _account(guard, address, venue)
+    pool, position = guard.pool(account.venue), guard.explained(account).position
+    chain = ChainId(int(guard.venue(account.venue)["chain"]))
+    sender = account_of(keys.of(guard.settings), SenderRole.SETTLEMENT)
+    facts: Signing = _on_chain(
+        guard, chain, lambda port: signing_of(port, pool, position, collateral, debt)
+    )
+    source = context.get_parameter_source("below")
+    automatic = below.strip() == "auto" or (browser and getattr(source, "name", "") == "DEFAULT")
     made = UnwindOrder(
-        ward.owner, facts.collateral, facts.debt, number_of(below, "--below", "1.001", "2"),
+        account.owner, facts.collateral.token, facts.debt.token,
+        RECOMMENDED_BELOW_PPM if automatic else number_of(below, "--below", "1.001", "2"),
         number_of(above, "--above", "1.01", "20"), number_of(slip, "--slip", "0", "10") // 10_000,
         until or int(time.time()) + days * 86_400,
     )  # fmt: skip
-    typed = order_data(made, facts.helper, facts.chain)
-    allowance = permit_data(
-        made, facts.helper, facts.chain, facts.share, facts.share_name, facts.nonce
-    )
-    if not signature:
-        print_json({"until": made.until, "order": typed, "permit": allowance})
+    draft = guard.settings.home / DRAFT.format(owner=account.owner.hex())
+    if facts.version == CURRENT:
+        made = _with_limits(made, facts, previous, _drafted(draft, made.until), max_amount)
+        made = replace(made, allow_full=allow_full, executor=sender)
+    else:
+        _older_helper(wants_limit=bool(max_amount))
+    if signature:
+        signatures = _hex(signature, "--signature"), _hex(permit, "--permit")
+    elif browser:
+        signatures = sign_order_in_browser(_page(made, facts), port)
+    else:
+        row = {"until": made.until, "max_amount": made.max_amount, "nonce": made.nonce}
+        draft.write_text(json.dumps(row))
+        _print_unsigned(made, facts)
         return
-    signed = SignedOrder(
-        made, _hex(signature, "--signature"), facts.helper, facts.share, _hex(permit, "--permit")
-    )
-    fault = facts.fault(signed, typed, allowance)
-    if fault:
+    try:
+        signed = facts.signed(made, *signatures)
+    except ValueError as error:
         raise ConfigError(
-            fault, where="--signature, --permit", remedy="sign what was printed again"
-        )
-    with desk.book() as book:
-        book.take_order(ward, signed)
-    console().print(
-        "the order stands until " + datetime.fromtimestamp(made.until, UTC).isoformat(" ")
+            str(error), where="--signature, --permit", remedy="sign the printed data again"
+        ) from error
+    specs = {spec.name: spec.what for spec in venues_of(guard.settings.venues, guard.where)}
+    spec = specs[account.venue]
+    dex = spec.dex if isinstance(spec, AaveSpec) else None
+    quote = _on_chain(guard, chain, lambda port: quote_unwind(port, signed, position, dex, sender))
+    _accept(guard, account, facts, quote)
+    draft.unlink(missing_ok=True)
+
+
+def _account(
+    guard: GuardContext, address: str, venue: str
+) -> tuple[GuardedAccount, SignedOrder | None]:
+    """Return a guarded account and its current order."""
+    owner, venue = address_of(address, "ADDRESS"), guard.section(venue)
+    with guard.book() as store:
+        found = [one for one in store.wards() if one.owner == owner and venue in ("", one.venue)]
+        if len(found) != 1:
+            state = "is under guard at several venues" if found else "is not under guard"
+            raise ConfigError(
+                f"{to_checksum_address(owner)} {state}",
+                where=str(guard.settings.home / "guard.db"),
+                remedy="`keeper guard list` shows the accounts; --venue selects one",
+            )
+        return found[0], store.order(found[0])
+
+
+def _on_chain(guard: GuardContext, chain: ChainId, work: Any) -> Any:
+    try:
+        return trio.run(over, guard.settings.endpoints[chain], chain, work)
+    except ValueError as error:
+        raise ConfigError(
+            str(error), where=guard.where, remedy="`keeper guard explain` shows the position"
+        ) from error
+
+
+def _drafted(path: Path, until: int) -> dict[str, int]:
+    try:
+        row = json.loads(path.read_bytes())
+        return {key: int(row[key]) for key in ("max_amount", "nonce") if row["until"] == until}
+    except (OSError, ValueError, KeyError, TypeError):
+        return {}  # the values are computed again, and the signature check catches a difference
+
+
+def _with_limits(
+    made: UnwindOrder,
+    facts: Signing,
+    previous: SignedOrder | None,
+    drafted: dict[str, int],
+    max_amount: str,
+) -> UnwindOrder:
+    """Return the order with a maximum amount, and a nonce above that of every earlier order."""
+    if max_amount:
+        limit = units_of(max_amount, facts.debt.decimals, "--max-amount")
+    else:  # the debt with room for interest, rounded up to two digits
+        owed = facts.debt.amount * 101 // 100
+        step = 10 ** max(len(str(owed)) - 2, 0)
+        limit = drafted.get("max_amount") or ceil_div(owed, step) * step
+    nonce = drafted.get("nonce") or 1 + max(
+        facts.order_nonce, previous.order.nonce if previous else 0
     )
+    return replace(made, version=CURRENT, max_amount=limit, nonce=nonce)
+
+
+def _older_helper(*, wants_limit: bool) -> None:
+    text = "the pool has only the first helper contract, whose orders have no maximum amount"
+    remedy = "`keeper guard deploy-helper` deploys the current one"
+    if wants_limit:
+        raise ConfigError(text, where="--max-amount", remedy=remedy)
+    console(err=True).print(f"note: {text}; {remedy}")
+
+
+def _approval(facts: Signing) -> dict[str, str]:
+    data = calldata("approve(address,uint256)", facts.helper, UNLIMITED)
+    return {"to": to_checksum_address(facts.a_token), "data": "0x" + data.hex()}
+
+
+def _print_unsigned(made: UnwindOrder, facts: Signing) -> None:
+    value = {
+        "until": made.until,
+        "order": facts.order_data(made),
+        "permit": facts.permit_data(made),
+    }
+    if facts.is_contract:
+        value["approve"] = _approval(facts)
+        console(err=True).print(
+            "note: the owner is a contract wallet. It signs `order` and sends the transaction"
+            " `approve` instead of signing `permit`."
+        )
+    print_json(value)
+
+
+def _page(made: UnwindOrder, facts: Signing) -> dict[str, Any]:
+    """Return the summary and the wallet requests for the signing page."""
+    limit = f"{amount_text(made.max_amount, facts.debt.decimals)} {facts.debt.symbol}"
+    rows = [
+        ("Account", to_checksum_address(made.owner)),
+        ("Sells", f"{facts.collateral.symbol} to repay {facts.debt.symbol}"),
+        ("Only below a health factor of", f"{made.below_ppm / PPM:g}"),
+        ("Up to a health factor of", f"{made.above_ppm / PPM:g}"),
+        ("May close the loan", "yes" if made.allow_full or made.version == 1 else "no"),
+        ("Maximum slippage", f"{made.slip_bps / 100:g} %"),
+        ("Maximum repaid in total", limit if made.version == CURRENT else "no limit"),
+        ("Expires", _date(made.until)),
+    ]
+    approved = facts.allowance >= facts.collateral.amount
+    return {
+        "owner": to_checksum_address(made.owner),
+        "chain": hex(facts.chain),
+        "rows": rows,
+        "order": facts.order_data(made),
+        "permit": None if facts.is_contract else facts.permit_data(made),
+        "approve": _approval(facts) if facts.is_contract and not approved else None,
+    }
+
+
+def _accept(
+    guard: GuardContext, account: GuardedAccount, facts: Signing, quote: UnwindQuote
+) -> None:
+    if quote.reason:
+        approval = _approval(facts)
+        raise ConfigError(
+            f"the order was not accepted: {quote.reason}",
+            where=account.venue,
+            remedy=f"send {approval['data']} to {approval['to']} from the wallet, and repeat this"
+            if facts.is_contract and not facts.allowance
+            else "see docs/how-to/unwind-orders.md",
+        )
+    with guard.book() as store:
+        store.take_order(account, quote.signed)
+    out, made = console(), quote.signed.order
+    out.print(f"the order stands until {_date(made.until)}")
+    out.print(
+        f"it can repay {amount_text(quote.capacity, facts.debt.decimals)} {facts.debt.symbol} now,"
+        f" at a cost of {quote.cost_ppm / 10_000:.2f} %",
+        markup=False,
+    )
+    if quote.warning:
+        out.print(f"warning: {quote.warning}", markup=False)
+    if made.version == CURRENT:
+        out.print(
+            f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
+            f" to {to_checksum_address(facts.helper)}"
+        )
+
+
+def _date(seconds: int) -> str:
+    return datetime.fromtimestamp(min(seconds, 253_402_300_799), UTC).isoformat(" ")  # year 9999
 
 
 def _hex(text: str, where: str) -> bytes:
     try:
         return bytes.fromhex(text.strip().removeprefix("0x"))
     except ValueError as error:
-        raise ConfigError("a signature is hex", where=where) from error
+        raise ConfigError(
+            "the signature is not hex", where=where, remedy="copy it again from the wallet"
+        ) from error
 
 
-def deploy_helper(venue: VenueName, home: Home = Path()) -> None:
-    """Deploy `Unwind` for a venue's pool, once for everybody; this keeper pays the gas."""
-    desk = GuardContext(home)
-    section = desk.section(venue)
-    row, pool = desk.venue(section), desk.pool(section)
-    payer = sender_of_lane(keys.of(desk.settings), SenderRole.URGENT)
-    from keeper.transactions.batch_sender import BatchCall
+def deploy_helper(
+    venue: Annotated[str, typer.Option(help="A configured venue, or KIND@PLACE.")],
+    home: Home = Path(),
+) -> None:
+    """Deploy the repayment and unwind helpers that a venue lacks. They serve every keeper.
 
-    sent = send(
-        desk.settings, ChainId(int(row["chain"])), payer,
-        [BatchCall(DEPLOYER, helper_data(pool), gas=DEPLOY_GAS)],
-    )  # fmt: skip
+    The operator account pays the gas, or the guard account if it holds more.
+    """
+    guard = GuardContext(home)
+    name = guard.section(venue).partition("/")[0]
+    row = guard.settings.venues.get(name, {})
+    if row.get("kind") != "morpho_blue":
+        row = guard.venue(name)
+    chain = ChainId(int(row["chain"]))
+    helpers = {
+        "repayment helper": (repay_helper.deployed_read(), repay_helper.deploy_call(chain).data)
+    }
+    if "pool" in row:
+        pool = guard.pool(name)
+        helpers = {
+            "address": (Call(helper_of(pool), calldata("pool()")), helper_data(pool))
+        } | helpers
+    opened = keys.of(guard.settings)
+    roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)
+
+    async def look(port: EvmChain) -> tuple[Any, Any]:
+        found = await outputs(port, [read for read, _ in helpers.values()], (await port.head()).ref)
+        return found, await port.balances([account_of(opened, role) for role in roles])
+
+    found, balances = _on_chain(guard, chain, look)
+    calls = [
+        BatchCall(DEPLOYER, data, gas=DEPLOY_GAS)
+        for (_, data), output in zip(helpers.values(), found, strict=True)
+        if not output
+    ]
+    payer = sender_of_lane(opened, roles[balances[1] > balances[0]])
+    sent = send(guard.settings, chain, payer, calls) if calls else []
     print_rows(
-        "Unwind is deployed",
-        [("address", to_checksum_address(helper_of(pool))), ("transaction", sent[0])],
+        "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",
+        [
+            *((label, to_checksum_address(read.to)) for label, (read, _) in helpers.items()),
+            *(("transaction", transaction) for transaction in sent),
+        ],
     )

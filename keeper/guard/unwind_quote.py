@@ -1,0 +1,298 @@
+"""Find out how much debt an unwind order can really repay, and over which Uniswap v3 route.
+
+    order, allowance ─▶ pools that exist ─▶ quotes at several sizes ─▶ simulation of the unwind
+
+The simulation is sent from the owner with the health factor limits lifted, so it exercises the
+pool, the permit and the route while the position is still healthy.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from keeper.bridges import known
+from keeper.bridges.port import BridgeCall
+from keeper.chain.port import BlockRef, Call, Chain
+from keeper.common.abi import calldata
+from keeper.common.errors import RemoteFault
+from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.contracts import encode_call
+from keeper.guard.position import Position, TokenPosition, to_unwind
+from keeper.guard.unwind_order import UNLIMITED, SignedOrder, normalized, permit_call, unwind_call
+from keeper.venues.port import outputs
+from keeper.venues.uniswap_v3 import Dex, candidates, quoted, router_read
+
+GAS = 900_000
+"""Gas budget for an unwind that could not be simulated."""
+_DIVISORS = (1, 2, 4, 10, 30, 100)
+"""The largest possible amount is quoted in these fractions."""
+_PRICE_MARGIN_PPM = 5_000
+"""A sale may be this much cheaper than quoted without lifting the health factor over the limit."""
+_HEALTH_MARGIN_PPM = 2_000
+_HOP = 23
+"""Bytes that each pool adds to a path: a fee and a token."""
+_MAX_PATH = 20 + 3 * _HOP
+_REFUSALS = {
+    "too late": "the order has expired",
+    "expired": "the order has expired",
+    "cancelled": "the owner cancelled or replaced the order",
+    "not ordered": "the contract does not accept the order's signature",
+    "invalid signature": "the contract does not accept the order's signature",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class SaleOffer:
+    """The cheapest route for one amount of debt. An empty path means a flash swap in `venue`."""
+
+    amount: int
+    cost_ppm: int
+    venue: bytes
+    path: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class UnwindQuote:
+    """The result of checking an order against the chain.
+
+    Args:
+        chain, signed: the order and its chain.
+        reason: why the order is unusable; empty if it is usable.
+        offers: the sizes that fit the order's slippage, smallest first.
+        needs_permit: the permit has not been submitted yet.
+        router02: whether the router is a SwapRouter02.
+        gas: of the simulated unwind.
+        whole_only: the venue releases the collateral only if the whole debt is repaid.
+        warning: a limitation that leaves the order usable.
+    """
+
+    chain: ChainId
+    signed: SignedOrder
+    reason: str = ""
+    offers: tuple[SaleOffer, ...] = ()
+    needs_permit: bool = False
+    router02: bool = True
+    gas: int = GAS
+    whole_only: bool = False
+    warning: str = ""
+
+    @property
+    def capacity(self) -> int:
+        """Debt token units that one unwind can repay within the order's slippage."""
+        return self.offers[-1].amount if self.offers and not self.reason else 0
+
+    @property
+    def cost_ppm(self) -> int:
+        """The cost of selling `capacity`, relative to the oracle price; never negative."""
+        return max(self.offers[-1].cost_ppm, 0) if self.offers else 0
+
+    def max_repay(self, position: Position) -> int:
+        """Return the units that can be repaid now without exceeding the order's health factor."""
+        order = self.signed.order
+        debt, sold = (
+            _find(position.debts, order.debt),
+            _find(position.collaterals, order.collateral),
+        )
+        if debt is None or sold is None or not self.capacity:
+            return 0
+        if self.whole_only:
+            return debt.amount if self.can_close(position) else 0
+        # A cheaper sale raises the health factor more, so assume the cheapest one. Over a router,
+        # the helper withdraws all that the slippage allows and sends the rest to the owner.
+        costs = (order.slip_bps * 100 if offer.path else offer.cost_ppm for offer in self.offers)
+        cost = min(costs) - _PRICE_MARGIN_PPM
+        ceiling = order.above_ppm - _HEALTH_MARGIN_PPM
+        value = to_unwind(position.debt, position.health_ppm, ceiling, sold.threshold_ppm, cost)
+        return min(debt.units(value), debt.amount, self.capacity)
+
+    def can_close(self, position: Position) -> bool:
+        """Return whether one unwind may and can repay the account's whole debt."""
+        order = self.signed.order
+        allowed = (order.version == 1 or order.allow_full) and len(position.debts) == 1
+        # Interest accrues after the quote.
+        return allowed and self.capacity * 1001 // 1000 >= position.debts[0].amount
+
+    def calls(self, position: Position, amount: int) -> tuple[BridgeCall, ...]:
+        """Return the transactions that repay an amount, reduced to `max_repay`; none if it is 0."""
+        order = self.signed.order
+        if self.can_close(position) and (self.whole_only or amount >= position.debts[0].amount):
+            amount = UNLIMITED  # the contract repays the debt including the latest interest
+        else:
+            amount = min(amount, self.max_repay(position))
+        if amount <= 0:
+            return ()
+        unwind = BridgeCall(self.chain, self.signed.helper, self.call_data(self.signed, amount))
+        if self.needs_permit and order.version == 1:
+            return BridgeCall(self.chain, self.signed.share, permit_call(self.signed)), unwind
+        return (unwind,)
+
+    def call_data(self, signed: SignedOrder, amount: int) -> bytes:
+        """Return the helper call for an amount, over the route quoted for the next larger size."""
+        offer = next((offer for offer in self.offers if offer.amount >= amount), self.offers[-1])
+        return unwind_call(
+            signed, amount, offer.venue, offer.path, router02=self.router02,
+            with_permit=self.needs_permit,
+        )  # fmt: skip
+
+
+async def quote_unwind(
+    chain: Chain, signed: SignedOrder, position: Position, dex: Dex | None, sender: bytes
+) -> UnwindQuote:
+    """Check an order for the account that would send it. Failures become the quote's reason."""
+    try:
+        quote = await _quote(chain, signed, position, dex, sender)
+        corrected = replace(signed, signature=normalized(signed.signature))
+        if quote.reason == _REFUSALS["not ordered"] and corrected != signed:
+            # A stored order may have v = 0 or 1, which the version 1 contract rejects.
+            quote = await _quote(chain, corrected, position, dex, sender)
+        return quote
+    except RemoteFault as fault:
+        return UnwindQuote(chain.id, signed, f"the chain could not be read: {fault}")
+
+
+async def _quote(
+    chain: Chain, signed: SignedOrder, position: Position, dex: Dex | None, sender: bytes
+) -> UnwindQuote:
+    order = signed.order
+    debt, sold = _find(position.debts, order.debt), _find(position.collaterals, order.collateral)
+    quote = UnwindQuote(chain.id, signed)
+    if debt is None or sold is None:
+        return replace(quote, reason="the position no longer has the order's debt and collateral")
+    if dex is None:
+        return replace(quote, reason="the venue has no Uniswap v3 router and quoter")
+    if order.executor not in (bytes(20), sender):
+        return replace(quote, reason=f"only 0x{order.executor.hex()} may use the order")
+    for part in (debt, sold):
+        if part.shut:
+            return replace(quote, reason=f"{part.symbol} {part.shut} at the venue")
+    at = (await chain.head()).ref
+    reads = [
+        _validity_read(signed, sender),
+        Call(signed.share, calldata("allowance(address,address)", order.owner, signed.helper)),
+        Call(dex.router, calldata("factory()")),
+        Call(dex.router, calldata("WETH9()")),
+        router_read(dex.router),
+        *([Call(signed.share, permit_call(signed))] if signed.permit else []),
+    ]
+    valid, allowed, factory, wrapped, router02, *permit = await chain.calls(reads, at)
+    refusal = next((text for key, text in _REFUSALS.items() if key in valid.reason), "")
+    remaining = UNLIMITED if order.version == 1 else quoted(valid.output) if valid.ok else 0
+    if refusal or (order.version > 1 and not valid.ok):
+        return replace(quote, reason=refusal or f"the contract rejects the order: {valid.reason}")
+    if not remaining:
+        return replace(quote, reason="the order's maximum amount is used up")
+    allowance = quoted(allowed.output)
+    needs_permit = allowance < sold.amount and any(simulation.ok for simulation in permit)
+    if not allowance and not needs_permit:
+        return replace(quote, reason=f"the owner has not approved the helper for {sold.symbol}")
+    quote = replace(
+        quote, needs_permit=needs_permit, router02=bool(router02.ok and router02.output)
+    )
+    sellable = sold if needs_permit else replace(sold, amount=min(sold.amount, allowance))
+    covered = debt.units(sellable.value * PPM // (PPM + order.slip_bps * 100))
+    largest = min(debt.amount, covered, remaining)
+    via = [wrapped.output[12:32], known.tokens(chain.id).get("USDC", b"")]
+    paths = candidates(debt.token, sold.token, filter(None, via))
+    if order.version == 1 and not quote.router02:
+        paths = [path for path in paths if len(path) == 20 + _HOP]
+    offers = await _offers(
+        chain, dex, factory.output[12:32], paths, signed, debt, sold, largest, at
+    )
+    if not offers:
+        return replace(quote, reason=f"Uniswap v3 has no route from {sold.symbol} to {debt.symbol}")
+    fitting = tuple(offer for offer in offers if offer.cost_ppm < order.slip_bps * 100)
+    if not fitting:
+        cost = min(offer.cost_ppm for offer in offers) / 10_000
+        return replace(
+            quote,
+            reason=f"selling {sold.symbol} costs at least {cost:.2f} %, and the order allows"
+            f" {order.slip_bps / 100:g} %",
+        )
+    quote = replace(quote, offers=fitting)
+    if quote.capacity < largest:
+        dollars = replace(debt, amount=quote.capacity).value // PPM
+        quote = replace(
+            quote, warning=f"only ${dollars:,} sell at once within the order's slippage"
+        )
+    if blocked := position.held_back(sold.symbol):
+        quote = replace(quote, whole_only=True, reason="" if quote.can_close(position) else blocked)
+    return quote if quote.reason else await _simulated(chain, quote, debt, at)
+
+
+def _validity_read(signed: SignedOrder, sender: bytes) -> Call:
+    """Return a call that reverts with one of `_REFUSALS` if the order is no longer valid."""
+    if signed.order.version == 1:
+        return Call(signed.helper, unwind_call(signed, 0, bytes(20)), sender)
+    data = encode_call("UnwindV2", "remaining", signed.order.row(), signed.signature)
+    return Call(signed.helper, data)
+
+
+async def _offers(
+    chain: Chain,
+    dex: Dex,
+    factory: bytes,
+    paths: Sequence[bytes],
+    signed: SignedOrder,
+    debt: TokenPosition,
+    sold: TokenPosition,
+    largest: int,
+    at: BlockRef,
+) -> list[SaleOffer]:
+    """Return the cheapest route for each size that some route can fill, smallest size first."""
+    hops = sorted({hop for path in paths for hop in _hops(path)})
+    reads = [
+        Call(factory, calldata("getPool(address,address,uint24)", hop[:20], hop[_HOP:], fee))
+        for hop in hops
+        for fee in [int.from_bytes(hop[20:_HOP], "big")]
+    ]
+    reads.append(Call(signed.helper, calldata("pool()")))
+    *found, lender = await outputs(chain, reads, at)
+    pools = {hop: output[12:32] for hop, output in zip(hops, found, strict=True) if any(output)}
+    paths = [path for path in paths if len(path) <= _MAX_PATH and set(_hops(path)) <= set(pools)]
+    sizes = sorted({largest // divisor for divisor in _DIVISORS} - {0})
+    asked = [(size, path) for size in sizes for path in paths]
+    reads = [
+        Call(dex.quoter, calldata("quoteExactOutput(bytes,uint256)", path, size))
+        for size, path in asked
+    ]
+    reads.append(Call(lender[12:32].rjust(20, b"\0"), calldata("FLASHLOAN_PREMIUM_TOTAL()")))
+    *prices, premium_bps = map(quoted, await outputs(chain, reads, at))
+    best: dict[int, SaleOffer] = {}
+    for (size, path), price in zip(asked, prices, strict=True):
+        if not price or not debt.price:
+            continue
+        paid = price * sold.price * 10**debt.decimals
+        cost = ceil_div(paid * PPM, size * debt.price * 10**sold.decimals) - PPM
+        if path in pools:
+            offer = SaleOffer(size, cost, pools[path], b"")
+        else:
+            offer = SaleOffer(size, cost + premium_bps * 100, dex.router, path)
+        if size not in best or offer.cost_ppm < best[size].cost_ppm:
+            best[size] = offer
+    return list(best.values())
+
+
+async def _simulated(
+    chain: Chain, quote: UnwindQuote, debt: TokenPosition, at: BlockRef
+) -> UnwindQuote:
+    """Simulate the largest offer. Version 1 cannot be simulated before its permit is submitted."""
+    signed = quote.signed
+    if quote.needs_permit and signed.order.version == 1:
+        return quote
+    no_limit = UNLIMITED // 10**12
+    lifted = replace(
+        signed.order, below_ppm=no_limit, above_ppm=no_limit, allow_full=True, max_amount=UNLIMITED
+    )
+    amount = UNLIMITED if quote.capacity >= debt.amount else quote.capacity
+    data = quote.call_data(replace(signed, order=lifted), amount)
+    result = await chain.simulate(Call(signed.helper, data, signed.order.owner), at)
+    if result.ok:
+        return replace(quote, gas=result.gas or GAS)
+    return replace(quote, reason=f"the simulated unwind failed: {result.reason}")
+
+
+def _hops(path: bytes) -> list[bytes]:
+    return [path[start : start + _HOP + 20] for start in range(0, len(path) - 20, _HOP)]
+
+
+def _find(parts: Sequence[TokenPosition], token: bytes) -> TokenPosition | None:
+    return next((part for part in parts if part.token == token), None)

@@ -1,0 +1,255 @@
+"""`UnwindV2`, unwind quotes and `keeper guard order` on unmodified Aave v3 and Uniswap v3."""
+
+import json
+import threading
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+from eth_account import Account
+from eth_account.messages import encode_typed_data
+from vyper import compile_code
+
+from keeper.chain.evm.connect import over
+from keeper.cli.common import wallet
+from keeper.cli.guard.context import GuardContext
+from keeper.common.hashing import keccak
+from keeper.devnet.chains import free_port
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.unwind_order import helper_data
+from keeper.guard.unwind_quote import quote_unwind
+from keeper.settings import keys
+from keeper.venues.close_contract import DEPLOYER
+from keeper.venues.uniswap_v3 import Dex
+from tests.integration.test_guard_cli import keeper, made
+from tests.support.browser import chromium
+from tests.support.guard_chains import order_of, refusal, signed_by, undone
+from tests.support.lending import E8, ETHER, USD, lending
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+OWNER, GUARD, STRANGER = 1, 6, 7
+HOSTILE = Path(__file__).parents[1] / "contracts/hostile"
+
+
+def raw(address):
+    return bytes.fromhex(address[2:])
+
+
+def v2_order(world, **changes):
+    limits = {"version": 2, "max_amount": 10**12, "executor": raw(world.shop.people[GUARD])}
+    return order_of(world, OWNER, **(limits | {"nonce": 1} | changes))
+
+
+async def quoted(world, signed, token, price, router=None):
+    """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
+    anvil, owner = world.shop.anvil, world.shop.people[OWNER]
+    held = await (await world.aave.share(token)).call("balanceOf", owner)
+    owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
+    position = Position(
+        raw(owner), anvil.chain, await world.aave.health(owner) // 10**12,
+        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),),
+        (TokenPosition(token.raw, "COLLATERAL", 18, held, price * E8, 830_000),),
+    )  # fmt: skip
+    dex = Dex(anvil.chain, (router or world.dex.router02).raw, world.dex.quoter.raw)
+    sender = raw(world.shop.people[GUARD])
+    return position, await over(
+        [anvil.url], anvil.chain, lambda port: quote_unwind(port, signed, position, dex, sender)
+    )
+
+
+async def send(world, calls):
+    assert calls
+    for call in calls:
+        await world.shop.send(
+            "0x" + call.to.hex(), "0x" + call.data.hex(), world.shop.people[GUARD]
+        )
+
+
+async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
+    async with lending(anvil_binary) as world:
+        shop = world.shop
+        owner, guard, stranger = (shop.people[who] for who in (OWNER, GUARD, STRANGER))
+        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
+        share, pool = (
+            await world.aave.share(world.weth),
+            await world.dex.pool(world.weth, world.usdc),
+        )
+        await share.tx("approve", unwind.address, 2**255, sender=owner)
+
+        async def order(signer=OWNER, **changes):
+            return await signed_by(world, signer, v2_order(world, **changes), unwind)
+
+        def args(signed, dollars, venue=pool.address):
+            return signed.order.row(), signed.signature, dollars * USD, (venue, b"", True), b""
+
+        async def why(signed, dollars, sender=guard, venue=pool.address):
+            return await refusal(unwind, "unwind", *args(signed, dollars, venue), sender=sender)
+
+        plain = await order()
+        assert "healthy" in await why(plain, 1_000)
+        await world.fall(1_900)
+        assert await why(plain, 1_000) == ""
+        assert "wrong executor" in await why(plain, 1_000, stranger)
+        assert "invalid signature" in await why(await order(STRANGER), 1_000)
+        assert "expired" in await why(await order(until=1), 1_000)
+        assert "too much" in await why(plain, 99_000), "a full unwind needs the signed flag"
+        assert await why(await order(allow_full=True), 99_000) == ""
+
+        code = compile_code(
+            (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
+        )
+        false = await shop.deploy(code["abi"], code["bytecode"], world.usdc.address)
+        await world.usdc.tx("mint", false.address, 100_000 * USD)
+        for bps, said in ((10_099, ""), (10_101, "slippage exceeded")):
+            await false.tx("prepare", 1_000 * ETHER // 1_900 * bps // 10_000, b"", False)
+            found = await why(plain, 1_000, venue=false.address)
+            assert said in found
+            assert bool(said) == bool(found)
+
+        newer = await order(max_amount=1_500 * USD, nonce=2)
+        await unwind.tx("unwind", *args(newer, 1_000), sender=guard)
+        assert "maximum amount exceeded" in await why(newer, 501)
+        assert await why(newer, 500) == ""
+        assert "cancelled" in await why(plain, 500), "using a newer order cancels older ones"
+        for token in (world.weth, world.usdc, share):
+            assert await token.call("balanceOf", unwind.address) == 0
+        assert (await quoted(world, newer, world.weth, 1_900))[1].capacity == 500 * USD
+        unused = await order(nonce=3)
+        await unwind.tx("cancel", sender=owner)
+        assert "cancelled" in await why(unused, 500)
+        assert "cancelled" in (await quoted(world, unused, world.weth, 1_900))[1].reason
+
+
+async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_binary: Path) -> None:
+    async with lending(anvil_binary) as world:
+        shop, owner = world.shop, world.shop.people[OWNER]
+        staked, feed = await shop.token("wstETH", 18), await shop.feed(2_400 * E8)
+        await world.aave.list_reserve(staked, feed, (8000, 8300, 10500))
+        await world.aave.borrow(owner, staked, 50 * ETHER, world.usdc, 90_000 * USD)
+        old, new = [
+            await shop.own(name, world.aave.pool.address) for name in ("Unwind", "UnwindV2")
+        ]
+        order = v2_order(world, collateral=staked.raw)
+        signed = await signed_by(world, OWNER, order, new, staked)
+        assert "no route" in (await quoted(world, signed, staked, 2_400))[1].reason
+        await world.dex.add_pool((staked, world.usdc), (ETHER, 2_400 * USD))
+        assert "the order allows 1 %" in (await quoted(world, signed, staked, 2_400))[1].reason
+        await world.dex.add_pool((staked, world.weth), (50_000 * ETHER, 60_000 * ETHER))
+        position, quote = await quoted(world, signed, staked, 2_400)
+        assert (quote.reason, quote.capacity) == ("", position.debts[0].amount)
+        assert 5_000 < quote.cost_ppm < 10_000
+
+        # The oracle falls and the pools lag, so selling is cheaper than the oracle price.
+        await feed.tx("set_answer", 2_220 * E8)
+        first = await signed_by(
+            world, OWNER, order_of(world, OWNER, collateral=staked.raw), old, staked
+        )
+        low_v = [one[:64] + bytes([one[64] - 27]) for one in (first.signature, first.permit)]
+        for each, router, transactions in (
+            (signed, world.dex.router02, 1),
+            (signed, world.dex.router, 1),
+            (replace(first, signature=low_v[0], permit=low_v[1]), world.dex.router02, 2),
+        ):
+            async with undone(shop):
+                position, quote = await quoted(world, each, staked, 2_220, router)
+                assert not quote.reason
+                calls = quote.calls(position, 80_000 * USD)
+                assert len(calls) == transactions
+                await send(world, calls)
+                assert 1.13 < await world.aave.health(owner) / ETHER <= 1.15
+
+
+async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path) -> None:
+    async with lending(anvil_binary) as world:
+        shop, home = world.shop, made(world, tmp_path / "home")
+        owner, safe = shop.people[OWNER], shop.people[2]
+
+        async def run(*words):
+            return await trio.to_thread.run_sync(lambda: keeper(home, *words))
+
+        async def printed(*words):
+            return json.loads((await run(*words)).splitlines()[-1])
+
+        def stored(address):
+            with GuardContext(home).book() as store:
+                return next(store.order(one) for one in store.wards() if one.owner == raw(address))
+
+        def hardware(typed):
+            message = encode_typed_data(full_message=typed)
+            signature = bytes(Account.sign_message(message, shop.anvil.key(OWNER)).signature)
+            return (signature[:64] + bytes([signature[64] - 27])).hex()
+
+        for who in (owner, safe):
+            await world.aave.borrow(who, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
+            await run("add", who, "--venue", "aave")
+        await shop.send("0x" + DEPLOYER.hex(), "0x" + helper_data(world.aave.pool.raw, 1).hex())
+        words = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
+        assert (await printed(*words))["order"]["domain"]["version"] == "1"
+        assert "no maximum amount" in await run(*words, "--max-amount", "5")
+        operator = "0x" + keys.load(home / "keys", "guard").address.hex()
+        await shop.anvil.rpc.call("anvil_setBalance", [operator, hex(ETHER)])
+        await shop.anvil.mine()
+        await run("deploy-helper", "--venue", "aave")
+
+        typed = await printed(*words)
+        message = typed["order"]["message"]
+        assert (message["slip"], message["below"]) == (75, 105 * 10**16)
+        assert (message["maxAmount"], message["allowFull"]) == (13_000 * USD, False)
+        await world.aave.borrow(owner, world.weth, ETHER, world.usdc, 1_000 * USD)
+        signatures = "--signature", hardware(typed["order"]), "--permit", hardware(typed["permit"])
+        assert "the order stands" in await run(*words, "--until", str(typed["until"]), *signatures)
+        assert {stored(owner).signature[64], stored(owner).permit[64]} <= {27, 28}
+        assert (await printed(*words))["order"]["message"]["nonce"] == message["nonce"] + 1
+
+        source = (HOSTILE / "ContractWallet.vy").read_text()
+        code = compile_code(source, output_formats=("abi", "bytecode"))
+        contract = await shop.copied(await shop.deploy(code["abi"], code["bytecode"]), safe)
+        words = ("order", safe, "--collateral", "WETH", "--debt", "USDC", "--below", "auto")
+        typed = await printed(*words)
+        assert typed["order"]["message"]["below"] == 110 * 10**16
+        again = (*words, "--until", str(typed["until"]), "--signature", "01" * 65)
+        assert "does not accept the order's signature" in await run(*again)
+        signable = encode_typed_data(full_message=typed["order"])
+        await contract.tx("approve_digest", keccak(b"\x19\x01" + signable.header + signable.body))
+        assert typed["approve"]["data"] in await run(*again)
+        await shop.send(typed["approve"]["to"], typed["approve"]["data"], safe)
+        assert "the order stands" in await run(*again)
+        assert stored(safe).signature == b"\x01" * 65
+
+
+WALLET = """
+window.asked = [];
+window.ethereum = { request: async ({ method, params }) => {
+  window.asked.push([method, params]);
+  const fixed = { eth_requestAccounts: ["0xab"], eth_chainId: "0x1" };
+  return fixed[method] ?? "0x0" + window.asked.length;
+} };
+"""
+
+
+def test_the_page_passes_exact_numbers_to_the_wallet(tmp_path: Path, monkeypatch) -> None:
+    page = {
+        "owner": "0xAB", "chain": "0x2105", "rows": [("Maximum slippage", "1 %")], "approve": None,
+        "order": {"message": {"slip": 100}}, "permit": {"message": {"value": 2**256 - 1}},
+    }  # fmt: skip
+    port, found, opened = free_port(), [], threading.Event()
+    monkeypatch.setattr(wallet.webbrowser, "open", lambda _: opened.set())
+    asking = threading.Thread(
+        target=lambda: found.append(wallet.sign_order_in_browser(page, port)), daemon=True
+    )
+    with chromium(tmp_path) as browser:
+        asking.start()
+        assert opened.wait(20)
+        browser.cdp("Page.addScriptToEvaluateOnNewDocument", source=WALLET)
+        browser.open(f"http://127.0.0.1:{port}/")
+        browser.wait("return document.querySelector('dd')")
+        assert "1 %" in browser.text("#claim")
+        browser.click("#sign")
+        browser.wait("return document.querySelector('#say').innerText.startsWith('Signed')")
+        *_, switch, permit, _ = browser.run("return window.asked")
+        asking.join(20)
+    assert switch == ["wallet_switchEthereumChain", [{"chainId": "0x2105"}]]
+    assert int(json.loads(permit[1][1])["message"]["value"]) == 2**256 - 1
+    assert found == [(b"\x05", b"\x04")]
