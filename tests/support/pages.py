@@ -22,12 +22,8 @@ def commands() -> str:
     lines = [
         "# Commands",
         "",
-        "Made from the program: `keeper VERB --help` says the same. Every verb that shows",
-        "something takes `--json`; `--home` names the node's home; most verbs take the current",
-        "folder without it.",
-        "",
-        "A verb that sends an owner's transactions may be repeated after a stop; what it does then",
-        "stands in [Configure RPC](../how-to/configure-rpc.md#an-owners-transactions).",
+        "This page is generated from `keeper COMMAND --help`. Every command that prints data takes",
+        "`--json`, and `--home` selects the keeper's home.",
         "",
     ]
     for name, command in below(root, "keeper"):

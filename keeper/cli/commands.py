@@ -1,0 +1,63 @@
+"""The top-level commands, grouped by audience in the order of `keeper --help`."""
+
+from typing import NamedTuple
+
+
+class Command(NamedTuple):
+    """A top-level command: the module under `keeper.cli` that has its `app`, and its summary."""
+
+    module: str
+    summary: str
+
+
+SECTIONS: dict[str, dict[str, Command]] = {
+    "Get started": {
+        "guard": Command("guard.app", "Protect positions from liquidation."),
+        "devnet": Command("devnet", "Run a complete network on local chains."),
+        "init": Command("init", "Create a keeper home with settings and encrypted keys."),
+        "run": Command("run", "Run the keeper."),
+        "doctor": Command("doctor", "Check settings, keys, endpoints and funds."),
+    },
+    "Operate a keeper": {
+        "status": Command("status", "Show the status of a running keeper."),
+        "top": Command("top", "Watch a running keeper in the terminal."),
+        "tx": Command("tx", "List the transactions that this keeper sent."),
+        "notify": Command("notify", "List and test notifications."),
+        "backup": Command("backup", "Create or restore a backup."),
+        "service": Command("service", "Generate a hardened systemd service."),
+        "mcp": Command("mcp", "Serve read-only MCP tools for an assistant."),
+    },
+    "Liquidate and write policies": {
+        "venue": Command("venue", "Add and inspect third-party markets, such as Aave and Morpho."),
+        "policy": Command("policy.app", "Write, check, backtest and promote policies."),
+        "auction": Command("auction", "Inspect auction tasks, rounds and awards."),
+        "hedge": Command("hedge", "Inspect the hedging policy's exposure and trades."),
+        "route": Command("route.app", "Quote cross-chain routes and inspect transfers."),
+    },
+    "Trade on a network": {
+        "account": Command("account.app", "Inspect a margin account and trade with it."),
+        "intent": Command("intent.app", "Open and track cross-chain orders (ERC-7683)."),
+        "flow": Command("flow.app", "Run atomic operations across several chains."),
+        "house": Command("house", "Deposit into or withdraw from a venue's liquidity pool."),
+        "coins": Command("coins", "Use bitcoin or litecoin as collateral."),
+        "standing": Command("standing", "Prove solvency without revealing the account."),
+    },
+    "Run a network": {
+        "network": Command("network", "Plan, deploy and verify a network."),
+        "bond": Command("bond", "Post, withdraw or claim a keeper's bond."),
+        "join": Command("join", "Add a keeper to a running local devnet."),
+        "committee": Command("committee", "Generate and recover the committee's threshold key."),
+        "peers": Command("peers", "Show peers, their latency and dropped messages."),
+        "parameters": Command("parameters", "Show and propose governance parameters."),
+        "vault": Command("vault", "Inspect a vault and migrate to its successor."),
+    },
+    "Audit and debug a network": {
+        "snapshot": Command("snapshot.app", "Inspect certified snapshots and verify their proofs."),
+        "risk": Command("risk", "Report liquidation risk, stress tests and exposure."),
+        "breaker": Command("breaker", "Show the open circuit breakers and their causes."),
+        "challenge": Command("challenge", "Challenge a large decision with its chain's history."),
+        "evidence": Command("evidence", "Show and verify evidence of equivocation."),
+        "explain": Command("explain", "Explain why a view was finalized, skipped or late."),
+        "replay": Command("replay", "Replay a consensus flight record."),
+    },
+}
