@@ -70,7 +70,17 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     if as_json:
         print_json(rows)
         return
-    columns = ("chain", "worth", "needed", "credit", "until", "lenders", "yours", "leaving")
+    columns = (
+        "chain",
+        "worth",
+        "needed",
+        "credit",
+        "until",
+        "lenders",
+        "yours",
+        "leaving",
+        "joining",
+    )
     cells = [[_dollars(key, one) for key, one in row.items()] for row in rows]
     print_table(columns, cells, f"Houses at view {state.view.header.view}, dollars")
 
@@ -82,6 +92,7 @@ def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[s
     return {
         "yours_uusd": least * held.shares // total,
         "leaving_uusd": least * held.leaving // total,
+        "joining_uusd": shares.joining(account),
     }
 
 

@@ -24,6 +24,9 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.forgery import Forgery
 
+MAX_NONCE = 2**64 - 1
+"""The highest nonce of a leaf. If a forged leaf has used it, no later leaf can replace that one."""
+
 
 @dataclass(frozen=True, slots=True)
 class Decision:
@@ -112,6 +115,7 @@ class Context:
         attachments: bodies the proposal carries for hashes in the observations, by hash.
         outstanding: decisions sealed but not yet seen or expired, rules before this one included.
         forgery: what is known of decisions that no view made.
+        previous_cut: the parent's cut.
     """
 
     network: NetworkSpec
@@ -135,6 +139,7 @@ class Context:
     attachments: Mapping[bytes, bytes]
     outstanding: tuple[Decision, ...]
     forgery: Forgery = field(default_factory=Forgery)
+    previous_cut: Mapping[ChainId, CutBlock] = field(default_factory=dict)
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:
@@ -199,3 +204,10 @@ class DecisionRule(Protocol):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next state and the decisions of this view, sorted by `order`."""
         ...
+
+    def after_failure(self, context: Context, state: bytes) -> bytes:
+        """Return the next state when `derive` has raised; the rule then decides nothing.
+
+        A rule that must not miss this view's one-time events overrides this.
+        """
+        return state

@@ -11,6 +11,7 @@ same lines and compare bytes.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import chain as concatenate
 from typing import Protocol
 
 from keeper.chain.index.table import Table
@@ -26,7 +27,8 @@ from keeper.margin.tree import Tree, price_leaf, watch_leaf
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import SEAL_ALL
-from keeper.snapshot import block_rate, forgery, governance
+from keeper.snapshot import block_rate, dust, forgery, governance
+from keeper.snapshot.clearing.recovery import misplaced
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import (
     AgreedPrice,
@@ -39,9 +41,9 @@ from keeper.snapshot.decisions import (
 from keeper.snapshot.header import PAYLOAD, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
-from keeper.snapshot.outstanding import still_outstanding
+from keeper.snapshot.outstanding import is_expired, still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
-from keeper.snapshot.registry import register, state_tree
+from keeper.snapshot.registry import register, state_tree, without_empty
 from keeper.snapshot.state import EMPTY_BOOK, MAX_OUTSTANDING, SnapshotState
 
 MAX_DECISIONS = 512
@@ -105,6 +107,7 @@ class Snapshot:
         root: decision root, what the committee seals.
         tree: the state tree; empty where the book was taken from a peer.
         known: what this was made of; None where the book was taken from a peer.
+        failures: one message for each rule that raised in this view and therefore decided nothing.
     """
 
     header: SnapshotHeader
@@ -115,6 +118,7 @@ class Snapshot:
     root: bytes
     tree: Tree = field(default_factory=Tree, compare=False, repr=False)
     known: Known | None = field(default=None, compare=False, repr=False)
+    failures: tuple[str, ...] = field(default=(), compare=False, repr=False)
 
     def parameters(self, setting: Setting) -> Parameters:
         """Return the set that was in force."""
@@ -190,9 +194,10 @@ def derive(
     """
     if parent.header.epoch == setting.epoch and setting.is_last(parent.book):
         return _after_the_last(setting, parent, view, tick), {}
-    context = _context(setting, tables, parent, view, tick, observed)
-    if isinstance(context, Lacking):
-        return context
+    prepared = _context(setting, tables, parent, view, tick, observed)
+    if isinstance(prepared, Lacking):
+        return prepared
+    context, sources, states = prepared
     held = parent.book.rules
     before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in held}
     before |= held
@@ -204,23 +209,41 @@ def derive(
         return Lacking(bodies=absent)
     attachments = {digest: bodies[digest] for digest in sorted(wanted)}
     context = replace(context, attachments=attachments)
-    states = {governance.STATE: context.governed, block_rate.STATE: context.pace}
-    if context.forgery.touched:
-        states[forgery.STATE] = context.forgery.encode()
-    made: list[Decision] = []
+    made, failures = list[Decision](), list[str]()
     for rule in setting.rules:
-        states[rule.name], decisions = rule.derive(context, before[rule.name])
+        states[rule.name], decisions = _run(rule, context, before[rule.name], failures)
         if decisions:
             made += decisions
             context = replace(context, outstanding=context.outstanding + decisions)
-    return _assemble(setting, parent, context, states, made), attachments
+    snapshot = _assemble(setting, parent, context, states, made)
+    known = Known(context.live, sources)
+    return replace(snapshot, known=known, failures=tuple(failures)), attachments
+
+
+def _run(
+    rule: DecisionRule, context: Context, state: bytes, failures: list[str]
+) -> tuple[bytes, tuple[Decision, ...]]:
+    """Run one rule. From rule set 2 on, a rule that raises does not stop the other rules.
+
+    Rules are pure, so a rule raises in every member alike and the members still agree. They can
+    then revoke a stolen key or switch to corrected rules.
+    """
+    try:
+        return rule.derive(context, state)
+    except (MemoryError, RecursionError):
+        raise  # these depend on the machine
+    except Exception as error:
+        if context.rule_set < 2:
+            raise
+        failures.append(f"rule {rule.name} raised {type(error).__name__}: {error}")
+        return rule.after_failure(context, state), ()
 
 
 def _after_the_last(setting: Setting, parent: Snapshot, view: int, tick: int) -> Snapshot:
     """Return a snapshot that decides nothing: it only helps the last one to become final."""
     header = replace(parent.header, view=view, tick=tick, previous=parent.header.hash())
     root = merkle_root(decision_leaves(setting, header, ()))
-    return replace(parent, header=header, decisions=(), root=root)
+    return replace(parent, header=header, decisions=(), root=root, failures=())
 
 
 def _inherited(
@@ -253,7 +276,8 @@ def _context(
     view: int,
     tick: int,
     observed: Sequence[AttachedObservation],
-) -> Context | Lacking:
+) -> tuple[Context, LegSources, dict[str, bytes]] | Lacking:
+    """Return the rules' inputs, the inputs of the legs, and the states that belong to no rule."""
     network = setting.network
     cut = choose_cut(
         [chain.id for chain in network.chains],
@@ -265,11 +289,11 @@ def _context(
     held: dict[ChainId, Table] = {}
     lacking = []
     for chain, ref in cut.items():
-        table, before = tables.at(ref), parent.cut.get(chain)
-        if table is None or (before is not None and before.number < table.complete_after):
+        table, last = tables.at(ref), parent.cut.get(chain)
+        if table is None or (last is not None and last.number < table.complete_after):
             lacking.append(ref)  # not there yet, or it has forgotten what this parent asks for
         else:
-            held[chain] = table if before is None else table.since(before.number)
+            held[chain] = table if last is None else table.since(last.number)
     if lacking:
         return Lacking(blocks=tuple(lacking))
     now_ms = network.genesis_time_ms + tick * network.tick_ms
@@ -289,8 +313,20 @@ def _context(
         quorum=setting.quorum,
         now_ms=now_ms,
     )
-    live, read = (parent.known.live, parent.known.read) if parent.known else (None, None)
-    legs = legs_at(network, held, parent.book.rules.get(LEDGER_STATE, b""), read)
+    before, flying = parent.book.rules, _inherited(setting, parent, held)
+    unspent = before.get(forgery.UNSPENT, b"")
+    ours = concatenate((decision.leaf for decision in flying), forgery.unspent_leaves(unspent))
+    forged = forgery.advance(before.get(forgery.STATE, b""), held, ours, now_ms // 1000)
+    sources = LegSources(held, before.get(LEDGER_STATE, b""))
+    if setting.rule_set >= 2:
+        sources = replace(
+            sources,
+            corrections=misplaced(network, held, forged, before),
+            dust=dust.advance(before.get(dust.STATE, b""), parameters, prices),
+        )
+    known = parent.known
+    live = known.live if known else None
+    legs = legs_at(network, sources, (known.read, known.live.legs) if known else None)
     engine = engine_of(network, parameters.margin, prices, held, cut, now_ms)
     context = Context(
         network=network,
@@ -313,18 +349,21 @@ def _context(
         observed=tuple(observed),
         attachments={},
         outstanding=(),
+        forgery=forged,
+        previous_cut=parent.cut,
     )
-    flying = _inherited(setting, parent, held)
-    return replace(
-        context,
-        outstanding=still_outstanding(flying, held, context.clocks),
-        forgery=forgery.advance(
-            parent.book.rules.get(forgery.STATE, b""),
-            held,
-            (decision.leaf for decision in flying),
-            now_ms // 1000,
-        ),
-    )
+    clocks = context.clocks
+    if setting.rule_set >= 2:
+        lasting = (one for one in flying if one.kind in forgery.WITHOUT_EXPIRY)
+        unspent = forgery.with_unspent(unspent, [d.leaf for d in lasting if is_expired(d, clocks)])
+    optional = {
+        forgery.STATE: forged.encode(),
+        forgery.UNSPENT: unspent,
+        dust.STATE: sources.dust.encode() if sources.dust else b"",
+    }
+    states = {governance.STATE: state, block_rate.STATE: context.pace}
+    states |= {name: encoded for name, encoded in optional.items() if encoded}
+    return replace(context, outstanding=still_outstanding(flying, held, clocks)), sources, states
 
 
 def _assemble(
@@ -340,6 +379,8 @@ def _assemble(
         raise AssertionError("rules made more decisions than their bounds allow")
     before = parent.book.registry
     registry = register(before, parent.legs, context.legs)
+    if context.rule_set >= 2:
+        registry = without_empty(registry, context.legs)
     tree = state_tree(parent.tree, before, registry)
     book = SnapshotState(context.prices, registry, dict(states), outstanding)
     live = context.live
@@ -359,9 +400,7 @@ def _assemble(
         Totals(equity, imr, mmr, len(context.legs)),
     )
     root = merkle_root(decision_leaves(setting, header, decisions))
-    ledger = parent.book.rules.get(LEDGER_STATE, b"")
-    known = Known(live, LegSources(context.legs, context.tables, ledger))
-    return Snapshot(header, book, decisions, live.legs, live.margins, root, tree, known)
+    return Snapshot(header, book, decisions, live.legs, live.margins, root, tree)
 
 
 def _sums(margins: Mapping[bytes, AccountMargin], account: bytes) -> tuple[int, ...]:

@@ -1,17 +1,18 @@
-"""What somebody did with a stolen group key: decisions that were carried out and that no view made.
+"""Detect forged decisions: leaves that a contract carried out and that no view made.
 
-    Given(leaf, account, …) since the parent's cut ─▶ was the leaf in flight? ─ yes ─▶ ours
-                                                        └─ no ─▶ forged
-    forged ─┬▶ votes end the key's seals, and another one is made       rotation.py
-            ├▶ tokens it moved are owed by whoever got them             clearing/recovery.py
-            └▶ credit, a bonus: releases to that account are refused    clearing/release.py
+    Given(leaf, account, …) since the parent's cut ─▶ did a view make the leaf? ─ no ─▶ forged
+    forged ─┬▶ votes revoke the key, and the committee generates another     rotation.py
+            ├▶ the receiver owes the tokens or the bonus that it got         clearing/recovery.py
+            ├▶ a credit is replaced by a credit of 0                         clearing/credit.py
+            └▶ releases to the receiver are refused for a time               clearing/release.py
 
-Whoever has the key can seal any leaf, but it cannot put one into the agreed state. Contracts of the
-first generation tell no such thing.
+A thief with the group key can seal any leaf, but cannot put one into the agreed state. Contracts of
+the first generation do not log `Given`.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
@@ -27,6 +28,17 @@ RECOVERY_S = 3_600
 """The same where it gave tokens: in less they are collected again, and nobody owes any."""
 MAX_TOUCHED = 4_096
 """Accounts kept in mind; each costs a thief a transaction."""
+UNSPENT = "unspent"
+"""Key in the agreed state of the leaves that were given up but can still be used."""
+WITHOUT_EXPIRY = frozenset(
+    {"Attestation", "BreakerChange", "Filled", "FlowOutcome", "Stay", "Stop", "Unfilled"}
+)
+"""Kinds of decisions that contracts accept for as long as the key is valid."""
+MAX_UNSPENT = 4_096
+"""Unspent leaves remembered, newest first. Relayers deliver nearly every decision, so there are
+few; one that is used after it was forgotten causes a needless key rotation."""
+_UNSPENT = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
+unspent_leaves = lru_cache(maxsize=8)(_UNSPENT.decode)
 _CODEC = Codec[Mapping[bytes, int]](Mapping[bytes, int], blank={})
 _ADDRESS = 20
 
@@ -40,7 +52,7 @@ class SealEffect:
         account: who got it.
         epoch: whose key sealed it.
         source: account that it came from; empty where nobody paid.
-        token, amount: what; nothing where it was credit or a bonus.
+        token, amount: the tokens moved. A bonus has no token, and its amount is in µUSD.
     """
 
     chain: ChainId
@@ -83,11 +95,11 @@ def advance(
     Args:
         state: what the parent's book keeps.
         tables: at this cut, with only that of what is over which was so since the parent's.
-        ours: leaves that were in flight after the parent.
+        ours: leaves that were in flight after the parent, and unspent ones. Read only if needed.
         now_s: the view's time.
     """
-    known = frozenset(ours)
-    given = (given for chain, table in sorted(tables.items()) for given in _given(chain, table))
+    given = [given for chain, table in sorted(tables.items()) for given in _given(chain, table)]
+    known = frozenset(ours if given else ())
     found = tuple(one for one in given if one.leaf not in known)
     touched = {who: until for who, until in _CODEC.decode(state).items() if until > now_s}
     for one in found:
@@ -95,6 +107,13 @@ def advance(
         touched[one.account] = max(until, touched.get(one.account, 0))
     latest = sorted(touched.items(), key=lambda row: (-row[1], row[0]))[:MAX_TOUCHED]
     return Forgery(found, dict(sorted(latest)))
+
+
+def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
+    """Return the state of unspent leaves after the rules have given up some more."""
+    if not given_up:
+        return state
+    return _UNSPENT.encode(tuple(dict.fromkeys((*given_up, *unspent_leaves(state))))[:MAX_UNSPENT])
 
 
 def _given(chain: ChainId, table: Table) -> Iterator[SealEffect]:

@@ -1,38 +1,29 @@
-"""Everybody's legs at the cut, read again only for accounts that something happened to.
+"""Read the legs of all accounts at the cut, re-reading only the accounts whose records changed.
 
     parent's tables ─┐
-    tables at the cut ┴─▶ records that differ ─▶ accounts ─▶ the readers, over their records alone
+    tables at the cut ┴─▶ changed records ─▶ accounts ─▶ readers ─▶ corrections ─▶ dust filter
 
-Readers see the same records as if they read everything, so both ways give the same legs. An event
-that is not known to leave legs alone (`APART`) has everything read anew.
+The incremental read gives the same legs as a full read.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from keeper.chain.index.rows import Row, Rows
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
-from keeper.contracts.records import bonds, escrow, house, intents, perps, vault
+from keeper.contracts.records import perps, vault
 from keeper.contracts.records.ledger import Key, decode
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
-from keeper.contracts.records.terminal_events import ENDINGS
 from keeper.settings.network import NetworkSpec
+from keeper.snapshot.dust import DustFilter
 
 Legs = Mapping[bytes, tuple[Leg, ...]]
 MOVING = frozenset({vault.BALANCE, perps.POSITION, perps.REALISED})
 """Events that legs are made of; their first argument is the account."""
-APART = frozenset(
-    {
-        *(vault.WITHDRAW_REQUESTED, vault.ACCOUNT_OWNER, vault.QUEUED, vault.EXIT),
-        *(perps.CREDIT_REQUESTED, perps.CREDIT_SET, perps.ORDERED, perps.FILLED, perps.FUNDING),
-        *(perps.AT_RISK, house.WISHED),
-        *(escrow.PREPARED, intents.OPEN, intents.FILLED, bonds.BOND, bonds.PEER),
-        *ENDINGS,
-    }
-)
-"""Events that change no leg, but for what the ledger makes of them."""
+MAX_LEG = 2**127 - 1
+"""A state leaf packs sizes and quotes into 128 bits. A token that mints more counts as this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,67 +52,97 @@ class Among:
 
 @dataclass(frozen=True, slots=True)
 class LegSources:
-    """What legs were read from, so that the next view reads only what is new."""
+    """The inputs of one view's legs.
 
-    legs: Legs
+    Args:
+        tables: the records of each chain at the cut.
+        ledger: the clearing ledger in the parent's state.
+        corrections: account → collateral to add, negative to subtract (`recovery.misplaced`).
+        dust: the dust filter; None under rule set 1.
+    """
+
     tables: Mapping[ChainId, Table]
     ledger: bytes
+    corrections: Legs = field(default_factory=dict)
+    dust: DustFilter | None = None
 
 
-def legs_at(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], ledger: bytes, before: LegSources | None
-) -> Legs:
+def legs_at(network: NetworkSpec, now: LegSources, before: tuple[LegSources, Legs] | None) -> Legs:
     """Return account → legs sorted by key, sorted by account.
 
     Args:
         network: the descriptor.
-        tables: the records of each chain at the cut.
-        ledger: state of the transfers in the parent's book.
-        before: what the parent's legs were read from, or None.
+        now: the inputs of this view.
+        before: the parent's inputs and legs, or None if they are not known.
     """
-    rules = {LEDGER_STATE: ledger}
-    touched = None if before is None else _touched(network, tables, ledger, before)
+    rules, tables = {LEDGER_STATE: now.ledger}, now.tables
+    touched = None if before is None else _touched(network, now, before[0])
     if before is None or touched is None:
-        return accounts(network, tables, rules)
+        read = accounts(network, tables, rules)
+        every = sorted(read.keys() | now.corrections.keys())
+        return {one: held for one in every if (held := _agreed(now, one, read.get(one, ())))}
+    known = before[1]
     if not touched:
-        return before.legs
+        return known
     some = {chain: Among(table, touched) for chain, table in tables.items()}
-    fresh, legs = accounts(network, some, rules, whole=tables), dict(before.legs)
+    read, legs = accounts(network, some, rules, whole=tables), dict(known)
     for account in touched:
-        if account in fresh:
-            legs[account] = fresh[account]
+        if held := _agreed(now, account, read.get(account, ())):
+            legs[account] = held
         else:
             legs.pop(account, None)
-    return legs if legs.keys() <= before.legs.keys() else dict(sorted(legs.items()))
+    return legs if legs.keys() <= known.keys() else dict(sorted(legs.items()))
 
 
-def _touched(
-    network: NetworkSpec, tables: Mapping[ChainId, Table], ledger: bytes, before: LegSources
-) -> set[bytes] | None:
-    """Return the accounts whose legs may differ from before, or None where anybody's may."""
-    if tables.keys() != before.tables.keys():
+def _agreed(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tuple[Leg, ...]:
+    """Return the legs that the agreed state holds for an account whose records show `legs`."""
+    if corrections := sources.corrections.get(account):
+        by_key = {leg.key: leg for leg in legs}
+        for change in corrections:
+            held = by_key.pop(change.key, replace(change, size=0))
+            if held.size + change.size > 0:
+                by_key[change.key] = replace(held, size=held.size + change.size)
+        legs = tuple(leg for _, leg in sorted(by_key.items()))
+    if sources.dust is not None:
+        legs = sources.dust.kept(legs)
+    if any(leg.size > MAX_LEG or abs(leg.quote) > MAX_LEG for leg in legs):
+        return tuple(replace(leg, size=_clamp(leg.size), quote=_clamp(leg.quote)) for leg in legs)
+    return legs
+
+
+def _clamp(number: int) -> int:
+    return max(-MAX_LEG - 1, min(MAX_LEG, number))
+
+
+def _touched(network: NetworkSpec, now: LegSources, before: LegSources) -> set[bytes] | None:
+    """Return the accounts whose legs may have changed, or None if all must be read again."""
+    if now.tables.keys() != before.tables.keys() or now.dust != before.dust:
         return None
-    settled = _settled(before.ledger, before.tables) ^ _settled(ledger, tables)
-    touched = {account for (_, _, account), _ in settled}
-    for chain, table in tables.items():
+    touched = {account for (_, _, account), _, _ in _ledger_rows(before) ^ _ledger_rows(now)}
+    touched |= now.corrections.keys() | before.corrections.keys()
+    for chain, table in now.tables.items():
         known = before.tables[chain]
         if table.events is known.events:
             continue
         for event, rows in table.events.items():
             was = known.events.get(event, _NONE)
-            if rows is was or event[20:] in APART:
+            if rows is was:
                 continue
-            if event[20:] not in MOVING:
+            if event[20:] == vault.SUCCEEDED:
                 return None
-            touched |= {topics[0] for topics in rows.changed(was) if topics}
+            if event[20:] in MOVING:
+                touched |= {topics[0] for topics in rows.changed(was) if topics}
         spec = network.chain(chain)
         if perps.markets(spec, table)[:1] != perps.markets(spec, known)[:1]:
-            return None  # an unsettled result stands at the first one
+            return None  # the leg of an unsettled result names the venue's first market
     return touched
 
 
-def _settled(ledger: bytes, tables: Mapping[ChainId, Table]) -> set[tuple[Key, int]]:
-    return set(decode(ledger).advance(tables, {}).settled.items())
+def _ledger_rows(sources: LegSources) -> set[tuple[Key, int, bool]]:
+    """Return the ledger's settled amounts, and its amounts in transit marked with True."""
+    ledger = decode(sources.ledger).advance(sources.tables, {})
+    settled = {(key, amount, False) for key, amount in ledger.settled.items()}
+    return settled | {(key, amount, True) for key, amount in ledger.in_transit().items()}
 
 
 _NONE = Rows()

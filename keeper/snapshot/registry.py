@@ -1,11 +1,13 @@
-"""Who is in the state tree, how often their legs changed, and the tree kept up to date.
+"""Maintain the accounts of the state tree, their sequence numbers, and the tree itself.
 
-legs of this view ─┬─ as the parent's ─▶ the very same entry, nothing is hashed
-├─ changed ─────────▶ sequence + 1, new leaf, its path
-└─ new account ─────▶ next index, in id order
+legs of this view ─┬─ unchanged ───▶ the same entry, nothing is hashed
+                   ├─ changed ─────▶ sequence + 1, new leaf
+                   ├─ new account ─▶ next index, in id order
+                   └─ none left ───▶ from rule set 2 on, the last entry takes over its index
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from keeper.common.legs import Leg, legs_hash
 from keeper.margin.tree import Tree, state_leaf
@@ -38,6 +40,18 @@ def register(before: Registry, known_legs: Legs, legs: Legs) -> Registry:
     return dict(sorted(after.items())) if len(after) > len(before) else after
 
 
+def without_empty(registry: Registry, legs: Legs) -> Registry:
+    """Return the registry without the accounts that have no legs; its indices stay contiguous."""
+    if len(registry) == len(legs):  # every account with legs is registered
+        return registry
+    after = {account: entry for account, entry in registry.items() if account in legs}
+    free = sorted(set(range(len(after))) - {entry.index for entry in after.values()})
+    moved = [account for account, entry in after.items() if entry.index >= len(after)]
+    for account, index in zip(sorted(moved), free, strict=True):
+        after[account] = replace(after[account], index=index)
+    return after
+
+
 def _leaf(account: bytes, entry: Registered) -> bytes:
     return state_leaf(entry.index, account, entry.sequence, entry.legs_hash)
 
@@ -54,9 +68,9 @@ def state_tree(tree: Tree, before: Registry, after: Registry) -> Tree:
     Args:
         tree: the parent's, left as it is; empty where its book was taken from a peer.
         before: the parent's registry.
-        after: this view's, made of it by `register`.
+        after: this view's, made of it by `register` and `without_empty`.
     """
-    if len(tree) != len(before):
+    if len(tree) != len(before) or len(after) < len(before):
         return whole_tree(after)
     if after is before:
         return tree

@@ -275,6 +275,6 @@ def test_control_forgetting_releases_in_flight_is_noticed(monkeypatch: pytest.Mo
 
 
 def test_control_paying_a_result_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer, "taken_tokens", lambda decisions: {})
+    monkeypatch.setattr(transfer, "taken_tokens", lambda context, decisions: {})
     monkeypatch.setattr(LossLedger, "in_flight", lambda self: {})
     assert _finds_a_fault(still=False)

@@ -15,6 +15,7 @@ import pytest
 from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import house_account
+from keeper.snapshot.clearing import write_off
 from keeper.snapshot.clearing.transfer import Clearing
 from keeper.snapshot.decisions import Decision
 from tests.properties.test_clear_conservation import HARMLESS, ROUNDING, attempt
@@ -136,6 +137,6 @@ def test_insurance_leaves_nobody_a_gain() -> None:
 
 def test_control_insuring_each_venue_by_itself_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clearing, "_take_over", lambda *_: 0)
-    monkeypatch.setattr(Clearing, "_is_paid", lambda *_: False)
+    monkeypatch.setattr(write_off, "incoming", lambda *_: 0)
     with pytest.raises(AssertionError, match="will have something"):
         evening(seed=0, rounds=20)

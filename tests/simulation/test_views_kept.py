@@ -40,10 +40,11 @@ def test_a_history_of_the_contracts() -> None:
     campaign.Campaign(3).play(40)
 
 
-def test_accounts_with_a_single_unit_change_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("rule_set", "counted"), [(1, 300), (2, 0)])
+def test_accounts_with_a_single_unit_change_no_other(rule_set: int, counted: int) -> None:
     views: list[Any] = []
     for dust in (0, 300):
-        world = clearing_model.World()
+        world = clearing_model.World(rule_set=rule_set)
         for number in range(1, 20):
             world.deposit(
                 clearing_model.trader(number),
@@ -56,5 +57,5 @@ def test_accounts_with_a_single_unit_change_no_other(monkeypatch: pytest.MonkeyP
         world.prices[test_clear_conservation.ETH] += 10**8
         views.append(world.view())
     few, many = views
-    assert many.header.totals.accounts == few.header.totals.accounts + 300
+    assert many.header.totals.accounts == few.header.totals.accounts + counted
     assert {account: many.margins[account] for account in few.margins} == few.margins

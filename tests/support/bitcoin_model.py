@@ -52,6 +52,7 @@ class CoinWorld:
     decisions: list[Decision] = field(default_factory=list)
     state: bytes = b""
     paid: int = 0
+    rule_set: int = 2
 
     def __post_init__(self) -> None:
         self.network, self.keys = NETWORKS[self.name], list(KEYS)
@@ -117,6 +118,7 @@ class CoinWorld:
         ]
         context = SimpleNamespace(
             network=self.net,
+            rule_set=self.rule_set,
             outstanding=tuple(self.decisions),
             cut={CHAIN: CutBlock(CHAIN, self.height, b"", b"", self.time)},
             seen_chains=lambda: [(self.spec, self.table)],

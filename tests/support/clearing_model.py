@@ -112,6 +112,7 @@ class ModelChain:
     id: ChainId
     network: NetworkSpec = NETWORK
     a_second: int | Fraction = 2  # blocks made in a second: as many as views
+    halted_s: int = 0  # seconds that passed without blocks
     number: int = 1
     table: Table = EMPTY
     heads: dict[int, tuple[bytes, Table]] = field(default_factory=dict)
@@ -139,7 +140,7 @@ class ModelChain:
     @property
     def timestamp(self) -> int:
         """Of the newest block."""
-        return GENESIS_MS // 1000 + int(max(0, self.number - 2) // self.a_second)
+        return GENESIS_MS // 1000 + self.halted_s + int(max(0, self.number - 2) // self.a_second)
 
     @property
     def now(self) -> int:
@@ -199,7 +200,7 @@ class World:
     """See the module."""
 
     members: int = 4
-    rule_set: int = 1
+    rule_set: int = 2
     network: NetworkSpec = NETWORK
     rules: tuple[DecisionRule, ...] = (
         TransferRule(),
@@ -279,6 +280,7 @@ class World:
         )
         assert not isinstance(result, Lacking), result
         self.snapshot, _ = result
+        assert not self.snapshot.failures
         self.sealed += self.snapshot.decisions
         self.reveals = {i: set() for i in range(self.members)}
         return self.snapshot

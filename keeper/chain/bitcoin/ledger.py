@@ -12,8 +12,13 @@ lain still for 75 days: on the 90th its owner may take it.
 
 Our own transactions say which decision they carry out: leaf ‖ receiving account ‖ nonce. Only the
 committee's key can have signed an input with `REPLACEABLE`, as the owner's path forbids it.
+
+Payments decided under rule set 2 have the lock time `RULES_2`. Their outputs count under either
+kept key, and the part of their inputs that did not count yet goes on maturing. The marker keeps the
+records of earlier payments identical in every release, although this ledger knows no epochs.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -39,6 +44,8 @@ AGED_S: Final = 75 * 86_400
 """A coin that has lain still so long counts for nothing."""
 INPUT_VSIZE, SPEND_VSIZE = 58, 240
 """What one more coin costs in a payment, and what a payment of one coin costs."""
+RULES_2: Final = 1
+"""Lock time of payments under rule set 2. It is a block height long past, so it locks nothing."""
 RATES: Final = 6
 """Blocks whose median gives the fee rate."""
 LEAST_RATE: Final = 1000
@@ -180,6 +187,8 @@ class CoinLedger:
     """Block → sum of its deposits, while they do not count in full."""
     _depositors: dict[int, set[bytes]] = field(default_factory=dict)
     """Block → who made them."""
+    _immature: dict[int, Counter[bytes]] = field(default_factory=dict)
+    """Block → account → deposits of that block that our payments spent before they matured."""
     _wishes: dict[bytes, WithdrawalRequest] = field(default_factory=dict)
     _balances: dict[bytes, int] = field(default_factory=dict)
     _rates: list[int] = field(default_factory=list)
@@ -273,6 +282,11 @@ class CoinLedger:
             del self._of[held.account][held.coin.outpoint]
         touched = {held.account for held, _ in spent}
         ours = bool(spent) and all(sequence == REPLACEABLE for _, sequence in spent)
+        marked = ours and transaction.lock_time == RULES_2
+        for held, _ in spent if marked else ():
+            if held.deposited is not None and held.deposited in self._deposits:
+                immature = self._immature.setdefault(held.deposited, Counter())
+                immature[held.account] += held.coin.value
         remark = Remark.of(transaction) if ours else None
         receivers = set(touched) if ours else set()
         if remark is not None:
@@ -286,7 +300,8 @@ class CoinLedger:
                 continue
             committee, account, owner = found
             coin = Coin(Outpoint(txid, index), output.value, committee, owner, time)
-            held = _Held(coin, account, None if ours else height, committee == self.keys[-1])
+            counts = marked or committee == self.keys[-1]
+            held = _Held(coin, account, None if ours else height, counts)
             self._coins[coin.outpoint] = held
             self._of.setdefault(account, {})[coin.outpoint] = held
             if not ours:
@@ -339,6 +354,7 @@ class CoinLedger:
         for at, total in list(self._deposits.items()):
             if self._sure(height, at) >= total:
                 del self._deposits[at], self._depositors[at]
+                self._immature.pop(at, None)
         return waits
 
     def _sure(self, height: int, deposited: int) -> int:
@@ -359,6 +375,9 @@ class CoinLedger:
             if token.deposited is not None and total:
                 value = value * min(total, self._sure(height, token.deposited)) // total
             worth += max(0, value - INPUT_VSIZE * rate)
+        for at, spent in self._immature.items():
+            total = self._deposits[at]
+            worth -= spent[account] - spent[account] * min(total, self._sure(height, at)) // total
         return max(0, worth - SPEND_VSIZE * rate)
 
 

@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from keeper.chain.bitcoin.encoding import remark
-from keeper.chain.bitcoin.ledger import INPUT_VSIZE, Coin, Remark
+from keeper.chain.bitcoin.ledger import INPUT_VSIZE, LEAST_RATE, RULES_2, Coin, Remark
 from keeper.chain.bitcoin.networks import CoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import Home, home
+from keeper.common.codec import Later
 
 MAX_COINS: Final = 32
 """Coins of one payment: they are signed in one go."""
@@ -39,6 +40,7 @@ class CoinPayment:
         rate: fee rate at first, units per 1,000 virtual bytes.
         raised: how often it was raised.
         since: block of the ledger at which that was decided last.
+        rule_set: the rule set under which it was decided; it keeps that for all its versions.
     """
 
     leaf: bytes
@@ -51,6 +53,12 @@ class CoinPayment:
     rate: int
     raised: int
     since: int
+    rule_set: Later[int] = 1
+
+    @property
+    def lock_time(self) -> int:
+        """The lock time of its transactions, by which the ledger recognises the rule set."""
+        return RULES_2 if self.rule_set >= 2 else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,21 +90,34 @@ def decided(leaf: bytes, to: bytes = bytes(32), nonce: int = 0) -> bytes:
     return Remark(leaf, to, nonce).encode()
 
 
-def rate_of(network: CoinNetwork, first: int, raised: int) -> int:
-    """Return a rate raised by half so often, up to that of the worst day."""
-    raised_rate: int = first * 3**raised // 2**raised
-    return min(raised_rate, max(first, 1000 * network.stress_rate))
+def rate_of(network: CoinNetwork, first: int, raised: int, rule_set: int = 1) -> int:
+    """Return a fee rate after `raised` increases by half, capped at the network's stress rate.
+
+    From rule set 2 on an increase adds at least one unit per virtual byte, or is left out: older
+    nodes refuse a replacement that adds less.
+    """
+    cap = max(first, 1000 * network.stress_rate)
+    if rule_set < 2:
+        raised_rate: int = first * 3**raised // 2**raised
+        return min(raised_rate, cap)
+    rate = first
+    for _ in range(raised):
+        if rate + LEAST_RATE <= cap:
+            rate = min(cap, max(rate * 3 // 2, rate + LEAST_RATE))
+    return rate
 
 
 def spends(network: CoinNetwork, payment: CoinPayment) -> tuple[Spend, ...]:
     """Return the transactions of a payment, each needing the one before; none if it cannot pay."""
     raised = payment.raised if network.replaces else 0
-    first = _payment(network, payment, rate_of(network, payment.rate, raised))
+    first = _payment(network, payment, rate_of(network, payment.rate, raised, payment.rule_set))
     if first is None:
         return ()
     made = [first]
     for raises in range(1, payment.raised - raised + 1):
-        child = _child(network, payment, made, rate_of(network, payment.rate, raises))
+        child = _child(
+            network, payment, made, rate_of(network, payment.rate, raises, payment.rule_set)
+        )
         if child is None:
             break
         made.append(child)
@@ -130,7 +151,7 @@ def _payment(network: CoinNetwork, payment: CoinPayment, rate: int) -> Spend | N
         outputs = [*paid, *said]  # the rest would cost more than it is worth: it goes to the fee
     else:
         return None
-    return Spend(Transaction(inputs, tuple(outputs)), spent)
+    return Spend(Transaction(inputs, tuple(outputs), lock_time=payment.lock_time), spent)
 
 
 def _child(
@@ -151,7 +172,8 @@ def _child(
     rest = value - max(_fee(size, 1000), _fee(whole, rate) - sum(spend.fee for spend in before))
     if rest < network.dust:
         return None
-    return Spend(Transaction(inputs, (CoinOutput(rest, at.locking),)), ((at, value),))
+    child = Transaction(inputs, (CoinOutput(rest, at.locking),), lock_time=payment.lock_time)
+    return Spend(child, ((at, value),))
 
 
 def choose(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:

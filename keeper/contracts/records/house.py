@@ -33,7 +33,7 @@ class PoolRequest:
     at: int
     account: bytes
     place: int
-    lend: int
+    lend: Wide
     part: int
 
 
@@ -62,12 +62,19 @@ class PoolShares:
         lenders: account → its part; nobody without shares.
         doubted: since which second much of the house hangs on debts that may never be paid; 0: it
             does not.
+        committed: loans whose money the pool has taken and whose shares are not priced yet, and
+            later requests of the same lenders, in order. `at` is when each was accepted.
     """
 
     answered: int = 0
     own: Wide = 0
     lenders: Mapping[bytes, Lender] = field(default_factory=dict)
     doubted: Later[int] = 0
+    committed: Later[tuple[PoolRequest, ...]] = ()
+
+    def joining(self, account: bytes | None = None) -> int:
+        """Return the µUSD of one account, or of all, that the pool holds without shares yet."""
+        return sum(one.lend for one in self.committed if account in (None, one.account))
 
     @property
     def total(self) -> int:
@@ -107,14 +114,20 @@ class PoolShares:
             if one.leaving
         }
 
-    def paid(self, worth: int, free: int) -> tuple["PoolShares", dict[bytes, int]]:
-        """Return the house once those in line are paid, all in the same part, and µUSD for each.
+    def paid(
+        self, worth: int, free: int, *, small_first: bool = False
+    ) -> tuple["PoolShares", dict[bytes, int]]:
+        """Pay all queued withdrawals in the same proportion; return the pool and µUSD per lender.
 
         Args:
-            worth: what the house is worth at least.
-            free: what of it nothing that is open needs.
+            worth: the pool's lower value.
+            free: the part of it that open positions do not need.
+            small_first: if too little is free for all, pay in full the claims that are at most an
+                equal part of it, so that a large claim does not delay them.
         """
         line = self.line(worth)
+        if small_first and free * LEAST_PART < sum(line.values()):
+            line = {who: claim for who, claim in line.items() if claim * len(line) <= free}
         wanted = sum(line.values())
         part = min(free, wanted)
         if worth <= 0 or part * LEAST_PART < wanted:

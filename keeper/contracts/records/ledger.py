@@ -50,6 +50,8 @@ class LossLedger:
         nonce: numbers transfers, so that no two leaves are equal.
         window: the netting window that was cleared last.
         houses: venue's chain → who lends to its house; those that somebody has lent to.
+        credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
+            ledger records this so that every reader of a stored state computes the same legs.
     """
 
     settled: Mapping[Spread[Key], Wide] = field(default_factory=dict)
@@ -58,6 +60,14 @@ class LossLedger:
     nonce: int = 0
     window: int = 0
     houses: Later[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
+    credits_queued: Later[bool] = False
+
+    def in_transit(self) -> dict[Key, int]:
+        """Return µUSD per receiver that has left its payer and waits in a vault's queue."""
+        found: dict[Key, int] = {}
+        for transfer in self.queued if self.credits_queued else ():
+            _add(found, tuple(entry for entry in transfer.entries if entry[1] > 0))
+        return found
 
     def in_flight(self) -> dict[Key, int]:
         """Return what pending transfers will add to `settled`."""

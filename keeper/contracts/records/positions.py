@@ -6,7 +6,8 @@
 
 The unsettled leg is a perp leg of size 0 whose quote is the amount: it has no notional, so it needs
 no margin and follows no price; a gain weighs like any profit that is not realised yet. It stands at
-the vault of the venue's chain, so it never shares a key with a position.
+the vault of the venue's chain, so it never shares a key with a position. It includes transfers to
+the account that wait in a vault's queue.
 """
 
 from collections.abc import Mapping, Sequence
@@ -125,9 +126,14 @@ def _unsettled_legs(
     at = spec.contract("Vault")
     if at is None or not markets:
         return {}
+    amounts = unsettled(spec, records, ledger)
+    for (chain, _, account), amount in ledger.in_transit().items():
+        if chain == spec.id:
+            amounts[account] = amounts.get(account, 0) + amount
     return {
         account: Leg(spec.id, at, markets[0], LegKind.PERP, 0, amount)
-        for account, amount in unsettled(spec, records, ledger).items()
+        for account, amount in amounts.items()
+        if amount
     }
 
 

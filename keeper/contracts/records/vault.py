@@ -9,7 +9,7 @@ A vault may have handed over to another one. What an account has then lies in ei
 `vaults` gives the chain once for each of them, and every reader here reads the one it is given.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -91,11 +91,12 @@ def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
     return found
 
 
-def withdraw_requests(spec: ChainSpec, records: Records) -> Iterator[WithdrawRequest]:
-    """Yield the standing requests, sorted by account and token; cancelled ones are zero."""
+def withdraw_requests(
+    spec: ChainSpec, records: Records, accounts: Container[bytes] | None = None
+) -> Iterator[WithdrawRequest]:
+    """Yield the open requests of all or some accounts, sorted by account and token."""
     for (account, token), data in rows(records, spec.contract("Vault"), WITHDRAW_REQUESTED, 2, 3):
-        amount = unsigned(data, 0)
-        if amount:
+        if (accounts is None or account in accounts) and (amount := unsigned(data, 0)):
             to, nonce = address_at(data, 1), unsigned(data, 2)
             yield WithdrawRequest(spec.id, spec.vault, account, address(token), amount, to, nonce)
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+import structlog
 import trio
 
 from keeper.common.legs import LegKind
@@ -55,6 +56,8 @@ from policies.sandbox.discovery import spec_of
 if TYPE_CHECKING:
     from keeper.node.duties.bitcoin_payments import Payer
 
+log = structlog.get_logger(__name__)
+
 
 def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
     """Return the decision rules in order: breakers, clearing, competition, settlement, rotation.
@@ -85,6 +88,8 @@ _RULES: tuple[DecisionRule, ...] = (
 
 class MemberWork:
     """Everything a committee member runs in one epoch."""
+
+    _failures: tuple[str, ...] = ()
 
     def __init__(
         self,
@@ -235,6 +240,10 @@ class MemberWork:
         return self.state.last is not None
 
     def _on_final(self, snapshot: Snapshot) -> None:
+        if snapshot.failures != self._failures:
+            self._failures = snapshot.failures
+            for failure in snapshot.failures:
+                log.error("rule_failed", view=snapshot.header.view, why=failure)
         self.parts.agree(snapshot)
         self._calling.on_final(snapshot)
         self.activator.on_final(snapshot)
@@ -301,6 +310,7 @@ class MemberWork:
                     if account not in self._apart
                 ),
                 "outstanding": len(newest.book.outstanding),
+                "rule_failures": list(newest.failures),
                 "unsettled": self._unsettled(newest),
                 "tasks": len(state.tasks),
                 "awards": len(state.awards),

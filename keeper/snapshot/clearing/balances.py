@@ -1,11 +1,10 @@
-"""Purses: what an account can pay with in which vault, in which order, for how much.
+"""The vault balances that an account can pay with, their order, and their value.
 
-    settlement assets at par ─▶ other assets at the certified price, less their haircut
-    same chain as the venue  ─▶ other chains
+    settlement assets at par ─▶ other assets at the agreed price, less their haircut
+    the venue's own chain    ─▶ other chains
 
-Amounts paid are rounded up and values got for them down, so rounding is against who pays. Paying a
-winner uses the price without haircut: what a loser's haircut left over stays with the house until
-prices have moved, and a winner is never paid less than it won by the price.
+Amounts paid are rounded up and their values down, so rounding is against the payer. A winner is
+paid at the price without haircut, so the haircut that a loser paid stays with the liquidity pool.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -14,7 +13,7 @@ from dataclasses import dataclass, replace
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.vault import balance
 from keeper.snapshot.bitcoin import least_payment
-from keeper.snapshot.clearing.outstanding import Holding
+from keeper.snapshot.clearing.outstanding import Holding, reserved_fee
 from keeper.snapshot.decisions import Context
 
 PAR_E8 = 10**PRICE_DECIMALS
@@ -32,6 +31,7 @@ class VaultBalance:
         price_e8: 10**-8 USD; par for a settlement asset.
         haircut_ppm: taken off when a loser pays.
         least: amount below which a payment is not worth its fee.
+        fee: amount held back for the network fee of each payment.
     """
 
     chain: ChainId
@@ -44,6 +44,7 @@ class VaultBalance:
     price_e8: int
     haircut_ppm: int
     least: int = 0
+    fee: int = 0
 
 
 class VaultBalances:
@@ -87,8 +88,16 @@ class VaultBalances:
     def take(self, purse: VaultBalance, amount: int) -> None:
         """Take an amount out."""
         key = (purse.chain, purse.vault, purse.account, purse.token)
-        self._left[key] -= amount
-        assert self._left[key] >= 0, "a purse paid more than it holds"
+        assert amount <= self._left[key], "a purse paid more than it holds"
+        self._left[key] = max(0, self._left[key] - amount - purse.fee)
+
+
+def min_transfer(context: Context, chain: ChainId) -> int:
+    """Return the smallest transfer that members deliver to a chain's vault, µUSD."""
+    if context.rule_set < 2:
+        return 0
+    own = context.parameters.margin.chain_of.get(chain)
+    return max(context.parameters.clearing.transfer_minimum, own.transfer_minimum if own else 0)
 
 
 def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
@@ -111,7 +120,9 @@ def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
                         continue
                     rank = len(order) + asset.haircut_ppm
                     price, haircut = mark.price_e8, asset.haircut_ppm
-                yield VaultBalance(*place, rank, left, divisor, price, haircut, least_payment(spec))
+                least = max(least_payment(spec), min_transfer(context, spec.id) * divisor // price)
+                fee = reserved_fee(context, spec.id)
+                yield VaultBalance(*place, rank, left, divisor, price, haircut, least, fee)
 
     return VaultBalances(find)
 

@@ -44,7 +44,7 @@ from keeper.snapshot.bounds import room
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.clearing import outflow, readings
 from keeper.snapshot.clearing.readings import Cuts, Key, Samples, Told
-from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 64
 FLIGHT_BLOCKS = 40
@@ -185,7 +185,7 @@ def _changes(
         else:
             ends = level != BreakerLevel.CLOSED and told.until < now + day // 2
             needed = level != told.level or newest > 0 or ends
-        if needed:
+        if needed and max(told.nonce, newest) < MAX_NONCE:
             until = (
                 clock.present(context, spec.id) + day
                 if level in (BreakerLevel.SLOW, BreakerLevel.STOP)

@@ -3,7 +3,7 @@
     per chain    Σ vault balances + Σ queued      = tokens the vault holds
     per venue    Σ realised                       = 0      the house takes the other side
     per venue    Σ settled                        = 0      a transfer moves two entries
-    over chains  Σ unsettled legs                 = 0
+    over chains  Σ unsettled legs                 = Σ queued transfers
                  Σ collateral legs per asset      = Σ deposits − Σ releases
 
 With the two zero sums, Σ equity before haircuts over all accounts, house and insurance included, is
@@ -33,7 +33,7 @@ class Sums:
         queued: asset → Σ queued, over chains.
         realised: chain → Σ realised of its venue.
         settled: chain → Σ settled of its venue.
-        unsettled: Σ unsettled legs of all accounts, µUSD.
+        unsettled: Σ unsettled legs of all accounts less queued transfers, µUSD.
     """
 
     held: Mapping[tuple[ChainId, bytes], int]
@@ -77,7 +77,7 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
     for (chain, _, _), amount in ledger.settled.items():
         settled[chain] = settled.get(chain, 0) + amount
     assets: dict[bytes, int] = {}
-    unsettled = 0
+    unsettled = -sum(ledger.in_transit().values())
     for legs in accounts(network, tables, rules).values():
         for leg in legs:
             if leg.kind is LegKind.COLLATERAL:

@@ -1,21 +1,22 @@
-"""Credit: collateral anywhere lets an account open positions at a venue, up to a limit, for a time.
+"""Credit: let an account open positions at a venue against its collateral on any chain.
 
     CreditRequested(account, limit, nonce) on the venue's chain
-        └─ free collateral with this limit counted ≥ 0, nobody leaving, breakers allow
+        └─ free collateral with this limit counted ≥ 0, no exit under way, breakers allow
              └─▶ Credit(account, limit, nonce, expiry) ─▶ Perps
 
-Who owes more than it has and holds no position has its credits taken back unasked.
-
-A request is recognised by its event and nonce: it is answered once, and again only when the answer
-expired without having arrived. Source: docs/explanation/clearing.md.
+A request is identified by its nonce. It is answered once, and again only if the answer expired
+undelivered. The rule also replaces two kinds of credit by a credit of 0 without a request: that of
+an insolvent account without positions, and a forged one. See docs/explanation/clearing.md.
 """
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
+from keeper.common.codec import Codec, Spread
 from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.leaves import CREDIT
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
@@ -23,7 +24,7 @@ from keeper.contracts.records.perps import CreditRequest
 from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import exiting
 from keeper.margin.breaker import Action
-from keeper.settings.network import ChainSpec
+from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import LOOKED_AT, OF_ONE_ACCOUNT, drawn, room
 from keeper.snapshot.breaker_levels import countable, slowed, stopped
@@ -34,15 +35,20 @@ from keeper.snapshot.clearing.outstanding import (
     legs_after_releases,
     living_limits,
 )
-from keeper.snapshot.decisions import Context, Decision, DecisionRule
+from keeper.snapshot.clearing.write_off import has_positions
+from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Credits of one view: with releases and transfers they stay far below the largest proposal."""
 
+Forged = Mapping[Spread[tuple[ChainId, bytes]], int]
+"""(chain, account) → nonce of its forged credit."""
+_FORGED = Codec[Forged](Forged, blank={})
+
 
 @dataclass(frozen=True, slots=True)
 class CreditRule(DecisionRule):
-    """Answers requests for credit; it keeps no state of its own."""
+    """Answers requests for credit. Its state lists the forged credits that are still in force."""
 
     name: str = "credit"
 
@@ -52,12 +58,21 @@ class CreditRule(DecisionRule):
         limits = living_limits(context, context.outstanding)
         most = room(context, "Credit", MAX_PER_VIEW)
         shut = cache(partial(stopped, context, Action.INCREASE))
-        made = _taken_back(context)[:most]
+        forged = _forged(context, state)
+        made = _taken_back(context, forged)[:most]
         asked = [
             request
             for spec, records in context.seen_chains()
             for request in _open_requests(context, spec, records)
         ]
+        if context.rule_set >= 2:  # an account without legs would only take a place in the draw
+            unasked = {(decision.chain, decision.fields[0]) for decision in made} | forged.keys()
+            asked = [
+                request
+                for request in asked
+                if (request.account in context.legs or not request.limit)
+                and (request.chain, request.account) not in unasked
+            ]
         for request in drawn(context, asked, lambda one: one.account)[:LOOKED_AT]:
             if len(made) >= most:
                 break
@@ -76,7 +91,7 @@ class CreditRule(DecisionRule):
                 continue
             limits[request.account] = lent
             made.append(_decision(context, request))
-        return b"", tuple(sorted(made, key=lambda decision: decision.order))
+        return _FORGED.encode(forged), tuple(sorted(made, key=lambda decision: decision.order))
 
 
 def _counts(context: Context, leg: Leg, is_shut: bool) -> bool:
@@ -90,12 +105,27 @@ def _counts(context: Context, leg: Leg, is_shut: bool) -> bool:
     return leg.size > 0 and not is_shut and is_fresh(context, (leg,))
 
 
-def _taken_back(context: Context) -> list[Decision]:
-    """Return credits of 0 for who owes more than it has and holds no position.
+def _forged(context: Context, state: bytes) -> Forged:
+    """Return the forged credits that are in force at the cut."""
+    if context.rule_set < 2:
+        return {}
+    known, found = _FORGED.decode(state), {}
+    new = {
+        (given.chain, given.account)
+        for given in context.forgery.found
+        if given.contract == context.network.chain(given.chain).contract("Perps")
+    }
+    for chain, account in sorted(new | known.keys()):
+        credit = perps.credit_limit(context.network.chain(chain), context.tables[chain], account)
+        stands = (chain, account) in new or credit.nonce == known[chain, account]
+        lives = credit.limit and credit.expiry >= clock.shown(context, chain)
+        if stands and lives and account not in system_accounts(context.network):
+            found[chain, account] = credit.nonce
+    return found
 
-    Its loss is insured only when it can win nothing any more: with a credit that lives it could.
-    """
-    least = context.parameters.clearing.transfer_minimum
+
+def _taken_back(context: Context, forged: Forged) -> list[Decision]:
+    """Return credits of 0 that replace forged credits and those of insolvent accounts."""
     flying = {
         (decision.chain, decision.fields[0])
         for decision in context.outstanding
@@ -104,27 +134,40 @@ def _taken_back(context: Context) -> list[Decision]:
     made, apart = [], system_accounts(context.network)
     for spec, records in context.seen_chains():
         now, asked = clock.shown(context, spec.id), dict[bytes, int]()
+        latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
         for account, given in perps.credit_limits(spec, records).items():
-            margin = context.margins.get(account)
-            if (
-                account in apart
-                or not given.limit
-                or now > given.expiry
-                or margin is None
-                or margin.equity > -least
-            ):
+            place = (spec.id, account)
+            if account in apart or not given.limit or now > given.expiry or place in flying:
                 continue
-            legs = context.legs[account]
-            if (spec.id, account) in flying or any(
-                leg.size for leg in legs if leg.kind is LegKind.PERP
-            ):
+            if place not in forged and given.expiry <= latest and not _insolvent(context, account):
                 continue
             asked = asked or {
                 request.account: request.nonce for request in perps.credit_requests(spec, records)
             }
             nonce = max(given.nonce + 1, asked.get(account, 0))
-            made.append(_decision(context, CreditRequest(spec.id, given.venue, account, 0, nonce)))
+            if nonce <= MAX_NONCE:
+                request = CreditRequest(spec.id, given.venue, account, 0, nonce)
+                made.append(_decision(context, request))
     return made
+
+
+def latest_expiry(context: Context, chain: ChainId, life: int) -> int:
+    """Return an expiry that no honest credit with this life exceeds; a later one is forged.
+
+    This finds credits that were forged before rule set 2 began. Twice the life leaves room for
+    governance to shorten it.
+    """
+    if context.rule_set < 2 or context.network.generation != SECONDS:
+        return MAX_NONCE
+    return clock.until(context, chain, 2 * life)
+
+
+def _insolvent(context: Context, account: bytes) -> bool:
+    """Return whether only its credit keeps an account's debt from being written off."""
+    margin = context.margins.get(account)
+    if margin is None or margin.equity > -context.parameters.clearing.transfer_minimum:
+        return False
+    return not has_positions(context, account)
 
 
 def _extra(context: Context, request: CreditRequest) -> int:

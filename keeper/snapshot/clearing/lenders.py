@@ -1,12 +1,15 @@
-"""Lenders: who asked to lend to a house, or to leave it, is answered once all know as much.
+"""Serve requests to lend to a venue's liquidity pool (its house) and to withdraw from it.
 
-    Wished(at) ─▶ every chain has shown `at` ─┬─ lend:  the money is there ─▶ shares, and a debt
-                                              └─ leave: shares go in line
-    line ─▶ what open positions and the credit of the house leave free ─▶ a gain
+    Wished(at) ─▶ every chain's cut passes `at` ─┬─ lend:  the lender owes the amount ─▶ committed
+                                                 └─ leave: the shares join the withdrawal queue
+    committed ─▶ every chain's cut passes that moment ─▶ shares at the pool's value then
+    queue ─▶ paid from what open positions and the pool's credit leave free
 
-Debt and gain are entries of the ledger, like what was lost and won at the venue: the transfers that
-clear those move the money, from and to whatever vault has it. Shares are priced at the view that
-answers, so a lender who saw a loss before it was final has lost its part of it, too.
+Loans and payments are ledger entries, and the ordinary transfers move their tokens.
+
+A lender may know of trades that are not final yet, and can void a request by emptying its account
+on a faster chain. Shares are therefore priced only when everything that the lender could know at
+the moment of commitment is final. Rule set 1 prices them at that moment itself.
 """
 
 from collections import Counter
@@ -23,6 +26,7 @@ from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.breaker import Action
 from keeper.settings.network import ChainSpec
+from keeper.snapshot import clock
 from keeper.snapshot.bounds import LOOKED_AT
 from keeper.snapshot.breaker_levels import countable, stopped
 from keeper.snapshot.clearing.balances import VaultBalances, paying_value
@@ -35,6 +39,7 @@ from keeper.snapshot.clearing.outstanding import (
 )
 from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.dust import DUST
 
 SURE = 100
 """Nobody comes or goes while a hundredth of the house hangs on who pays what accounts do not have:
@@ -76,17 +81,27 @@ class Lenders:
             return ledger, worth
         booked = Counter[bytes]()
         due = self._due(spec, records, before.answered)
+        two_steps, sound = self.context.rule_set >= 2, worth.most >= 0 and not unsure
+        ripe = [wish for wish in shares.committed if wish.at < self._shown]
+        committed = list(shares.committed[len(ripe) :])
+        for wish in ripe:
+            if wish.part or sound:
+                shares, worth = _served(shares, worth, wish)
+            else:
+                booked[wish.account] -= wish.lend  # refunded
         for wish in due:
-            if wish.part:
-                shares = shares.asked(wish.account, wish.part)
-            elif worth.most >= 0 and not unsure and self._has(wish):
-                shares = shares.joined(wish.account, wish.lend, worth.most)
-                worth = worth.with_more(wish.lend)
+            if not wish.part:
+                if not sound or not self._has(wish):
+                    continue
                 booked[wish.account] += wish.lend
                 self._lent[wish.account] += wish.lend
-        if due:
-            shares = replace(shares, answered=due[-1].at + 1)
-        shares, paid = shares.paid(worth.least, worth.least - needed)
+            if two_steps and (wish.lend or any(one.account == wish.account for one in committed)):
+                committed.append(replace(wish, at=clock.present(self.context, spec.id)))
+            else:
+                shares, worth = _served(shares, worth, wish)
+        answered = due[-1].at + 1 if due else shares.answered
+        shares = replace(shares, answered=answered, committed=tuple(committed))
+        shares, paid = shares.paid(worth.least, worth.least - needed, small_first=two_steps)
         booked.subtract(paid)
         ledger = self._book(spec, _with(ledger, spec, shares), booked)
         return ledger, worth.with_more(-sum(paid.values()))
@@ -118,7 +133,8 @@ class Lenders:
             for purse in self.purses.of(account, self.context.network.hub)
             if purse.rank < len(clearing.settlement_assets)
         )
-        if wish.lend < clearing.transfer_minimum or amount > held - owed:
+        least = max(clearing.transfer_minimum, DUST if self.context.rule_set >= 2 else 0)
+        if wish.lend < least or amount > held - owed:
             return False
         if account in self._asking or leaving(self.context, account):
             return False
@@ -159,6 +175,15 @@ class Lenders:
         for account, amount in booked.items():
             entries += [((spec.id, venue, account), amount), ((spec.id, venue, house), -amount)]
         return ledger.book(tuple(entries)) if entries else ledger
+
+
+def _served(
+    shares: PoolShares, worth: PoolValue, wish: PoolRequest
+) -> tuple[PoolShares, PoolValue]:
+    """Return the shares and the pool's value after one request."""
+    if wish.part:
+        return shares.asked(wish.account, wish.part), worth
+    return shares.joined(wish.account, wish.lend, worth.most), worth.with_more(wish.lend)
 
 
 def _with(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:

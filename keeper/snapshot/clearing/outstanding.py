@@ -24,6 +24,7 @@ from keeper.contracts.records import perps
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.snapshot.bitcoin import fee_reserve
 from keeper.snapshot.decisions import Context, Decision
 
 Place = tuple[ChainId, bytes]
@@ -55,7 +56,15 @@ def payments_of(decisions: Iterable[Decision]) -> dict[bytes, list[Decision]]:
     return found
 
 
-def taken_tokens(decisions: Iterable[Decision]) -> dict[Holding, int]:
+def reserved_fee(context: Context, chain: ChainId) -> int:
+    """Return the tokens held back for the fee of each payment in flight on a chain.
+
+    A Bitcoin balance already excludes the fee of one payment, which is then free for the next.
+    """
+    return fee_reserve(context.network.chain(chain)) if context.rule_set >= 2 else 0
+
+
+def taken_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holding, int]:
     """Return what releases and transfers in flight take from each holding."""
     found: dict[Holding, int] = {}
     for decision in decisions:
@@ -66,7 +75,7 @@ def taken_tokens(decisions: Iterable[Decision]) -> dict[Holding, int]:
         else:
             continue
         key = (decision.chain, decision.contract, field_bytes(decision, 0), token)
-        found[key] = found.get(key, 0) + amount
+        found[key] = found.get(key, 0) + amount + reserved_fee(context, decision.chain)
     return found
 
 

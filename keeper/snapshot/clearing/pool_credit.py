@@ -1,11 +1,13 @@
-"""The house of a venue: how much of what it is worth traders may win from it.
+"""Give each venue's liquidity pool (its house) a credit: the most that traders may win from it.
 
-    worth less who wants to leave, less a reserve ─▶ Credit(house, limit) ─▶ Perps: positions grow
-                                                     while a jump of the prices takes no more
+    value − queued withdrawals − reserve ─▶ Credit(house, limit) ─▶ Perps lets positions grow while
+                                                                    a price gap costs no more
 
-Each venue has a house of its own, so no house is lent out twice, and a wrong price at one venue
-takes nothing from the lenders of another. A credit that lives an hour is renewed at half time, and
-replaced at once when the house is worth less. When keepers are gone it ends, and positions shrink.
+Each venue has its own pool, so a wrong price at one venue costs the lenders of another nothing. A
+credit lasts an hour, is renewed at half time, and is replaced at once when the pool's value falls.
+
+An unexpired credit also shows the venue that keepers are alive, which keeps public liquidation
+closed. From rule set 2 on it is therefore renewed while positions are open, even at a limit of 0.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,10 +24,11 @@ from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import OF_ONE_ACCOUNT, room
 from keeper.snapshot.clearing.balances import VaultBalances
+from keeper.snapshot.clearing.credit import latest_expiry
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import field_int
-from keeper.snapshot.clearing.pool_value import books, worth
-from keeper.snapshot.decisions import Context, Decision
+from keeper.snapshot.clearing.pool_value import PoolHoldings, books, worth
+from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 
 LIFE_S = 3_600
 """A house's credit: what traders hold ends within minutes of the last keeper, so this one may live
@@ -49,13 +52,14 @@ def lend(
     if context.network.generation != SECONDS:
         return made, ledger, worths
     most, lenders = room(context, CREDIT.name, MAX_PER_VIEW), Lenders(context, purses)
-    network, parameters, live = context.network, context.parameters, context.live
-    found = live.once(
-        "houses", (parameters,), lambda: books(network, parameters, live, context.engine)
-    )
+    network, found = context.network, _books(context)
     for spec, records in context.seen_chains():
         book = found.get(spec.id)
-        if book is None or book.unknown:
+        if book is None:
+            continue
+        if book.unknown:
+            if context.rule_set >= 2 and len(made) < most:
+                made += _credit(context, spec, _credits(context, spec, records), 0)
             continue
         unsure = _in_doubt(context, book.held)
         value = worth(book, ledger, house_account(network, spec.id)).without(unsure)
@@ -70,6 +74,26 @@ def lend(
             line = ledger.houses.get(spec.id, PoolShares()).line(value.least)
             made += _credit(context, spec, given, max(0, value.least - sum(line.values()) - doubt))
     return made, ledger, worths
+
+
+def while_cursed(context: Context) -> list[Decision]:
+    """Return credits of 0 for all pools: none can be valued while a chain is cursed."""
+    if context.rule_set < 2 or context.network.generation != SECONDS:
+        return []
+    made = [
+        decision
+        for spec, records in context.seen_chains()
+        if spec.contract("Perps") is not None
+        for decision in _credit(context, spec, _credits(context, spec, records), 0)
+    ]
+    return made[: room(context, CREDIT.name, MAX_PER_VIEW)]
+
+
+def _books(context: Context) -> Mapping[ChainId, PoolHoldings]:
+    network, parameters, live = context.network, context.parameters, context.live
+    return live.once(
+        "houses", (parameters,), lambda: books(network, parameters, live, context.engine)
+    )
 
 
 def _in_doubt(context: Context, values: Mapping[bytes, int]) -> int:
@@ -102,7 +126,13 @@ def _credit(
     limit = free * (PPM - RESERVE_PPM) // PPM
     lasts = newest.expiry - clock.present(context, spec.id) > LIFE_S // 2
     fits = newest.limit <= free and 4 * limit <= 5 * newest.limit
-    if (lasts and fits) or newest.limit == limit == 0 or len(given) > OF_ONE_ACCOUNT:
+    honest = newest.expiry <= latest_expiry(context, spec.id, LIFE_S)
+    book = _books(context)[spec.id]
+    must_renew = context.rule_set >= 2 and newest.nonce > 0 and (book.unknown or bool(book.priced))
+    idle = newest.limit == limit == 0 and not must_renew
+    if honest and ((lasts and fits) or idle):
+        return []
+    if len(given) > OF_ONE_ACCOUNT or newest.nonce == MAX_NONCE:
         return []
     expiry = clock.until(context, spec.id, LIFE_S)
     return [

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
+from keeper.contracts.records.house import PoolShares
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.positions import house_account, system_accounts
 from keeper.margin.engine import FUNDING_UNIT, Engine
@@ -48,6 +49,7 @@ class PoolHoldings:
     """What one house has, and what is open at its venue, µUSD.
 
     Args:
+        chain: of the venue.
         own: tokens, and what is owed to the house less what it owes.
         won: what positions have won; less than 0: lost.
         missing: what accounts with a result at the venue owe and do not have.
@@ -56,6 +58,7 @@ class PoolHoldings:
         unknown: whether a position has no price at all.
     """
 
+    chain: ChainId
     own: int = 0
     won: int = 0
     missing: int = 0
@@ -69,7 +72,9 @@ def books(
 ) -> Mapping[ChainId, PoolHoldings]:
     """Return venue's chain → the book of its house, of all accounts' legs."""
     found = {
-        spec.id: PoolHoldings() for spec in network.chains if spec.contract("Perps") is not None
+        spec.id: PoolHoldings(spec.id)
+        for spec in network.chains
+        if spec.contract("Perps") is not None
     }
     for chain, book in found.items():
         for leg in live.legs.get(house_account(network, chain), ()):
@@ -122,7 +127,7 @@ def _open(book: PoolHoldings, engine: Engine, leg: Leg) -> None:
 
 def worth(book: PoolHoldings, ledger: LossLedger, house: bytes) -> PoolValue:
     """Return what a house is worth at the marks of its book."""
-    own = book.own - book.won
-    for transfer in ledger.queued:  # cleared, and not there yet
+    own = book.own - book.won - ledger.houses.get(book.chain, PoolShares()).joining()
+    for transfer in () if ledger.credits_queued else ledger.queued:  # else its legs include them
         own += sum(max(0, amount) for (_, _, who), amount in transfer.entries if who == house)
     return PoolValue(own - book.missing, own)

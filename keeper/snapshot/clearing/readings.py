@@ -38,6 +38,9 @@ from keeper.snapshot.prices import fresh_answers, longest_ages_ms
 MEAN_S = 300
 MAX_SAMPLES = 64
 """Samples per market inside five minutes: one every few seconds is enough for a mean."""
+MIN_DEFICIT = 10 * PPM
+"""Smaller deficits, in µUSD, do not stop withdrawals: their positions are not worth liquidating, so
+nothing would ever resolve them. Pools still count them as lost."""
 MAX_PAUSED = 64
 """Scopes of the hub whose pause is told to other chains; everywhere is the first of them."""
 
@@ -162,7 +165,9 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
         seen = answers.get(market, [])
         found.append(_oracle(price, samples[market], seen, context.faults, now))
     apart, fund = system_accounts(context.network), _insurance(context)
-    owed = -sum(min(0, margin.equity) for who, margin in context.stakes.items() if who not in apart)
+    least = MIN_DEFICIT if context.rule_set >= 2 else 0
+    deficits = (-margin.equity for who, margin in context.stakes.items() if who not in apart)
+    owed = sum(deficit for deficit in deficits if deficit >= least)
     found += [
         Shortfall(chain, there, owed, fund) for chain, there in sorted(context.clocks.items())
     ]

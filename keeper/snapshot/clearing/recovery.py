@@ -1,23 +1,28 @@
-"""Recovery: whoever was given tokens by a forged transfer owes them.
+"""Recover what forged decisions moved: the receiver owes the tokens or the bonus that it got.
 
     forged   victim ─ 100 ─▶ thief ─ 60 ─▶ friend
-    ledger     +100           −40           −60      cleared like what was won and lost at a venue
+    ledger     +100           −40           −60      cleared like a result at a venue
 
-So nothing is released to a thief, its exit is stopped, and the tokens go back. An honest account
-that was given some to trouble it gives them back, and is free. What has left the vault is a bad
-debt like others, which insurance pays: no more than a vault lets out at once.
+The thief therefore gets no release, its exit is challenged, and the tokens go back. An honest
+account that was sent tokens returns them and is free again. Tokens that have left the vault are a
+bad debt, which insurance pays; the vault's hourly limit bounds it.
 """
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS
+from keeper.chain.index.table import Table
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records.ledger import Key
-from keeper.contracts.records.vault import QUEUED
+from keeper.contracts.records.vault import QUEUED, queued_leaves, vaults
 from keeper.margin.adl import pro_rata
-from keeper.settings.network import Token
+from keeper.settings.network import NetworkSpec, Token
 from keeper.snapshot.clearing.balances import PAR_E8
+from keeper.snapshot.clearing.outstanding import asset_of
+from keeper.snapshot.clearing.veto import made_here
 from keeper.snapshot.decisions import Context
+from keeper.snapshot.forgery import Forgery
 
 
 def recovered(context: Context) -> tuple[tuple[Key, int], ...]:
@@ -27,22 +32,63 @@ def recovered(context: Context) -> tuple[tuple[Key, int], ...]:
     if not moved or venue is None:
         return ()
     at, entries = venue.contract("Perps") or b"", list[tuple[Key, int]]()
+    for given in moved if context.rule_set >= 2 else ():
+        spec = context.network.chain(given.chain)
+        if given.contract == spec.contract("Awards") and (perps := spec.contract("Perps")):
+            entries.append(((spec.id, perps, given.account), given.amount))
+            entries.append(((spec.id, perps, given.source), -given.amount))
     for spec, records in context.seen_vaults():
         for token in spec.tokens:
             place = (spec.id, spec.vault, token.address)
             sums = Counter[bytes]()
             for given in moved:
                 waits = records.get(spec.vault, QUEUED, given.leaf, given.source) is not None
-                if (
-                    given.chain,
-                    given.contract,
-                    given.token,
-                ) == place and not waits:  # those are stopped
+                if (given.chain, given.contract, given.token) == place and not waits:
                     sums[given.account] += given.amount
                     sums[given.source] -= given.amount
             for who, value in _debts(context, token, sums):
                 entries.append(((venue.id, at, who), value))
     return tuple(entries)
+
+
+def misplaced(
+    network: NetworkSpec,
+    tables: Mapping[ChainId, Table],
+    forgery: Forgery,
+    rules: Mapping[str, bytes],
+) -> dict[bytes, tuple[Leg, ...]]:
+    """Return account → changes of collateral that undo forgeries which the ledger lacks.
+
+    A forged leaf in a vault's queue has left the victim's balance until it is stopped. A forged
+    transfer enters the ledger one view after it is seen. Without these corrections the victim could
+    be liquidated in the meantime.
+
+    Args:
+        network: the descriptor.
+        tables: the records of each chain at the cut.
+        forgery: the forged decisions that this view sees first.
+        rules: the rule states of the parent.
+    """
+    sums = Counter[tuple[bytes, ChainId, bytes, bytes]]()
+    for chain, records in sorted(tables.items()):
+        for spec in vaults(network.chain(chain), records):
+            queued = queued_leaves(records, spec.vault)
+            ours = made_here(rules) if queued else frozenset()
+            moves = [row for leaf, row in queued.items() if leaf not in ours]
+            for given in forgery.found:
+                here = (given.chain, given.contract) == (chain, spec.vault)
+                waited = records.get(spec.vault, QUEUED, given.leaf, given.source) is not None
+                if here and given.source.strip(b"\0") and not waited:
+                    moves.append((given.source, given.token, given.amount))
+                    moves.append((given.account, given.token, -given.amount))
+            for account, token, amount in moves:
+                if asset := asset_of(spec, token):
+                    sums[account, chain, spec.vault, asset] += amount
+    found: dict[bytes, tuple[Leg, ...]] = {}
+    for (account, chain, vault, asset), amount in sums.items():
+        leg = Leg(chain, vault, asset, LegKind.COLLATERAL, amount)
+        found[account] = (*found.get(account, ()), leg)
+    return found
 
 
 def _debts(

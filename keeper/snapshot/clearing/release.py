@@ -63,7 +63,7 @@ class ReleaseRule(DecisionRule):
         tries, standing = decode(state), _standing(context)
         flying = payments_of(context.outstanding)
         made: list[Decision] = []
-        for name, request in _due(context, standing, tries)[:LOOKED_AT]:
+        for name, request in _due(context, standing, tries):
             if len(made) >= most:
                 break
             decision, lent = _decision(context, request), limits.get(request.account, {})
@@ -80,21 +80,28 @@ class ReleaseRule(DecisionRule):
 def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
     """Return the requests by name, for tokens that the descriptor names.
 
-    Members bring every answer at their own cost, and a stranger's token could make that any cost:
-    who holds one takes it out by the exit rule.
+    Members pay the gas of every release, and an unknown token could make that arbitrarily high.
+    From rule set 2 on, requests of dust accounts and requests above the balance are ignored too.
+    The exit rule serves unknown tokens and dust.
     """
+    funded = context.legs if context.rule_set >= 2 else None
     return {
         name_of(request): request
         for spec, records in context.seen_vaults()
-        for request in withdraw_requests(spec, records)
-        if asset_of(spec, request.token) and request.amount >= least_payment(spec)
+        for request in withdraw_requests(spec, records, funded)
+        if asset_of(spec, request.token)
+        and request.amount >= least_payment(spec)
+        and (
+            funded is None
+            or request.amount <= balance(spec, records, request.account, request.token)
+        )
     }
 
 
 def _due(
     context: Context, standing: Mapping[bytes, WithdrawRequest], tries: Tries
 ) -> list[tuple[bytes, WithdrawRequest]]:
-    """Return requests that wait for an answer: those tried least first, then as the view draws."""
+    """Return the requests to judge in this view, those with the fewest answers first."""
     flying = {
         (decision.chain, decision.contract, field_bytes(decision, 0), field_int(decision, 4))
         for decision in context.outstanding
@@ -114,7 +121,9 @@ def _due(
         and clock.shown(context, request.chain) >= tries.get(name, (0, 0))[1]
     ]
     found = drawn(context, found, lambda one: one[0])
-    return sorted(found, key=lambda one: tries.get(one[0], (0, 0))[0])
+    if context.rule_set >= 2:  # or requests that are always refused keep out every second answer
+        found = found[:LOOKED_AT]
+    return sorted(found, key=lambda one: tries.get(one[0], (0, 0))[0])[:LOOKED_AT]
 
 
 def _allowed(
@@ -128,7 +137,7 @@ def _allowed(
     spec, records = context.network.chain(request.chain), context.tables[request.chain]
     place = (request.chain, request.vault, request.account, request.token)
     held = balance(spec.with_vault(request.vault), records, request.account, request.token)
-    taken = taken_tokens(flying).get(place, 0)
+    taken = taken_tokens(context, flying).get(place, 0)
     if held - taken < request.amount:
         return False
     legs = context.legs.get(request.account, ())

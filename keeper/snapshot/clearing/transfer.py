@@ -1,19 +1,18 @@
-"""Transfer: what was won and lost at a venue becomes tokens, wherever the collateral is.
+"""Transfer: settle realised profits and losses in tokens, on whichever chain holds the collateral.
 
-    unsettled < 0 ── loser's vaults ───▶ house     settlement asset first, then others less haircut
-                  └─ its gains elsewhere           the house takes over what other houses owe it
-                  └─ insurance ────────▶ house     once the loser will never have anything more
-                  └─ its lenders                   once insurance is empty
-                  └─ shared loss                   once they have nothing: pro rata on profits
-    unsettled > 0 ── house ────────────▶ winner    never more than the house holds
+    loss ──── 1. the loser's vault balances ─▶ pool    settlement assets first, others less haircut
+              2. its gains at other venues             the pool takes over those claims
+              3. insurance ──────────────────▶ pool    the part that the loser can never pay
+              4. the pool's lenders                    once insurance is empty
+              5. other traders' profits, pro rata      once the pool is worth nothing
+    profit ── pool ──────────────────────────▶ winner  never more than the pool holds
 
-So insurance pays for an account only what it lost over all venues together. Who holds a position,
-has credit for one, or is being paid may still have something: its loss waits.
+Insurance therefore pays only what an account lost over all venues together (write_off.py). The
+venue's liquidity pool is called its house in the contracts.
 
-Results are netted over a window of ticks. A transfer counts for the amount it clears, rounded
-against who pays, and moves two entries of the ledger by opposite amounts
-(keeper/contracts/records/ledger.py).
-Tokens in flight are counted as gone for whoever pays, so nothing is promised twice.
+Results are netted over a window of ticks. A transfer moves two ledger entries by opposite amounts
+(keeper/contracts/records/ledger.py) and is rounded against the payer. Tokens in flight count as
+spent, so none are promised twice.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -21,7 +20,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from keeper.common.legs import LegKind
-from keeper.common.units import PPM
 from keeper.contracts.leaves import TRANSFER
 from keeper.contracts.records.ledger import Key, LossLedger, PendingTransfer, decode
 from keeper.contracts.records.positions import (
@@ -41,7 +39,7 @@ from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import drawn, room
 from keeper.snapshot.breaker_levels import stopped
-from keeper.snapshot.clearing import pool_credit
+from keeper.snapshot.clearing import pool_credit, write_off
 from keeper.snapshot.clearing.balances import (
     VaultBalance,
     VaultBalances,
@@ -79,14 +77,23 @@ class TransferRule(DecisionRule):
         return LossLedger().encode()
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
-        """Return the next ledger, the transfers of this view, and what houses may lose."""
-        ledger = decode(state).advance(context.tables, context.clocks).book(recovered(context))
+        """Return the next ledger, the transfers of this view, and the pools' credits."""
+        ledger, made = self._clear(context, _advanced(context, state))
+        ledger = replace(ledger, credits_queued=context.rule_set >= 2)
+        return ledger.encode(), tuple(sorted(made, key=lambda decision: decision.order))
+
+    def after_failure(self, context: Context, state: bytes) -> bytes:
+        """Return the ledger with the transfers that arrived, so that none is collected twice."""
+        return _advanced(context, state).encode()
+
+    def _clear(self, context: Context, ledger: LossLedger) -> tuple[LossLedger, list[Decision]]:
         window = context.tick // context.parameters.clearing.netting_ticks
-        cursed = any(stopped(context, Action.SIGN, chain) for chain in context.cut)
-        if window <= ledger.window or cursed:  # nobody's loss is shared while a purse is unsure
-            return ledger.encode(), ()
+        if window <= ledger.window:
+            return ledger, []
+        if any(stopped(context, Action.SIGN, chain) for chain in context.cut):
+            return ledger, pool_credit.while_cursed(context)  # balances there are unreliable
         most = room(context, "Transfer", MAX_PER_VIEW)
-        purses = available(context, taken_tokens(context.outstanding))
+        purses = available(context, taken_tokens(context, context.outstanding))
         made, ledger, worths = pool_credit.lend(context, ledger, purses)
         venues = [spec for spec, _ in context.seen_chains() if spec.contract("Perps") is not None]
         for spec in drawn(context, venues, lambda one: one.id.to_bytes(8, "big")):
@@ -94,8 +101,11 @@ class TransferRule(DecisionRule):
             venue = Clearing(context, spec, ledger, purses, most - len(made), worth)
             decisions, ledger = venue.clear()
             made += decisions
-        ledger = replace(ledger, window=window)
-        return ledger.encode(), tuple(sorted(made, key=lambda decision: decision.order))
+        return replace(ledger, window=window), made
+
+
+def _advanced(context: Context, state: bytes) -> LossLedger:
+    return decode(state).advance(context.tables, context.clocks).book(recovered(context))
 
 
 class Clearing:
@@ -153,18 +163,27 @@ class Clearing:
         for movement in self._draw(venue, account, account, left):
             left -= movement.value
             yield movement
-        if left == 0 or self._is_open(account) or self._can_pay_later(account):
+        if left == 0 or self._is_open(account):
             return
         if self.context.forgery.is_fresh(account, self.context.now_ms // 1000):
-            return  # what a thief moved on is still to be seen, and comes back to it first
-        left -= self._take_over(venue, account, left)
-        if left == 0 or self._is_paid(account):
+            return  # further forged transfers may still be found, and may reduce its debt
+        left -= write_off.still_payable(self.context, account, left)
+        if left == 0:
             return
+        left -= self._take_over(venue, account, left)
+        left -= write_off.incoming(self.context, self.ledger, account, left)
         for movement in self._draw(venue, self.insurance, account, left):
             left -= movement.value
             yield movement
-        if left and not self._can_pay_later(self.insurance):
+        if left := left - self._insured_later(left):
             self._share_loss(venue, account, left)
+
+    def _insured_later(self, debt: int) -> int:
+        """Return how much of a debt insurance may still pay with tokens in flight or unpriced."""
+        if self.context.rule_set < 2:
+            return write_off.still_payable(self.context, self.insurance, debt)
+        at_hand = sum(map(paying_value, self.purses.of(self.insurance, self.spec.id)))
+        return min(debt, max(0, write_off.collateral_value(self.context, self.insurance) - at_hand))
 
     def _take_over(self, venue: bytes, account: bytes, owed: int) -> int:
         """Let the house have what other venues owe a loser; return the µUSD that this clears."""
@@ -180,14 +199,6 @@ class Clearing:
                 self.ledger = self.ledger.book((*there, *self._entries(venue, account, -claim)))
         return owed - left
 
-    def _is_paid(self, account: bytes) -> bool:
-        """Return whether a payment to an account is on its way, in a vault's queue included."""
-        return any(
-            key[2] == account and amount > 0
-            for transfer in (*self.ledger.pending, *self.ledger.queued)
-            for key, amount in transfer.entries
-        )
-
     def _draw(self, venue: bytes, payer: bytes, account: bytes, owed: int) -> Iterator[Movement]:
         """Yield movements from a payer's purses to the house that clear a loss of `account`."""
         for purse in self.purses.of(payer, self.spec.id):
@@ -199,28 +210,10 @@ class Clearing:
             owed -= value
             yield Movement(purse, self.house, amount, value, self._entries(venue, account, -value))
 
-    def _can_pay_later(self, account: bytes) -> bool:
-        """Return whether an account holds something of worth, in flight or unpriced included."""
-        assets = self.context.parameters.margin.asset_of
-        for leg in self.context.legs.get(account, ()):
-            if leg.kind is not LegKind.COLLATERAL or not leg.size:
-                continue
-            if leg.market in self.context.parameters.clearing.settlement_assets:
-                return True
-            mark, asset = self.context.prices.get(leg.market), assets.get(leg.market)
-            if asset is not None:
-                price = mark.price_e8 if mark is not None else 0
-                worth = leg.size * price * (PPM - asset.haircut_ppm)
-                if price == 0 or worth >= PPM * 10 ** (asset.decimals + 2):
-                    return True
-        return False
-
     def _is_open(self, account: bytes) -> bool:
         """Return whether an account has a position, or credit for one: it may still win."""
-        legs = self.context.legs.get(account, ())
-        if any(leg.size and leg.kind is LegKind.PERP for leg in legs):
-            return True
-        return any(self.limits.get(account, {}).values())
+        has_credit = any(self.limits.get(account, {}).values())
+        return has_credit or write_off.has_positions(self.context, account)
 
     def _share_loss(self, venue: bytes, account: bytes, loss: int) -> None:
         """Book a loss that nobody can pay against the house, as far as its worth goes.

@@ -25,7 +25,7 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
 from keeper.settings.network import SECONDS
-from keeper.snapshot import clock
+from keeper.snapshot import block_rate, clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.bounds import room
 from keeper.snapshot.breaker_levels import slowed, stopped
@@ -93,6 +93,12 @@ class AwardRule(DecisionRule):
         after, decisions = CompetitionStep(context, decode(state)).run()
         return after.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
+    def after_failure(self, context: Context, state: bytes) -> bytes:
+        """Return the state with no winner liable: this view's executions were not recorded."""
+        before = decode(state)
+        awards = tuple(replace(award, ill=False) for award in before.awards)
+        return replace(before, awards=awards).encode()
+
 
 def _to_open(context: Context, one: Round) -> frozenset[bytes]:
     opened = {bidder for bidder, _ in one.opened}
@@ -116,7 +122,8 @@ class CompetitionStep:
         self.flying, lost = self._follow_penalties()
         self.penalties: list[Charge] = [*lost, *before.charges]
         charged = (*(decision.charge for decision in self.flying), *self.penalties)
-        self.penalties += accusations(context, charged)
+        accused, self.excused = accusations(context, charged, before.excused)
+        self.penalties += accused
         self.now_s = context.now_ms // 1000
         self.missed = remembered(before.missed, self.now_s)
         self.recent = list(before.recent)
@@ -147,6 +154,7 @@ class CompetitionStep:
             flying=tuple(self.flying),
             nonce=self.before.nonce + made,
             epoch=self.context.epoch,
+            excused=self.excused,
         )
         return state, self.made
 
@@ -162,6 +170,8 @@ class CompetitionStep:
             if records is None or now is None or at is None:
                 left.append(award)
                 continue
+            if self._stalled(award):
+                award = replace(award, ill=False)
             if leaf_used(records, at, award.leaf):
                 self._ended(award, at)
             elif records.get(at, VOIDED, award.task.id) is None:
@@ -171,8 +181,19 @@ class CompetitionStep:
                     left.append(self._age(award, now))
         return left
 
+    def _stalled(self, award: OpenAward) -> bool:
+        """Return whether the chain lacked blocks for half the winner's turn since the last cut."""
+        chain = award.task.target.chain
+        before, now = self.context.previous_cut.get(chain), self.context.cut[chain]
+        if self.context.rule_set < 2 or self.context.network.generation != SECONDS or not before:
+            return False
+        if now.timestamp < award.start or before.timestamp > award.last:
+            return False
+        usual = block_rate.seconds_of(self.context, chain, now.number - before.number)
+        return usual > 0 and 2 * (now.timestamp - before.timestamp - usual) >= award.exclusive
+
     def _ended(self, award: OpenAward, at: bytes) -> None:
-        """Judge a winner: it acted, or let another act; on the hub the contract has charged it."""
+        """Judge a winner: it acted, or let another rank act."""
         target, winner = award.task.target, award.ranks[0]
         records = self.context.tables[target.chain]
         if records.get(at, NO_SHOW, award.task.id, word(winner)) is None:
@@ -182,8 +203,11 @@ class CompetitionStep:
         stood_in, bonus = self._stand_in(award, at)
         if not award.ill or bonus < award.price:
             return  # a void was on its way, a breaker held it back, or the venue refused it
-        if target.chain == self.context.network.hub:
-            self._miss(winner, award.lock)
+        hub = self.context.network.chain(self.context.network.hub)
+        if target.chain == hub.id and (
+            self.context.rule_set < 2 or is_punished(hub, records, winner, award.task.id)
+        ):
+            self._miss(winner, award.lock)  # an older Bonds contract has charged it itself
             return
         self._no_show(award, stood_in)
 

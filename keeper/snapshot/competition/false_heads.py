@@ -1,16 +1,20 @@
-"""False heads: a member signed a final block that its chain never had, and loses its bond.
+"""Slash a member that signed a final block which its chain does not have.
 
     observation in a final view ─▶ its head ≠ our final block of that number ─▶ evidence
-    evidence ─▶ hub             Bonds.slash_head
-             └▶ another chain  Committee.accuse_head ─▶ FalseHead(member, head)
-    FalseHead seen final ─▶ Charge of all that the member has at stake ─▶ Penalty on the hub
+    evidence ─▶ Committee.accuse_head on that chain ─▶ FalseHead(member, head, number)
+    FalseHead final ─▶ charge of the member's whole bond ─▶ Penalty on the hub
 
-The chain's own history judges, so this needs to trust nobody's word; and whoever only follows an
-endpoint that lies is guilty like a liar: a keeper signs what it has checked. The whole of such a
-penalty is insurance's, so nobody gains by accusing itself.
+The chain's own block history is the judge, and the whole penalty goes to insurance. A member that
+trusted a lying RPC endpoint is slashed too.
+
+When a chain reverts final blocks, honest members have signed false heads. From rule set 2 on, no
+head is charged up to `FORK_BLOCKS` past a cut at which the chain was cursed or at which more than
+f members were accused of one head. A member that is charged is not charged again for blocks up to
+the cut of that view.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from keeper.chain.index.observation import HEAD_TYPE, SeenHead, decode
@@ -19,11 +23,18 @@ from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import bonds, is_punished
 from keeper.contracts.records.committee import FALSE_HEAD
-from keeper.contracts.records.events import address, rows
-from keeper.snapshot.competition.state import Charge
+from keeper.contracts.records.events import address, rows, unsigned
+from keeper.margin.breaker import Action
+from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.competition.state import Charge, Excused
 from keeper.snapshot.decisions import Context
 from p2p.types import SignedObservation
 
+FORK_BLOCKS = 1_024
+"""How far past the cut a member may have seen final blocks on the abandoned fork."""
+_ALL = b""
+_Proven = tuple[bytes, bytes, ChainId, int]
+"""(member, block hash, chain, block number)."""
 Known = Callable[[ChainId, int], bytes | None]
 """The hash of a final block that we follow ourselves, or None where we hold none."""
 
@@ -68,33 +79,54 @@ def _leaves(heads: Iterable[SeenHead]) -> list[bytes]:
     return [leaf_hash(HEAD_TYPE, types, (head.chain, head.number, head.hash)) for head in heads]
 
 
-def accusations(context: Context, charges: Iterable[Charge]) -> list[Charge]:
-    """Return the charges that proven false heads call for: one a keeper, all that it has.
+def accusations(
+    context: Context, charges: Iterable[Charge], known: Excused
+) -> tuple[list[Charge], Excused]:
+    """Return one charge per member with a proven false head, and the heads excused from now on.
 
     Args:
         context: the view's inputs.
         charges: those that are due or on their way.
+        known: the heads excused so far.
     """
+    found = sorted(set(_proven(context)))
+    excused = _excused(context, known, found)
     hub = context.network.hub
     records = context.tables.get(hub)
-    if records is None:
-        return []
+    if records is None or not found:
+        return [], excused
     spec = context.network.chain(hub)
     at_stake = {keeper: bond.amount for keeper, bond in bonds(spec, records).items()}
-    found = sorted(set(_proven(context)))
     pending = {(charge.keeper, charge.task) for charge in charges}
-    busy = {keeper for keeper, head in found if (keeper, head) in pending}
+    busy = {keeper for keeper, head, _, _ in found if (keeper, head) in pending}
     made = []
-    for keeper, head in found:
+    for keeper, head, chain, number in found:
+        if number <= max(excused.get((chain, who), -1) for who in (_ALL, keeper)):
+            continue
         amount = at_stake.get(keeper, 0)
         if amount and keeper not in busy and not is_punished(spec, records, keeper, head):
             busy.add(keeper)
             made.append(Charge(head, keeper, amount, bytes(20)))
-    return made
+            if context.rule_set >= 2:
+                excused[chain, keeper] = context.cut[chain].number
+    return made, excused
 
 
-def _proven(context: Context) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (member, hash of the head) of every false head that a chain has confirmed."""
+def _excused(
+    context: Context, known: Excused, found: Sequence[_Proven]
+) -> dict[tuple[ChainId, bytes], int]:
+    """Return the excused heads, extended for each chain that has broken its finality."""
+    excused = dict(known)
+    for chain, block in context.cut.items() if context.rule_set >= 2 else ():
+        signers = Counter(head for _, head, where, _ in found if where == chain)
+        shared = max(signers.values(), default=0) > context.faults
+        if shared or stopped(context, Action.SIGN, chain):
+            excused[chain, _ALL] = block.number + FORK_BLOCKS
+    return excused
+
+
+def _proven(context: Context) -> Iterator[_Proven]:
+    """Yield every false head that a chain has confirmed."""
     for spec, records in context.seen_chains():
-        for (member, head), _ in rows(records, spec.contract("Committee"), FALSE_HEAD, 2, 1):
-            yield address(member), head
+        for (member, head), data in rows(records, spec.contract("Committee"), FALSE_HEAD, 2, 1):
+            yield address(member), head, spec.id, unsigned(data, 0)

@@ -6,11 +6,12 @@
 Everything is bounded: rounds by their age, tasks and awards by constants, `recent` by governance.
 """
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Annotated
 
-from keeper.common.codec import Codec, Together, Wide
+from keeper.common.codec import Codec, Later, Spread, Together, Wide
 from keeper.common.units import ChainId
 from keeper.snapshot.competition.missed_turns import Missed
 from keeper.snapshot.competition.task import LiquidationTask
@@ -19,6 +20,8 @@ MAX_CHARGES = 1024
 """Penalties that may wait for a place in a view: 31 keepers failing for half a minute."""
 
 
+Excused = Mapping[Spread[tuple[ChainId, bytes]], int]
+"""(chain, member) → highest block number that is excused; an empty member stands for all."""
 _Window = Annotated[int, Together("window")]
 
 
@@ -105,6 +108,7 @@ class AwardState:
         flying: penalties on their way to the hub, oldest first; one that expires is due again.
         nonce: numbers penalties.
         epoch: whose committee the rounds are about.
+        excused: false heads that are not charged (false_heads.py).
     """
 
     collecting: int = 0
@@ -119,6 +123,7 @@ class AwardState:
     flying: tuple[Flying, ...] = ()
     nonce: int = 0
     epoch: int = 0
+    excused: Later[Excused] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

@@ -149,9 +149,9 @@ class _Ledger:
         payout: CoinOutput | None,
         said: bytes,
     ) -> CoinPayment:
-        owner, rate = self._owner(account), self.rate
+        owner, rate, rules = self._owner(account), self.rate, self.context.rule_set
         return CoinPayment(
-            leaf, account, coins, payout, said, self.key, owner, rate, 0, self.height
+            leaf, account, coins, payout, said, self.key, owner, rate, 0, self.height, rules
         )
 
     def _owner(self, account: bytes) -> bytes:

@@ -137,7 +137,7 @@ def test_a_committee_is_made_in_its_home_of_what_can_be(
     card = ["committee", "join", "--home", ".", "--address", f" {mine}/p2p/12D3KooW"]
     assert CliRunner().invoke(main.app, card).exit_code == 0
     assert json.loads(Path("card.json").read_text())["listen"] == mine
-    assert "has rules 1, not 99" in refused(
+    assert "has rules 1, 2, not 99" in refused(
         "committee", "create", "card.json", "--home", ".", "--rules", 99
     )
     Path("other.bin").write_bytes(b"\0other")

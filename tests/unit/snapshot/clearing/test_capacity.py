@@ -19,7 +19,7 @@ STRANGE = b"\x66" * 20
 def ask(world: World, account: bytes, token: bytes, amount: int = 1) -> None:
     """Let an account hold one unit of a token and ask for it."""
     model = world.chains[A]
-    model.set_balance(account, token, amount)
+    model.set_balance(account, token, max(amount, USD))  # not a dust account
     model.requests[account, token] = (amount, account[:20], 1)
     world._log_request(model, account, token, amount, account[:20], 1)
 

@@ -1,12 +1,14 @@
 """Accounts that hold next to nothing cost a view next to nothing, however many there are."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from keeper.contracts.records.positions import house_account
 from keeper.margin.engine import Engine
-from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, World, trader
+from keeper.snapshot.registry import whole_tree
+from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, WETH, A, B, World, trader
 
 DUST = 500
 
@@ -35,3 +37,45 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
     world.view()
     assert world.snapshot.margins[alice].equity < before, "who has a position is"
     assert 0 < len(evaluated) < DUST // 5
+
+
+@pytest.mark.parametrize(("rule_set", "registered"), [(1, 9), (2, 3)])
+def test_dust_and_emptied_accounts_leave_the_agreed_state(rule_set: int, registered: int) -> None:
+    world = World(rule_set=rule_set)
+    for number in range(9):
+        world.deposit(trader(number), A, USD if number < 6 else USD - 1)
+    world.view()
+    for number in range(3):
+        world.deposit(trader(number), A, -USD)
+    registry = world.view().book.registry
+    assert sorted(entry.index for entry in registry.values()) == list(range(registered))
+    assert world.snapshot.header.state_root == whole_tree(registry).root
+
+
+def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_back() -> None:
+    world = World(rule_set=1)
+    world.deposit(trader(1), A, 1)
+    world.deposit(trader(2), A, 5 * USD)
+    assert len(world.view().book.registry) == 2
+    world.hand_over({})
+    world.setting = replace(world.setting, rule_set=2)
+    assert list(world.view().book.registry) == [trader(2)]
+    world.deposit(trader(1), A, USD)
+    assert world.view().legs[trader(1)][0].size == USD + 1
+
+
+def test_the_dust_threshold_follows_the_price_in_steps() -> None:
+    world = World()
+    world.deposit(trader(1), A, 10**18 // 2_500, WETH)  # 80 cents
+    for dollars, counts in ((2_000, False), (3_900, False), (4_100, True), (2_100, True)):
+        world.prices[WETH] = dollars * 10**8
+        assert (trader(1) in world.view().legs) is counts
+
+
+@pytest.mark.parametrize(("rule_set", "has_margin"), [(1, False), (2, True)])
+def test_a_unit_of_an_unpriced_token_does_not_hide_an_account(rule_set, has_margin) -> None:
+    world = World(rule_set=rule_set)
+    del world.prices[WETH]
+    world.deposit(trader(1), A, 100 * USD)
+    world.deposit(trader(1), A, 1, WETH)
+    assert (trader(1) in world.view().margins) is has_margin

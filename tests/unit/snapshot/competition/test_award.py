@@ -1,5 +1,6 @@
 """Task → commit → freeze → reveal → award → end, and the attacks on it."""
 
+from dataclasses import replace
 from fractions import Fraction
 from functools import partial
 from types import SimpleNamespace
@@ -515,3 +516,18 @@ def test_contracts_of_each_generation_get_the_award_that_they_know(
     assert made.fields[13:] == (() if selector else (7_000,))
     call = execute(made, (1, 1, bytes(32), 0, 0, 0), (), 5, bytes(32))
     assert call.data[:4].hex() == selector or not selector
+
+
+@pytest.mark.parametrize(("rule_set", "halt_s", "charged"), [(1, 20, 1), (2, 20, 0), (2, 0, 1)])
+def test_a_short_halt_of_the_chain_costs_the_winner_nothing(rule_set, halt_s, charged) -> None:
+    world = sick_world()
+    world.setting = replace(world.setting, rule_set=rule_set)
+    world.chains[B].elapse(300)  # the block rate is known
+    world.view()
+    assert auction(world, {K[0]: 10 * USD}) is not None
+    world.chains[B].halted_s += halt_s
+    for _ in range(20):
+        world.chains[B].elapse(5)
+        world.view()
+    assert not world.competition.awards
+    assert sum(decision.kind == "Penalty" for decision in world.sealed) == charged

@@ -9,11 +9,13 @@ import trio.testing
 
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
+from keeper.margin.breaker import Action, BreakerLevel
 from keeper.node.duties.false_heads import HeadWatch
 from keeper.snapshot.competition.false_heads import FalseHead, contradicted
 from keeper.transactions.request import Status
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
+from tests.simulation.test_margin_breaker_rule import graded
 from tests.support.clearing_model import BOND, NETWORK, A, B, Refused, World, fields
 
 LIAR, HEAD = b"\x07" * 20, keccak(b"a block that never was")
@@ -143,3 +145,32 @@ def test_the_evidence_holds_the_one_head_that_is_false() -> None:
     (one,) = contradicted([signed], lambda chain, number: OURS)
     assert isinstance(one, FalseHead)
     assert one.head == heads[1]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "signers", "cursed", "charged"),
+    [(1, 4, True, 4), (2, 4, False, 0), (2, 1, True, 0), (2, 1, False, 1)],
+)
+def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> None:
+    world = World(rule_set=rule_set)
+    for member in world.addresses:
+        world.bond(member)
+    if cursed:  # and lifted again before anyone accuses
+        graded(world.chains[B], bytes(32), Action.SIGN, BreakerLevel.CURSED, 1, 0)
+        world.view()
+        graded(world.chains[B], bytes(32), Action.SIGN, BreakerLevel.CLOSED, 1, 0)
+    for member in world.addresses[:signers]:
+        confirm(world, HEAD, member)
+    assert len(penalties(world)) == charged
+
+
+@pytest.mark.parametrize(("rule_set", "again"), [(1, 1), (2, 0)])
+def test_one_incident_is_charged_once(rule_set, again) -> None:
+    world = World(rule_set=rule_set)
+    world.chains[B].elapse(10)
+    world.bond(LIAR)
+    confirm(world)
+    world.bring(*penalties(world))
+    world.bond(LIAR)
+    confirm(world, keccak(b"another block of that time"))
+    assert len(penalties(world)) == again

@@ -1,0 +1,83 @@
+"""Value what a debtor may still pay with, so that only the rest of its debt is written off.
+
+Under rule set 1 any holding, position or incoming payment postpones the whole write-off. From rule
+set 2 on each postpones only its own value, so dust cannot keep a bad debt open.
+"""
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ceil_div
+from keeper.contracts.records.ledger import LossLedger
+from keeper.margin.marks import Unpriced
+from keeper.snapshot.clearing.balances import PAR_E8
+from keeper.snapshot.decisions import Context
+
+
+def has_positions(context: Context, account: bytes) -> bool:
+    """Return whether an account has positions that must be closed before a write-off.
+
+    Positions below `dust_value` in total need not: their bonus may not pay a liquidator's gas.
+    """
+    positions = _positions(context, account)
+    if not positions or context.rule_set < 2:
+        return bool(positions)
+    try:
+        rows = context.engine.rows(positions)
+    except Unpriced:
+        return True
+    total = sum(
+        max(ceil_div(abs(size) * rate.price, rate.divisor), abs(quote))
+        for rate, size, quote, _ in rows
+    )
+    return total >= context.parameters.liquidation.dust_value
+
+
+def still_payable(context: Context, account: bytes, debt: int) -> int:
+    """Return how much of a debt the account's collateral and small positions may still pay, µUSD.
+
+    The collateral includes tokens in flight, at a stale price, or below the minimum transfer.
+    """
+    legs = context.legs.get(account, ())
+    collateral = [leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.size]
+    if context.rule_set < 2:
+        return debt if any(_has_value(context, leg) for leg in collateral) else 0
+    engine = context.engine
+    gain = engine.margin(engine.rows(_positions(context, account))).equity
+    return min(debt, collateral_value(context, account) + max(0, gain))
+
+
+def collateral_value(context: Context, account: bytes) -> int:
+    """Return an account's collateral without haircuts, settlement assets at par, µUSD."""
+    total, parameters = 0, context.parameters
+    for leg in context.legs.get(account, ()):
+        if leg.kind is LegKind.COLLATERAL:  # the dust filter has left only priced assets
+            at_par = leg.market in parameters.clearing.settlement_assets
+            price = PAR_E8 if at_par else context.prices[leg.market].price_e8
+            total += leg.size * price // 10 ** (parameters.margin.asset_of[leg.market].decimals + 2)
+    return total
+
+
+def incoming(context: Context, ledger: LossLedger, account: bytes, debt: int) -> int:
+    """Return how much of a debt is covered by transfers on their way to the account, µUSD."""
+    total = sum(
+        amount
+        for transfer in (*ledger.pending, *ledger.queued)
+        for key, amount in transfer.entries
+        if key[2] == account and amount > 0
+    )
+    return debt if total and context.rule_set < 2 else min(debt, total)
+
+
+def _positions(context: Context, account: bytes) -> list[Leg]:
+    return [leg for leg in context.legs.get(account, ()) if leg.kind is LegKind.PERP and leg.size]
+
+
+def _has_value(context: Context, leg: Leg) -> bool:
+    """Return whether collateral is worth one µUSD after its haircut, or has no price yet."""
+    if leg.market in context.parameters.clearing.settlement_assets:
+        return True
+    mark, asset = context.prices.get(leg.market), context.parameters.margin.asset_of.get(leg.market)
+    if asset is None:
+        return False
+    price = mark.price_e8 if mark is not None else 0
+    unit: int = 10 ** (asset.decimals + 2)
+    return price == 0 or leg.size * price * (PPM - asset.haircut_ppm) >= PPM * unit

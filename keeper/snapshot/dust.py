@@ -1,0 +1,74 @@
+"""Keep accounts that hold only dust out of the agreed state (rule set 2).
+
+Anyone can open accounts with one token unit each. Such an account has no legs, margin or place in
+the state tree, so it costs a view nothing. Its tokens stay in the vault and count again as soon as
+the account holds more.
+
+The threshold of an asset is an amount of tokens, so a price change does not require a pass over all
+accounts. It is worth `DUST` when it is set, and is set again when the price has halved or doubled.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+
+from keeper.common.codec import Codec, Wide
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.decisions import AgreedPrice
+
+STATE = "dust"
+"""Key of the thresholds in the agreed state."""
+DUST = PPM
+"""One dollar, in µUSD."""
+
+
+@dataclass(frozen=True, slots=True)
+class DustFilter:
+    """The thresholds of one view.
+
+    Args:
+        tokens: asset → smallest amount that is not dust. An asset that never had a price is absent.
+        result: smallest unsettled result that is not dust, µUSD.
+    """
+
+    tokens: Mapping[bytes, Wide]
+    result: int
+
+    def kept(self, legs: Sequence[Leg]) -> tuple[Leg, ...]:
+        """Return the legs of an account that enter the agreed state: none if all are dust.
+
+        Collateral that never had a price is always left out. One unit of it, which anyone can
+        deposit, would otherwise leave the account without a margin.
+        """
+        priced = tuple(
+            leg for leg in legs if leg.kind is not LegKind.COLLATERAL or leg.market in self.tokens
+        )
+        return priced if any(map(self._counts, priced)) else ()
+
+    def _counts(self, leg: Leg) -> bool:
+        if leg.kind is LegKind.COLLATERAL:
+            return leg.size >= self.tokens[leg.market]
+        return leg.size != 0 or abs(leg.quote) >= self.result
+
+    def encode(self) -> bytes:
+        """Return the canonical bytes."""
+        return _CODEC.encode(self)
+
+
+_CODEC = Codec[DustFilter](DustFilter, blank=DustFilter({}, 0))
+_decode = lru_cache(maxsize=8)(_CODEC.decode)
+
+
+def advance(
+    state: bytes, parameters: Parameters, prices: Mapping[bytes, AgreedPrice]
+) -> DustFilter:
+    """Return the thresholds of a view, given the parent's state."""
+    known, tokens = _decode(state).tokens, {}
+    for asset in parameters.margin.assets:
+        if (price := prices.get(asset.symbol)) is not None:
+            unit = 10 ** (asset.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
+            now, before = ceil_div(DUST * unit, price.price_e8), known.get(asset.symbol, 0)
+            tokens[asset.symbol] = before if now < 2 * before < 4 * now else now
+    return DustFilter(tokens, parameters.clearing.transfer_minimum)

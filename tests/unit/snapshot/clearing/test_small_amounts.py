@@ -1,0 +1,122 @@
+"""Small amounts cannot block, slow or tax other accounts. Rule set 1 shows each defect."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.contracts.records.house import Lender, PoolShares
+from keeper.margin.breaker import TripRule
+from keeper.node.epoch.member import rules
+from keeper.settings.parameters import Parameters
+from tests.simulation.test_margin_breaker_rule import BreakerWorld, patient
+from tests.support.clearing_model import (
+    BTC,
+    E8,
+    ETH,
+    HOUSE,
+    INSURANCE,
+    UNIT,
+    USD,
+    A,
+    B,
+    World,
+    fields,
+    trader,
+)
+
+ALICE, BOB = trader(1), trader(2)
+
+
+def run(world, views, seconds=0):
+    """Decide views some seconds apart, deliver their decisions, and return them."""
+    made = []
+    for _ in range(views):
+        for chain in world.chains.values():
+            chain.elapse(seconds)
+        for decision in world.view().decisions:
+            if decision.kind == "BreakerChange":
+                world.tell(decision)
+            elif decision.kind in ("Transfer", "Release", "Credit"):
+                world.bring(decision)
+            made.append(decision)
+    return made
+
+
+def bankrupt(rule_set, other_position=0):
+    """Return a world in which Alice has just lost 7,000 dollars on 5,000 of collateral."""
+    world = BreakerWorld(rules=rules(), parameters=patient(), rule_set=rule_set)
+    for account, dollars in ((HOUSE, 1_000_000), (BOB, 500_000), (ALICE, 5_000)):
+        world.deposit(account, A, dollars * USD)
+    world.request_credit(ALICE, 2_200 * USD)
+    run(world, 6)
+    world.increase(ALICE, 20 * UNIT)
+    if other_position:
+        world.increase(ALICE, other_position, BTC)
+    world.prices[ETH] = 1_650 * E8
+    world.close(ALICE)
+    return world
+
+
+@pytest.mark.parametrize("rule_set", [1, 2])
+@pytest.mark.parametrize("dust", ["none", "deposit", "position", "insurance"])
+def test_dust_does_not_keep_a_bad_debt_open(rule_set, dust):
+    world = bankrupt(rule_set, other_position=int(dust == "position"))
+    world.request_withdraw(BOB, A, 10**9 * USD)
+    for minute in range(15):
+        if dust in ("deposit", "insurance"):
+            world.deposit(ALICE if dust == "deposit" else INSURANCE, A, 1)
+        if minute == 2:
+            world.request_withdraw(BOB, A, 10 * USD)
+        run(world, 1, 60)
+    blocked = rule_set == 1 and dust != "none"
+    assert (TripRule.NEGATIVE in world.rules_of()) is blocked
+    assert (world.balance(BOB, A) == 500_000 * USD) is blocked
+
+
+def test_a_position_that_is_worth_liquidating_still_postpones_the_write_off():
+    world = bankrupt(2, other_position=UNIT // 30)  # 1,333 dollars
+    world.deposit(INSURANCE, A, 10_000 * USD)
+    run(world, 10, 60)
+    assert world.balance(INSURANCE, A) == 10_000 * USD
+    world.close(ALICE, BTC)
+    run(world, 10, 60)
+    assert 7_999 * USD < world.balance(INSURANCE, A) <= 8_000 * USD
+
+
+@pytest.mark.parametrize(("minimum", "transfers"), [(0, 20), (USD, 2)])
+def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
+    base = Parameters.devnet([A, B])
+    dear, cheap = base.margin.chains
+    chains = (replace(dear, transfer_minimum=minimum), cheap)
+    world = World(parameters=replace(base, margin=replace(base.margin, chains=chains)))
+    for account in (HOUSE, ALICE):
+        world.deposit(account, A, 1_000 * USD)
+    world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    for _ in range(10):  # Alice pays her own second account a fill fee
+        world.chains[B].add_realised(ALICE, -USD // 10)
+        world.chains[B].add_realised(BOB, USD // 10)
+        run(world, 4)
+    made = [fields(one)[3] for one in world.sealed if one.kind == "Transfer"]
+    assert made == [2 * USD // transfers] * transfers
+
+
+@pytest.mark.parametrize(("rule_set", "junk", "paid"), [(1, 0, 1), (1, 256, 0), (2, 256, 1)])
+def test_requests_of_empty_accounts_do_not_block_a_second_answer(rule_set, junk, paid):
+    world = World(rule_set=rule_set)
+    for number in range(junk):
+        world.request_withdraw(trader(100 + number), A, USD)
+    world.deposit(BOB, A, 100 * USD)
+    world.request_withdraw(BOB, A, 100 * USD)
+    while not world.view().decisions:
+        pass  # the first release is never delivered
+    run(world, 4, 120)
+    assert world.balance(BOB, A) == (0 if paid else 100 * USD)
+
+
+def test_a_large_lender_does_not_delay_a_small_one():
+    shares = PoolShares(lenders={ALICE: Lender(100, 100), BOB: Lender(999_900, 999_900)})
+    worth = 1_000_000 * USD
+    assert shares.paid(worth, 200_000 * USD)[1] == {}
+    after, paid = shares.paid(worth, 200_000 * USD, small_first=True)
+    assert (paid, after.lenders) == ({ALICE: 100 * USD}, {BOB: shares.lenders[BOB]})
+    assert shares.paid(worth, worth // 2, small_first=True) == shares.paid(worth, worth // 2)

@@ -1,0 +1,114 @@
+"""Deriving a snapshot does not raise, whatever the chains hold."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from keeper.chain.index.table import FOLDING
+from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
+from keeper.node.epoch.member import rules
+from keeper.snapshot import forgery, rotation
+from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
+from keeper.snapshot.competition import award, payout
+from keeper.snapshot.decisions import MAX_NONCE, DecisionRule
+from keeper.snapshot.derive import MAX_DECISIONS, derive
+from keeper.snapshot.holdings import MAX_LEG
+from keeper.snapshot.settlement import attest, flow
+from tests.simulation.test_margin_breaker_rule import BreakerWorld, graded, patient
+from tests.support.clearing_model import HOUSE, USD, A, B, World, fields, trader
+
+ALICE = trader(1)
+
+
+def set_credit(world, account, limit, nonce, expiry):
+    event, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
+    world.chains[B].log("Perps", event, [account], types, limit, nonce, expiry)
+
+
+def given(world, contract, leaf, account=bytes(32)):
+    event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)"
+    types = ["uint32", "bytes32", "address", "uint256"]
+    world.chains[B].log(contract, event, [leaf, account], types, 1, bytes(32), bytes(20), 0)
+
+
+@pytest.mark.parametrize("rule_set", [1, 2])
+@pytest.mark.parametrize(("nonce", "answers"), [(7, 2), (MAX_NONCE, 0)])
+def test_a_forged_nonce_is_answered_or_skipped(rule_set, nonce, answers):
+    world = BreakerWorld(rules=rules(), parameters=patient(), rule_set=rule_set)
+    graded(world.chains[B], EVERYWHERE, Action.WITHDRAW, BreakerLevel.STOP, nonce, 0)
+    set_credit(world, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
+    assert len([one for _ in range(5) for one in world.view().decisions]) == answers
+
+
+@pytest.mark.parametrize("rule_set", [1, 2])
+def test_a_balance_beyond_128_bits_is_capped(rule_set):
+    world = World(rules=rules(), rule_set=rule_set)
+    world.deposit(ALICE, A, 2**192 - 1)
+    assert world.view().legs[ALICE][0].size == MAX_LEG
+
+
+def test_the_bounds_of_all_rules_fit_into_one_view_for_any_number_of_chains():
+    modules = (breakers, transfer, payout, release, credit, flow, attest, rotation)
+    bounds = [module.MAX_PER_VIEW for module in (*modules, exit_challenge, veto)]
+    bounds.append(
+        award.MAX_AWARDS_PER_VIEW + award.MAX_PENALTIES_PER_VIEW + award.MAX_VOIDS_PER_VIEW
+    )
+    assert len(bounds) == len(rules())
+    assert sum(bounds) <= MAX_DECISIONS
+
+
+@dataclass(frozen=True)
+class Faulty(DecisionRule):
+    name: str = "faulty"
+
+    def derive(self, context, state):
+        raise OverflowError("too large")
+
+
+def test_a_rule_that_raises_is_reported_and_the_others_go_on():
+    world = World(rules=(Faulty(), release.ReleaseRule()))
+    world.deposit(ALICE, A, 100 * USD)
+    world.request_withdraw(ALICE, A, 100 * USD)
+    for chain in world.chains.values():
+        chain.mine()
+    snapshot, _ = derive(world.setting, world, world.snapshot, 1, 1, world.observed(1), {})
+    assert snapshot.failures == ("rule faulty raised OverflowError: too large",)
+    assert [decision.kind for decision in snapshot.decisions] == ["Release"]
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "logged", "life", "taken_back"),
+    [(1, True, 10**9, False), (2, True, 60, True), (2, False, 10**9, True), (2, False, 60, False)],
+)
+def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back):
+    world = World(rule_set=rule_set)
+    world.chains[B].table = FOLDING
+    set_credit(world, ALICE, 10**9 * USD, 5, world.chains[B].now + life)
+    if logged:
+        given(world, "Perps", b"\1" * 32, ALICE)
+    made = [fields(one)[:3] for _ in range(3) for one in world.view().decisions]
+    assert made == [(ALICE, 0, 6)] * taken_back
+
+
+@pytest.mark.parametrize("honest", [True, False])
+def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
+    world = BreakerWorld(rules=rules(), parameters=patient())
+    world.chains[B].table = FOLDING
+    graded(world.chains[B], EVERYWHERE, Action.WITHDRAW, BreakerLevel.STOP, 1, 0)
+    (change,) = world.view().decisions
+    world.chains[B].elapse(change.expiry - world.chains[B].now + 1)
+    assert change not in world.view().book.outstanding
+    assert forgery.unspent_leaves(world.snapshot.book.rules[forgery.UNSPENT]) == (change.leaf,)
+    given(world, "Breaker", change.leaf if honest else b"\1" * 32)
+    assert rotation.of_book(world.view().book).stolen == (() if honest else (1,))
+
+
+@pytest.mark.parametrize(("rule_set", "renewals"), [(1, 0), (2, 1)])
+def test_a_pool_gets_a_credit_of_zero_during_a_curse_to_show_that_keepers_live(rule_set, renewals):
+    world = World(rule_set=rule_set)
+    set_credit(world, HOUSE, 0, 1, world.chains[B].now + 60)
+    world.deposit(ALICE, A, 1_000 * USD)
+    world.chains[B].set_position(ALICE, next(iter(world.prices)), 10**8, -2_000 * USD)
+    graded(world.chains[A], EVERYWHERE, Action.SIGN, BreakerLevel.CURSED, 1, 0)
+    made = [fields(one)[:3] for _ in range(6) for one in world.view().decisions]
+    assert made == [(HOUSE, 0, 2)] * renewals
