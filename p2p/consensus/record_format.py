@@ -4,7 +4,7 @@
     header  ["flowkeeper-record", 1, committee, me, timing, begins]
     input   ["in", now, name, arguments…]
     answer  ["ans", question, value]       the application, the log and the signer, in order
-    output  ["out", keccak of the effects]
+    output  ["effects", digest]            0.1.0 wrote ["out", digest]; see `effect_digest.py`
 
 A torn tail, as a crash leaves, is cut off; a wrong checksum inside is an error. A file is not
 believed: what does not have this form is a `StoreError`.
@@ -19,11 +19,10 @@ import msgpack
 from eth_abi.exceptions import EncodingError
 
 from keeper.common.errors import RemoteFault, StoreError
-from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from p2p.consensus.application import NotYet, Valid, Verdict, Wrong
 from p2p.consensus.chain import Start
-from p2p.consensus.effects import Effect, Timing
+from p2p.consensus.effects import Timing
 from p2p.consensus.inputs import (
     Close,
     Input,
@@ -53,14 +52,6 @@ _MAGIC, _VERSION = "flowkeeper-record", 1
 _Said = TypeVar("_Said", bound=Message)
 _MAX_ENTRY = 64 * MAX_FRAME
 """Bytes of an entry: the largest is what the log restored at start."""
-
-
-def effects_digest(effects: Sequence[Effect]) -> bytes:
-    """Return a digest of effects: equal only if they are equal, in order.
-
-    It is made of their text, so names of effects and of what they hold are part of the format.
-    """
-    return keccak(repr(tuple(effects)).encode())
 
 
 # entries

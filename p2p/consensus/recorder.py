@@ -20,11 +20,11 @@ from p2p.consensus.application import (
 )
 from p2p.consensus.chain import Start
 from p2p.consensus.core import Consensus
+from p2p.consensus.effect_digest import effects_digest
 from p2p.consensus.effects import Effect, Timing
 from p2p.consensus.inputs import Input
 from p2p.consensus.record_format import (
     LogAnswers,
-    effects_digest,
     pack_entry,
     pack_header,
     pack_input,
@@ -63,7 +63,7 @@ class FlightRecorder:
 
     def output(self, effects: Sequence[Effect]) -> None:
         """Note what came out."""
-        self._write(pack_entry("out", effects_digest(effects)))
+        self._write(pack_entry("effects", effects_digest(effects)))
 
 
 class RecordingApplication:

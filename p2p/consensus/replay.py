@@ -11,11 +11,11 @@ from typing import Any, BinaryIO
 from keeper.common.errors import StoreError
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
 from p2p.consensus.core import Consensus
+from p2p.consensus.effect_digest import effects_digest, repr_digest
 from p2p.consensus.effects import Effect
 from p2p.consensus.inputs import Input
 from p2p.consensus.record_format import (
     LogAnswers,
-    effects_digest,
     entries,
     read_header,
     read_input,
@@ -93,10 +93,11 @@ def replay(
                 pending, play.answers = (now, read_input(rest, committee)), []
             case ["ans", str() as question, value]:
                 play.answers.append((question, value))
-            case ["out", bytes() as digest] if pending is not None:
+            case ["effects" | "out" as kind, bytes() as digest] if pending is not None:
                 now, happened = pending
                 effects = core.step(happened, now)
-                if play.answers or effects_digest(effects) != digest:
+                digest_of = repr_digest if kind == "out" else effects_digest
+                if play.answers or digest_of(effects) != digest:
                     raise ReplayMismatch(
                         f"at {now:.6f}: {type(happened).__name__} has other effects"
                     )

@@ -1,0 +1,65 @@
+"""The digests by which a flight record checks that a replay has the same effects."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgpack
+
+from keeper.common.hashing import keccak
+from p2p.consensus.effects import (
+    Broadcast,
+    Effect,
+    Equivocated,
+    Finalized,
+    Jumped,
+    Noted,
+    Persist,
+    Refused,
+    Send,
+)
+from p2p.consensus.voting import Evidence
+from p2p.consensus.wal import Final, OpenedLog, Record
+from p2p.wire import encode
+
+
+def effects_digest(effects: Sequence[Effect]) -> bytes:
+    """Return a digest of codes and wire encodings, which no Python name or sentence affects."""
+    return keccak(bytes(msgpack.packb([_effect(effect) for effect in effects])))
+
+
+def repr_digest(effects: Sequence[Effect]) -> bytes:
+    """Return the digest of 0.1.0 records, which covers class names, field names and details."""
+    return keccak(repr(tuple(effects)).encode())
+
+
+def _effect(effect: Effect) -> list[Any]:
+    match effect:
+        case Persist(records):
+            return ["persist", *map(_record, records)]
+        case Broadcast(message):
+            return ["broadcast", encode(message)]
+        case Send(member, message):
+            return ["send", member, encode(message)]
+        case Finalized(epoch, view, digest, parent, tick, root, payload, observations, certificate):
+            messages = [*map(encode, observations), encode(certificate)]
+            return ["finalized", epoch, view, digest, parent, tick, root, payload, messages]
+        case Jumped(from_view, view, digest):
+            return ["jumped", from_view, view, digest]
+        case Equivocated(evidence):
+            return ["equivocated", _record(evidence)]
+        case Refused(member, reason):
+            return ["refused", member, reason.value]
+        case Noted(view, event, members):
+            return ["noted", view, event, list(members)]
+
+
+def _record(record: Record) -> list[Any]:
+    match record:
+        case OpenedLog(config):
+            return ["opened", config]
+        case Final(epoch, view, digest):
+            return ["final", epoch, view, digest]
+        case Evidence():
+            return ["evidence", encode(record.first), encode(record.second)]
+        case _:
+            return ["message", encode(record)]

@@ -1,0 +1,24 @@
+"""The digest of effects in flight records depends on codes and values, not on wording."""
+
+from keeper.common.reasons import Reason
+from p2p.consensus.effect_digest import effects_digest
+from p2p.consensus.effects import Jumped, Noted, Refused
+
+
+def test_a_reworded_detail_keeps_the_digest():
+    def digest(detail):
+        return effects_digest([Refused(1, Reason.STALE, detail), Noted(7, "skipped", (2,), detail)])
+
+    assert digest("one wording") == digest("another wording")
+
+
+def test_codes_values_and_order_change_the_digest():
+    stale, jumped = Refused(1, Reason.STALE), Jumped(1, 5, bytes(32))
+    variants = [
+        [stale, jumped],
+        [jumped, stale],
+        [Refused(2, Reason.STALE), jumped],
+        [Refused(1, Reason.MALFORMED), jumped],
+        [stale, Jumped(1, 6, bytes(32))],
+    ]
+    assert len({effects_digest(effects) for effects in variants}) == len(variants)
