@@ -1,12 +1,15 @@
 """The built-in routing policy: keep this keeper's own funds where they will be needed.
 
-    inventory ─▶ (s, S) per place, in flight counted ─▶ short and spare places ─▶ the best lanes
-    outflow remembered from view to view               cost ≤ max_cost_ppm? p95 ≤ deadline?
+    inventory ─▶ reorder and target level per place ─▶ short and spare places ─▶ best lane
 
-It bids for nothing: its steps move the keeper's own funds over bridges. In flight counted, an order
-is placed once and not again in every view until it arrives. What its own moves take from a place or
-bring there is no demand: forecasts that counted it would chase themselves. Where the view does not
-tell, it is guessed from what is in flight.
+A place is one asset on one chain. Its levels follow from a forecast of its outflow. A forecast
+cannot foresee a crash, and an empty place shows no outflow at all, so a place that was recently
+spent from also keeps a reserve. A transfer takes the cheapest lane that arrives before the place
+runs empty, or otherwise the fastest lane.
+
+The policy bids for nothing. Funds in flight count as present, so a transfer is ordered only once.
+The keeper's own transfers do not count as demand. If a view does not report them, they are
+estimated from the funds in flight.
 """
 
 import hashlib
@@ -33,6 +36,8 @@ from policies.api import (
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, spare
 
 Key = tuple[int, bytes]
+IN_USE_MS = 7 * 86_400_000
+"""How long a place keeps its reserve after funds were last spent there."""
 _MOST = (1 << 126) - 1
 
 
@@ -57,6 +62,14 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max_security: Annotated[
         int, msgspec.Meta(ge=0, le=3, description="Worst class to use: 3 is a multisig.")
     ] = 2
+    reserve_ppm: Annotated[
+        int,
+        msgspec.Meta(
+            ge=0,
+            le=PPM,
+            description="Refill a place that is in use below this share of an even split; 0: off.",
+        ),
+    ] = 500_000
 
 
 class Seen(msgspec.Struct, frozen=True, array_like=True):
@@ -68,6 +81,8 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     in_flight: Wide
     mean: Wide
     deviation: Wide
+    used_ms: int | None = None
+    """When funds last left the place other than by the keeper's own transfer."""
 
 
 class Sent(msgspec.Struct, frozen=True, array_like=True):
@@ -100,23 +115,30 @@ class Routing:
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one move per place that runs short, and the outflow seen so far."""
         holdings = {(row.chain, row.asset): row for row in view.inventory}
-        demand = self._demand(view, holdings, _remembered(state))
-        rules = {key: self._levels(key, demand[key], view) for key in holdings}
+        demand, used = self._demand(view, holdings, _remembered(state))
+        rules = {key: self._levels(key, demand[key], key in used, view) for key in holdings}
         left = {key: spare(_stock(row), rules[key]) for key, row in holdings.items()}
         decisions: list[Decision] = []
         for key in sorted(holdings):
             wanted = order(_stock(holdings[key]), rules[key])
             if wanted > 0:
-                decisions.append(self._fill(key, wanted, view, left))
-        return decisions, _pack(view, demand, holdings, decisions)
+                lasts_ms = _lasts_ms(holdings[key], demand[key]) if key in used else _MOST
+                decisions.append(self._fill(key, wanted, lasts_ms, view, left))
+        return decisions, _pack(view, demand, used, holdings, decisions)
 
-    def _levels(self, key: Key, demand: Demand, view: MarketView) -> Levels:
+    def _levels(self, key: Key, demand: Demand, in_use: bool, view: MarketView) -> Levels:
         lanes = [lane for lane in self._lanes(view) if (lane.destination, lane.asset) == key]
         lead = min((lane.p95_ms for lane in lanes), default=0)
         fixed = min((lane.fee_fixed + lane.coin_cost for lane in lanes), default=0)
         found = levels(demand, lead, fixed, self.config.holding_ppm_per_day)
         lift = max(self.config.floor - found.low, 0)
-        return Levels(found.low + lift, found.high + lift)
+        found = Levels(found.low + lift, found.high + lift)
+        if not in_use:
+            return found
+        funds = [_stock(row).position for row in view.inventory if row.asset == key[1]]
+        even = sum(funds) // len(funds)
+        reserve = even * self.config.reserve_ppm // PPM
+        return Levels(max(found.low, reserve), max(found.high, min(2 * reserve, even)))
 
     def _lanes(self, view: MarketView) -> list[BridgeQuote]:
         """Return the lanes to count on; one that is full now still says how long it takes."""
@@ -130,9 +152,11 @@ class Routing:
             and lane.bridge.ljust(32, b"\0") not in stopped
         ]
 
-    def _fill(self, key: Key, wanted: int, view: MarketView, left: dict[Key, int]) -> Decision:
-        """Return the cheapest transfer towards a short place; the rest waits for the next view."""
-        best: tuple[int, int, bytes, int, BridgeQuote] | None = None
+    def _fill(
+        self, key: Key, wanted: int, lasts_ms: int, view: MarketView, left: dict[Key, int]
+    ) -> Decision:
+        """Return the best transfer to a short place. Any remainder waits for the next view."""
+        best: tuple[int, int, int, bytes, int, BridgeQuote] | None = None
         for lane in self._lanes(view):
             if (lane.destination, lane.asset) != key:
                 continue
@@ -144,13 +168,14 @@ class Routing:
             rate = ceil_div(cost * PPM, amount)
             if rate > self.config.max_cost_ppm:
                 continue
-            offer = (rate, lane.p95_ms, lane.bridge, amount, lane)
-            best = offer if best is None or offer[:3] < best[:3] else best
+            late_ms = max(0, lane.p95_ms - lasts_ms)
+            offer = (late_ms, rate, lane.p95_ms, lane.bridge, amount, lane)
+            best = offer if best is None or offer[:4] < best[:4] else best
         name = f"{symbol_text(key[1])} on chain {key[0]}"
         mark = hashlib.sha256(b"routing" + key[0].to_bytes(8, "big") + key[1]).digest()
         if best is None:
             return Skip(mark, f"{name} is {wanted} short and no lane brings it within the limits")
-        rate, _, _, amount, lane = best
+        _, rate, _, _, amount, lane = best
         left[(lane.origin, lane.asset)] -= amount
         least = amount - ceil_div(amount * lane.fee_ppm, PPM) - lane.fee_fixed
         step = PlanStep(
@@ -170,10 +195,12 @@ class Routing:
 
     def _demand(
         self, view: MarketView, holdings: dict[Key, Holding], memory: Memory | None
-    ) -> dict[Key, Demand]:
+    ) -> tuple[dict[Key, Demand], dict[Key, int]]:
+        """Return the outflow forecast of every place, and when those in use were last used."""
         demand = {key: Demand() for key in holdings}
+        used: dict[Key, int] = {}
         if memory is None:
-            return demand
+            return demand, used
         moved = _own_moves(memory, holdings)
         for before in memory.seen:
             key = (before.chain, before.asset)
@@ -185,7 +212,16 @@ class Routing:
                 known = Demand(int(before.mean), int(before.deviation))
                 span = view.now_ms - memory.now_ms
                 demand[key] = known.after(out, span, self.config.weight_ppm)
-        return demand
+                used_ms = view.now_ms if out > 0 else before.used_ms
+                if used_ms is not None and view.now_ms - used_ms < IN_USE_MS:
+                    used[key] = used_ms
+        return demand, used
+
+
+def _lasts_ms(row: Holding, demand: Demand) -> int:
+    """Return how long the funds at a place last if the outflow is one deviation above forecast."""
+    rate = max(1, demand.mean + demand.deviation)
+    return max(0, int(row.available) - int(row.reserved)) * 1_000_000 // rate
 
 
 def _own_moves(memory: Memory, holdings: dict[Key, Holding]) -> dict[Key, int]:
@@ -215,6 +251,7 @@ def _remembered(state: bytes) -> Memory | None:
 def _pack(
     view: MarketView,
     demand: dict[Key, Demand],
+    used: dict[Key, int],
     holdings: dict[Key, Holding],
     decisions: Sequence[Decision],
 ) -> bytes:
@@ -225,6 +262,7 @@ def _pack(
             holdings[key].in_flight,
             _kept(known.mean),
             _kept(known.deviation),
+            used.get(key),
         )
         for key, known in sorted(demand.items())
     )

@@ -101,8 +101,14 @@ def test_what_is_asked_for_is_there_and_few_moves_bring_it(seed: int) -> None:
     config = RoutingConfig(floor=START // 10)
     still = run(seed, None)
     aware = run(seed, Routing(config))
-    blind = run(seed, Routing(config), told=False)
     assert still.served * 100 < 97 * still.asked, "without moves there is not enough"
     assert aware.served * 100 >= 99 * aware.asked
     assert aware.moves <= 6
-    assert blind.moves >= 2 * aware.moves, "who does not see what is coming orders again"
+
+
+@pytest.mark.parametrize("seed", range(200, 208))
+def test_counting_funds_in_flight_halves_the_moves_of_the_forecast(seed: int) -> None:
+    forecast_only = Routing(RoutingConfig(floor=START // 10, reserve_ppm=0))
+    aware, blind = run(seed, forecast_only), run(seed, forecast_only, told=False)
+    assert aware.served * 100 >= 99 * aware.asked
+    assert blind.moves >= 2 * aware.moves

@@ -1,0 +1,50 @@
+"""The routing policy keeps a reserve where funds are spent, and pays for speed only when needed."""
+
+import policies
+from keeper.common.units import symbol
+from policies.api import Holding, MarketView, Wide
+from policies.backtest.simulators.inventory import LANES, OTHER, USD
+from policies.data.initial_state import CHAIN
+from policies.data.sources import Opening
+from policies.routing import IN_USE_MS, Routing
+from tests.support import even_split
+
+SLOW, FAST = LANES
+
+
+def moves(*history):
+    """Return (lane, USD) of the moves after views of (seconds, USD here, USD elsewhere)."""
+    state = b""
+    for seconds, here, there in history:
+        funds = tuple(
+            Holding(chain, symbol("USDC"), Wide(amount * USD))
+            for chain, amount in ((CHAIN, here), (OTHER, there))
+        )
+        view = MarketView(0, seconds * 1000, 0, inventory=funds, bridges=LANES)
+        acts, state = Routing().decide(view, state)
+    return [(act.steps[0].venue, round(act.size / USD, -3)) for act in acts]
+
+
+def test_an_empty_place_is_refilled_although_it_shows_no_outflow():
+    dry = [(10 * step, 0, 400_000) for step in range(1, 200)]
+    assert moves((0, 1_000, 399_000), *dry) == [(FAST.bridge, 200_000)]
+
+
+def test_a_place_that_is_not_in_use_gets_nothing():
+    assert moves((0, 0, 400_000), (10, 0, 400_000)) == []
+    idle = [(IN_USE_MS // 1000 + 10 * step, 0, 400_000) for step in range(1, 200)]
+    assert moves((0, 1, 400_000), (10, 0, 400_000), *idle) == []
+
+
+def test_the_cheap_lane_is_used_unless_the_place_would_run_empty_first():
+    assert moves((0, 90_001, 310_000), (10, 90_000, 310_000)) == [(SLOW.bridge, 110_000)]
+    assert moves((0, 100_000, 310_000), (10, 90_000, 310_000)) == [(FAST.bridge, 110_000)]
+
+
+def test_it_earns_more_than_an_even_split_and_misses_nothing_on_the_sample_day():
+    baseline = f"{even_split.__file__}:EvenSplit"
+    (ours,), (simple,) = policies.run(
+        "sample", "routing", baseline, opening=Opening(1, 1, 20)
+    ).scores
+    assert ours.lost == 0
+    assert ours.net > simple.net > 0
