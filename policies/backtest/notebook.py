@@ -20,6 +20,7 @@ import trio
 
 from policies.api import Kind
 from policies.backtest import recorded, report
+from policies.backtest.assumptions import assumptions_of
 from policies.backtest.parallel import Run, play, play_on
 from policies.backtest.rivals import read_rivals
 from policies.backtest.runner import count_ticks
@@ -48,7 +49,9 @@ class Results:
     """Of the world; None for a node's record, which is what happened."""
     scores: tuple[tuple[Score, ...], ...]
     notes: tuple[str, ...] = ()
-    """What was mended in prices and accounts."""
+    """Corrections to the prices and accounts, and warnings about them."""
+    assumptions: tuple[str, ...] = ()
+    """What the simulator assumes about gas, depth and the path inside a candle."""
 
     @property
     def table(self) -> Columns:
@@ -73,7 +76,7 @@ class Results:
 
     def page(self) -> str:
         """Return the report as one HTML page that loads nothing."""
-        return report.page(self.scores, self.settings, self.source)
+        return report.page(self.scores, self.settings, self.source, self.assumptions + self.notes)
 
     def save(self, path: Path | str) -> None:
         """Write the report (.html), or all closes (.csv, .parquet).
@@ -90,7 +93,8 @@ class Results:
 
     def as_json(self) -> dict[str, Any]:
         """Return all totals as plain data."""
-        return report.as_json(self.scores, self.settings, self.source)
+        remarks = {"assumptions": list(self.assumptions), "notes": list(self.notes)}
+        return report.as_json(self.scores, self.settings, self.source) | remarks
 
     def __str__(self) -> str:
         lines = [
@@ -98,13 +102,14 @@ class Results:
             *report.rows(self.scores, self.settings),
         ]
         widths = [max(len(cell) for cell in column) for column in zip(*lines, strict=True)]
-        return "\n".join(
+        table = (
             "  ".join(
                 cell.rjust(width) if at else cell.ljust(width)
                 for at, (cell, width) in enumerate(zip(line, widths, strict=True))
             )
             for line in lines
         )
+        return "\n".join((*table, *self.assumptions, *self.notes))
 
     def _repr_html_(self) -> str:
         """Return the page in a frame of its own, so that its style leaves a notebook alone."""
@@ -124,6 +129,7 @@ def run(
     opening: Opening | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
+    random_path: bool = False,
     desk: str = "",
     on: str = "",
     progress: Progress = lambda _name, _done, _all: None,
@@ -142,6 +148,7 @@ def run(
         opening: the accounts opened at its first price.
         data: the folder with the files of real days; none: the current one.
         accounts: how many to open, or a file with one's own; 0: as the source has it.
+        random_path: draw the path inside each candle from the settings' seed.
         desk: venue of a node's record; empty: the network's own tasks.
         on: a Ray cluster's address.
         progress: told how far each policy is.
@@ -161,8 +168,11 @@ def run(
     settings = settings or Settings()
     settings = msgspec.structs.replace(settings, rivals=settings.rivals or read_rivals(rivals))
     name = Path(source).name
-    with as_record(source, how, opening, data, accounts) as record:
+    path_seed = settings.seed if random_path else None
+    with as_record(source, how, opening, data, accounts, path_seed) as record:
         if recorded.is_recorded(record):
+            if settings.costs() is not None:
+                raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
             found = _rerun(specs, record, desk, progress)
             return Results(name, None, tuple((score,) for score in found))
         abouts = [describe(spec.target) for spec in specs]
@@ -177,7 +187,7 @@ def run(
             for at in range(seeds)
         ]
         runs = [Run(spec, world) for spec in specs for world in worlds]
-        notes = notes_in(record)
+        notes, assumed = notes_in(record), assumptions_of(record, worlds[0])
         scores: dict[int, Score] = {}
         if on:
             play_on(on, runs, record, ticks, scores.__setitem__)
@@ -192,7 +202,7 @@ def run(
             in_trio(work)
     rows = [scores[at] for at in range(len(runs))]
     grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
-    return Results(name, worlds[0], grouped, notes)
+    return Results(name, worlds[0], grouped, notes, assumed)
 
 
 def kind_of(kinds: Sequence[str]) -> Kind:

@@ -49,6 +49,7 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("tasks", "tasks opened", _count),
     ("lost", "lost to rivals", _count),
     ("void", "void: healed before execution", _count),
+    ("reverted", "reverted: the sale would have lost", _count),
     ("no_shows", "no-shows", _count),
     ("win_ppm", "awards won", share),
     ("volume", "volume closed", money),
@@ -257,8 +258,13 @@ def how(score: Score, settings: Settings | None) -> str:
     return f"{score.ticks:,} ticks, execution after {settings.delay} ticks, {rivals}"
 
 
-def page(scores: Sequence[Sequence[Score]], settings: Settings | None, record: str) -> str:
-    """Return the whole report as one HTML page."""
+def page(
+    scores: Sequence[Sequence[Score]],
+    settings: Settings | None,
+    record: str,
+    remarks: Sequence[str] = (),
+) -> str:
+    """Return the whole report as one HTML page, with assumptions and notes under the table."""
     firsts = [seeds[0] for seeds in scores]
     head = "".join(
         f'<th><span class="key" style="background:{colour}"></span>{escape(one.policy)}</th>'
@@ -284,7 +290,8 @@ def page(scores: Sequence[Sequence[Score]], settings: Settings | None, record: s
         '<!doctype html><html lang="en"><head><meta charset="utf-8">'
         f"<title>Backtest of {escape(record)}</title><style>{_STYLE}</style></head><body>"
         f"<h1>Backtest</h1><p>{escape(record)}: {escape(how(firsts[0], settings))}."
-        f" Money in USD, times in UTC.</p><table><tr><th></th>{head}</tr>{body}</table>{plots}"
+        f" Money in USD, times in UTC.</p><table><tr><th></th>{head}</tr>{body}</table>"
+        f"<ul>{''.join(f'<li>{escape(remark)}</li>' for remark in remarks)}</ul>{plots}"
         f"<p>Decisions, hashed: {hashes}</p></body></html>\n"
     )
 

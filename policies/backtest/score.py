@@ -17,7 +17,7 @@ class AwardResult(msgspec.Struct, frozen=True, array_like=True):
 
     at_ms: int
     result: str
-    """executed, lost (a rival closed it), void (the account had healed), no-show."""
+    """executed, lost (a rival closed it), void (the account had healed), reverted, no-show."""
     kind: str
     """perp or lending."""
     market: str
@@ -87,7 +87,7 @@ class Score:
     max_inventory: int = 0
     regret: int = 0
     gas: int = 0
-    """Of executed closes; `gross` is after it."""
+    """Of executed and reverted closes; `gross` is after it."""
     capital: int = 0
     """Own funds at the start; 0 where they are not known."""
     drawdown: int = 0
@@ -106,6 +106,8 @@ class Score:
     """What the net of a coin was worth on average, long or short."""
     tracking: int = 0
     """Tracking error: the root of the squared results of what stayed open, view by view."""
+    reverted: int = 0
+    """Liquidations that paid gas for nothing, because their sale would have lost money."""
     places: dict[str, MarketScore] = field(default_factory=dict)
     decide_p50_us: int = 0
     decide_p99_us: int = 0
@@ -132,7 +134,7 @@ class Score:
 
     def conclude(self) -> None:
         """Work out the shares once all is booked."""
-        awards = self.executed + self.lost + self.void + self.no_shows
+        awards = self.executed + self.lost + self.void + self.no_shows + self.reverted
         self.win_ppm = (awards - self.lost) * PPM // awards if awards else 0
         self.per_close = self.net // self.executed if self.executed else 0
         self.return_ppm = self.net * PPM // self.capital if self.capital else 0

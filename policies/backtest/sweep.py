@@ -20,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from policies.backtest.assumptions import assumptions_of
 from policies.backtest.notebook import in_trio, kind_of, need_use, with_accounts
 from policies.backtest.parallel import Run, play, play_on
 from policies.backtest.recorded import is_recorded
@@ -30,7 +31,7 @@ from policies.backtest.trial import Settings
 from policies.data import export
 from policies.data.export import Columns
 from policies.data.series import Reading
-from policies.data.sources import Opening, as_record
+from policies.data.sources import Opening, as_record, notes_in
 from policies.sandbox.discovery import describe, fields_of, source_of, spec_of, value_of
 
 MAX_RUNS = 1_000_000
@@ -107,7 +108,10 @@ class Sweep:
 
     rows: tuple[Row, ...]
     names: tuple[str, ...]
-    """Of the settings that vary."""
+    """The settings that vary."""
+    assumptions: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    """Corrections to the prices and accounts, and warnings about them."""
 
     @property
     def table(self) -> Columns:
@@ -159,6 +163,7 @@ def sweep(
     how: Reading | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
+    random_path: bool = False,
     out: Path | str | None = None,
     on: str = "",
     at_once: int = 0,
@@ -179,6 +184,7 @@ def sweep(
         how: what a price file leaves open.
         data: the folder with the files of real days; none: the current one.
         accounts: how many to open, or a file with one's own; 0: as the source has it.
+        random_path: draw the path inside each candle from the settings' seed.
         out: file of the rows (.csv, .parquet); with it an interrupted sweep goes on.
         on: a Ray cluster's address, or `ray` for one started here.
         at_once: processes on this machine; 0: one a core.
@@ -215,9 +221,11 @@ def sweep(
     if len(configs) * seeds * stretches > MAX_RUNS:
         raise ValueError(f"more than {MAX_RUNS:,} runs; take fewer settings, seeds or stretches")
     need_use(accounts, world.kind)
-    with as_record(source, how, opening, data, accounts) as record:
+    path_seed = world.seed if random_path else None
+    with as_record(source, how, opening, data, accounts, path_seed) as record:
         if is_recorded(record):
             raise ValueError(f"{source}: a node's record can be backtested; a sweep needs prices")
+        assumed, notes = assumptions_of(record, world), notes_in(record)
         ticks = count_ticks(record)
         spec = with_accounts(spec, about, record)
         length = ticks // stretches
@@ -246,7 +254,7 @@ def sweep(
     if path is not None:
         export.save(export.columns_of(rows), path)
         kept.close()
-    return Sweep(rows, tuple(choice.name for choice in found))
+    return Sweep(rows, tuple(choice.name for choice in found), assumed, notes)
 
 
 def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:

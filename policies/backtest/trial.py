@@ -18,9 +18,10 @@ import msgspec
 from keeper.common.units import PPM, symbol_text
 from policies import api
 from policies.api import Act, MarketView, Price, Task, Wide
+from policies.backtest.costs import ChainCosts, costs_of
 from policies.backtest.rivals import Field, Rival
 from policies.backtest.score import AwardResult, MarketScore, Score
-from policies.backtest.simulators.market import MarketSimulator
+from policies.backtest.simulators.market import MarketSimulator, Settled
 from policies.data.initial_state import USDC, name_of, open_book, reopened
 from policies.lib import sizing
 from policies.lib.view_index import is_lending
@@ -47,6 +48,9 @@ class Settings(msgspec.Struct, frozen=True):
         first: ticks of the record to leave out; accounts are opened anew after them.
         ticks: how many to play; 0: all that follow.
         kind: what the policies decide about, and so what the world asks of them.
+        chain: a name in `costs.CHAINS`. Gas and depth then respond to a crash and to sales.
+        gas_wei: the gas price in a calm market; 0: the chain's.
+        crash_gas_wei: the gas price in a full crash; 0: the chain's.
     """
 
     delay: int = 2
@@ -58,6 +62,17 @@ class Settings(msgspec.Struct, frozen=True):
     first: int = 0
     ticks: int = 0
     kind: api.Kind = api.Kind.LIQUIDATION
+    chain: str = ""
+    gas_wei: int = 0
+    crash_gas_wei: int = 0
+
+    def costs(self) -> ChainCosts | None:
+        """Return the costs of the chosen chain, or None if no chain was chosen.
+
+        Raises:
+            ValueError: the chain is unknown, or the gas prices are impossible.
+        """
+        return costs_of(self.chain, self.gas_wei, self.crash_gas_wei)
 
 
 class _Pending(msgspec.Struct, frozen=True):
@@ -125,7 +140,7 @@ class Trial:
     """
 
     def __init__(self, name: str, start: MarketView, settings: Settings) -> None:
-        self.world = MarketSimulator(start)
+        self.world = MarketSimulator(start, settings.costs())
         self.score = Score(name, capital=_worth_of(start))
         self.settings = settings
         usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
@@ -197,12 +212,21 @@ class Trial:
             score.earn(-task.lock)
             self._note(pending, "no-show", profit=-task.lock)
             return
-        settled = self.world.settle(task, pending.size)
+        settled = self._execute(pending)
         if settled is None:
             score.void += act is not None
             self._note(pending, "void")
             return
         place = self._places[task.task]
+        if settled.reverted:
+            gas = 0 if act is None else -settled.profit
+            score.reverted += act is not None
+            score.gas += gas
+            score.gross -= gas
+            score.earn(-gas)
+            place.net -= gas
+            self._note(pending, "reverted", profit=-gas, gas=gas)
+            return
         if act is None:
             score.lost += 1
             place.lost += 1
@@ -221,6 +245,15 @@ class Trial:
         place.net += kept
         self._earned[task.task] = self._earned.get(task.task, 0) + kept
         self._note(pending, "executed", settled.volume, kept, gas)
+
+    def _execute(self, pending: _Pending) -> Settled | None:
+        """Execute an award. A rival halves its size up to three times to avoid a revert."""
+        size = pending.size
+        settled = self.world.settle(pending.task, size)
+        while pending.act is None and settled and settled.reverted and size > pending.size // 8:
+            size //= 2
+            settled = self.world.settle(pending.task, size)
+        return settled
 
     def _note(
         self, pending: _Pending, result: str, volume: int = 0, profit: int = 0, gas: int = 0

@@ -99,7 +99,7 @@ def arena_of(name: str, start: MarketView, settings: Settings) -> Simulator:
     """Return the world that policies of a kind need."""
     match settings.kind:
         case api.Kind.ROUTING | api.Kind.FILLING:
-            return InventorySimulator(name, start, settings.kind, settings.seed)
+            return InventorySimulator(name, start, settings.kind, settings.seed, settings.costs())
         case api.Kind.DELEVERAGE:
             return DeleverageSimulator(name, start, settings.delay)
         case api.Kind.HEDGING:

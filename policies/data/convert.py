@@ -1,10 +1,9 @@
-"""Makes records out of published price series, so a backtest needs no node of one's own.
+"""Convert published price series into records, so that a backtest needs no node.
 
-    series ─▶ accounts opened at the first prices ─▶ a tick of all markets every step
+    series ─▶ accounts opened at the first prices ─▶ one tick of all markets every step
 
-A period's path is open → low → high → close, a third of it from one to the next: the flash crash
-inside a minute is kept. A gap is cut, not bridged: what nobody saw is not invented. Several markets
-tick together while all of them have prices.
+The ticks follow a path inside each candle (paths.py), which keeps a flash crash within a minute.
+Gaps are cut out, not interpolated. Several markets tick together while all of them have prices.
 """
 
 import heapq
@@ -12,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import chain, repeat
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import numpy as np
@@ -19,11 +19,13 @@ import numpy as np
 from keeper.common.units import symbol, symbol_text
 from policies.data.accounts import MAX_ACCOUNTS, Own, book_with
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_book
+from policies.data.paths import random_path, straight_path
 from policies.data.series import Bar, Reading, Rows, Series, read, usual_step
 from policies.records.format import (
     MAX_BODY,
     NOTES,
     OWN,
+    PATH_SEED,
     RecordedMarket,
     RecordError,
     RecordWriter,
@@ -54,8 +56,15 @@ def _lengths(rows: Rows) -> Rows:
     return np.append(lengths, lengths[-1:])
 
 
-def path_of(bars: Sequence[Bar] | Series, step_ms: int) -> Iterator[tuple[int, int]]:
-    """Yield (time, price) every `step_ms` along the bars: open, low, high, close."""
+def path_of(
+    bars: Sequence[Bar] | Series, step_ms: int, seed: int | None = None
+) -> Iterator[tuple[int, int]]:
+    """Yield (time, price) every `step_ms` along the candles.
+
+    Without a seed, the path runs straight through open, low, high and close. With a seed it is a
+    random walk, and a series of single prices holds each price until the next one.
+    """
+    rng = Random(f"{seed} {bars.market if isinstance(bars, Series) else ''}")
     straight = isinstance(bars, Series) and bars.straight
     rows = (
         bars.rows
@@ -69,22 +78,24 @@ def path_of(bars: Sequence[Bar] | Series, step_ms: int) -> Iterator[tuple[int, i
         part_of = slice(at, at + 4_096)
         bars_now = zip(rows[part_of].tolist(), lengths[part_of].tolist(), strict=True)
         for (at_ms, *corners), length in bars_now:
-            if straight:
-                corners = [corners[0], corners[3]]
-            last = len(corners) - 1
-            for offset in range(0, length, step_ms):
-                place = offset * last
-                part = place // length
-                left, right = corners[part], corners[part + 1]
-                price = left + (right - left) * (place - part * length) // length
-                yield at_ms + offset, price
+            times = range(at_ms, at_ms + length, step_ms)
+            prices: Iterator[int]
+            if seed is None:
+                prices = straight_path(corners[::3] if straight else corners, length, step_ms)
+            else:
+                prices = repeat(corners[3]) if straight else random_path(corners, len(times), rng)
+            yield from zip(times, prices, strict=False)
 
 
-def ticks_of(series: Sequence[Series], step_ms: int) -> Iterator[RecordedMarket]:
+def ticks_of(
+    series: Sequence[Series], step_ms: int, seed: int | None = None
+) -> Iterator[RecordedMarket]:
     """Yield the prices of all markets at every time one of them has a new one, and none a gap."""
     starts, ends = zip(*(_span(one) for one in series), strict=True)
     start, end = max(starts), min(ends)
-    paths = [map(_placed, path_of(one, step_ms), repeat(place)) for place, one in enumerate(series)]
+    paths = [
+        map(_placed, path_of(one, step_ms, seed), repeat(place)) for place, one in enumerate(series)
+    ]
     names = [symbol(one.market) for one in series]
     now, since = [0] * len(series), [0] * len(series)
     last = -1
@@ -153,7 +164,13 @@ def notes_of(series: Sequence[Series]) -> list[str]:
 
 
 def write(
-    series: Sequence[Series], out: Path, accounts: int | Own, seed: int, step_ms: int, name: str
+    series: Sequence[Series],
+    out: Path,
+    accounts: int | Own,
+    seed: int,
+    step_ms: int,
+    name: str,
+    path_seed: int | None = None,
 ) -> int:
     """Write the record of series, as `joined` gives them, and return how many ticks it has.
 
@@ -177,7 +194,9 @@ def write(
     markets = [symbol(one.market) for one in series]
     if markets != [ETH]:
         head["markets"] = [symbol_text(market) for market in markets]
-    return write_ticks(ticks_of(series, step_ms), out, accounts, head, notes_of(series))
+    if path_seed is not None:
+        head[PATH_SEED] = path_seed
+    return write_ticks(ticks_of(series, step_ms, path_seed), out, accounts, head, notes_of(series))
 
 
 def write_ticks(

@@ -21,7 +21,16 @@ from policies.data.datasets import DAYS, series_of
 from policies.data.holdings import market_of
 from policies.data.initial_state import USDC
 from policies.data.series import Reading, read
-from policies.records.format import MAGIC, NOTES, OWN, RecordedMarket, Viewed, entries_in, head_of
+from policies.records.format import (
+    MAGIC,
+    NOTES,
+    OWN,
+    PATH_SEED,
+    RecordedMarket,
+    Viewed,
+    entries_in,
+    head_of,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +49,7 @@ def as_record(
     opening: Opening | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
+    path_seed: int | None = None,
 ) -> Iterator[Path]:
     """Yield the path of a record: the source itself, or one made of its prices.
 
@@ -49,6 +59,7 @@ def as_record(
         opening: how its prices become a record.
         data: the folder with the files of real days.
         accounts: how many to open, or a file with one's own; 0: as `opening` or the record has it.
+        path_seed: draws the path inside each candle at random; None: the fixed path.
 
     Raises:
         OSError: the source cannot be read.
@@ -59,6 +70,11 @@ def as_record(
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
     if day is None and (path.is_dir() or (path.exists() and _is_record(path))):
+        if path_seed is not None and (path.is_dir() or PATH_SEED not in head_of(path)):
+            raise ValueError(
+                f"{path} already holds its ticks; name the price file instead, or convert it with"
+                " --path random"
+            )
         if not own:
             yield path
             return
@@ -78,7 +94,15 @@ def as_record(
             names = ", ".join(DAYS)
             raise ValueError(f"there is no file {source}, and no scenario of that name ({names})")
         opening = opening or Opening()
-        write(series, out, own or opening.accounts, opening.seed, opening.step_s * 1000, path.name)
+        write(
+            series,
+            out,
+            own or opening.accounts,
+            opening.seed,
+            opening.step_s * 1000,
+            path.name,
+            path_seed,
+        )
         yield out
 
 

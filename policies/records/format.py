@@ -29,6 +29,8 @@ OWN = "accounts_of"
 """In the head of a record for backtests: the file that its accounts came from, if they did."""
 NOTES = "notes"
 """There too: what was mended in its prices and accounts."""
+PATH_SEED = "path_seed"
+"""In the header of a converted record: the seed of the paths inside candles, if they are random."""
 MAX_HEAD = 2 << 20
 """Size limit of the JSON header, which holds a few names and notes."""
 MAX_BODY = 64 << 20

@@ -3,15 +3,18 @@
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.policy.options import (
+    CandlePath,
     ConfigFile,
     DataOption,
     DatesOption,
     DecimalOption,
     MarketOption,
+    PathOption,
     SkipBad,
     plain_errors,
     print_prints,
@@ -21,6 +24,7 @@ from keeper.cli.policy.options import (
 )
 from policies.backtest import recorded, report, rivals
 from policies.backtest import sweep as search
+from policies.backtest.costs import CHAINS, GWEI
 from policies.backtest.notebook import run
 from policies.backtest.trial import Settings
 from policies.data import datasets as named
@@ -36,6 +40,23 @@ ClusterOption = Annotated[
     str,
     typer.Option("--on", help="Ray cluster to run on, ray://HOST:10001; `ray` starts one here."),
 ]
+
+
+ChainOption = Annotated[
+    str,
+    typer.Option(help=f"Use realistic gas and price impact of: {', '.join(CHAINS)}."),
+]
+GasOption = Annotated[
+    float, typer.Option(min=0, max=1e6, help="Gas price in a calm market; 0: the chain's.")
+]
+CrashGasOption = Annotated[
+    float, typer.Option(min=0, max=1e6, help="Gas price in a full crash; 0: the chain's.")
+]
+
+
+def _on_chain(settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: float) -> Settings:
+    calm, crash = round(gas_gwei * GWEI), round(crash_gas_gwei * GWEI)
+    return msgspec.structs.replace(settings, chain=chain, gas_wei=calm, crash_gas_wei=crash)
 
 
 def _named(context: typer.Context, name: str) -> str:
@@ -81,13 +102,17 @@ def backtest(
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
     config: ConfigFile = None,
+    chain: ChainOption = "",
+    gas_gwei: GasOption = 0,
+    crash_gas_gwei: CrashGasOption = 0,
+    path: PathOption = CandlePath.FIXED,
     delay: Annotated[int, typer.Option(min=1, help="Ticks from a bid to its execution.")] = 2,
     rival_ppm: Annotated[
         int, typer.Option(min=0, max=1_000_000, help="Share the rival bids.")
     ] = 500_000,
     others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "one",
     no_show_ppm: Annotated[int, typer.Option(min=0, max=1_000_000, help="Awards missed.")] = 0,
-    seed: Annotated[int, typer.Option(help="Seed of rivals and missed awards.")] = 1,
+    seed: Annotated[int, typer.Option(help="Seed of rivals, missed awards and a random path.")] = 1,
     seeds: Annotated[
         int, typer.Option(min=1, help="Worlds to try; the mean is shown with its error.")
     ] = 1,
@@ -124,7 +149,8 @@ def backtest(
                 *specs,
                 rivals=others,
                 seeds=seeds,
-                settings=settings,
+                settings=_on_chain(settings, chain, gas_gwei, crash_gas_gwei),
+                random_path=path is CandlePath.RANDOM,
                 decisions=export is not None,
                 how=reading(market, decimal, dates, skip_bad),
                 data=data,
@@ -152,8 +178,8 @@ def backtest(
             f"{first.policy} decided in {first.decide_p50_us} µs (p50),"
             f" {first.decide_p99_us} µs (p99)"
         )
-    for hint in (*found.notes, *report.hints(found.scores, found.settings)):
-        console().print(hint)
+    for hint in (*found.assumptions, *found.notes, *report.hints(found.scores, found.settings)):
+        console().print(hint, markup=False)
     if html is not None:
         console().print(f"report: {html}")
     if export is not None:
@@ -178,6 +204,10 @@ def sweep(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
+    chain: ChainOption = "",
+    gas_gwei: GasOption = 0,
+    crash_gas_gwei: CrashGasOption = 0,
+    path: PathOption = CandlePath.FIXED,
     draw: Annotated[
         int, typer.Option("--random", min=0, help="Draw so many combinations; 0: try all.")
     ] = 0,
@@ -214,7 +244,8 @@ def sweep(
                 seeds=seeds,
                 stretches=stretches,
                 rivals=others,
-                settings=Settings(seed=seed),
+                settings=_on_chain(Settings(seed=seed), chain, gas_gwei, crash_gas_gwei),
+                random_path=path is CandlePath.RANDOM,
                 how=reading(market, decimal, dates, skip_bad),
                 data=data,
                 accounts=accounts,
@@ -226,7 +257,8 @@ def sweep(
         )
     best, forward = found.best()[:top], found.forward()
     if as_json:
-        print_json({"runs": len(found.rows), "best": best, "forward": forward})
+        remarks = {"assumptions": found.assumptions, "notes": found.notes}
+        print_json({"runs": len(found.rows), "best": best, "forward": forward, **remarks})
         return
     print_table(
         (*found.names, "runs", "net profit", "deepest fall", "awards won", "bad debt"),
@@ -257,6 +289,8 @@ def sweep(
             ],
             "the best settings of each part, on the next",
         )
+    for remark in (*found.assumptions, *found.notes):
+        console().print(remark, markup=False)
     if out is not None:
         console().print(f"all runs: {out}")
 

@@ -7,9 +7,11 @@ import typer
 
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.policy.options import (
+    CandlePath,
     DatesOption,
     DecimalOption,
     MarketOption,
+    PathOption,
     SkipBad,
     plain_errors,
     reading,
@@ -23,11 +25,11 @@ from policies.records.format import head_of
 def convert(
     series: Annotated[
         Path,
-        typer.Argument(help="Prices: CSV, packed or not, or parquet; see docs/how-to/backtest.md."),
+        typer.Argument(help="Prices as CSV, JSON, JSON Lines, Parquet or Feather."),
     ],
     out: Annotated[Path, typer.Argument(help="Record to write.")],
     accounts: Annotated[int, typer.Option(help="How many accounts to open.")] = 200,
-    seed: Annotated[int, typer.Option(help="Seed of their sizes and leverage.")] = 1,
+    seed: Annotated[int, typer.Option(help="Seed of the accounts and of a random path.")] = 1,
     step_s: Annotated[int, typer.Option(min=1, help="Seconds between two views.")] = 10,
     own: Annotated[
         Path | None,
@@ -36,6 +38,7 @@ def convert(
     also: Annotated[
         list[Path] | None, typer.Option(help="More files: other markets, or later days; repeat.")
     ] = None,
+    path: PathOption = CandlePath.FIXED,
     market: MarketOption = "",
     decimal: DecimalOption = None,
     dates: DatesOption = None,
@@ -53,7 +56,8 @@ def convert(
         opened = own_or_count(own or accounts, how.decimal)
         if not opened:
             raise ValueError("a backtest needs an account at least")
-        ticks = converter.write(found, out, opened, seed, step_s * 1000, series.name)
+        path_seed = seed if path is CandlePath.RANDOM else None
+        ticks = converter.write(found, out, opened, seed, step_s * 1000, series.name, path_seed)
     notes = notes_in(out)
     facts = {
         "record": str(out),

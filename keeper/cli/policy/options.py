@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Literal, Protocol, TypeVar
 
@@ -53,6 +54,22 @@ DatesOption = Annotated[
 ]
 SkipBad = Annotated[
     bool, typer.Option("--skip-bad", help="Leave out rows without a price or a time.")
+]
+
+
+class CandlePath(StrEnum):
+    """How the price moves inside a candle."""
+
+    FIXED = "fixed"
+    RANDOM = "random"
+
+
+PathOption = Annotated[
+    CandlePath,
+    typer.Option(
+        "--path",
+        help="Inside a candle: fixed (open, low, high, close), or random (drawn from --seed).",
+    ),
 ]
 
 

@@ -16,6 +16,7 @@ import msgspec
 
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, BridgeQuote, Decision, Holding, Kind, MarketView, Order, Wide
+from policies.backtest.costs import ChainCosts, Conditions
 from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
 
@@ -49,8 +50,12 @@ class InventorySimulator:
     Invariant: funds change only by what is spent, sold, moved, delivered and paid.
     """
 
-    def __init__(self, name: str, start: MarketView, kind: Kind, seed: int) -> None:
+    def __init__(
+        self, name: str, start: MarketView, kind: Kind, seed: int, costs: ChainCosts | None = None
+    ) -> None:
         self._start, self._kind = start, kind
+        self._conditions = None if costs is None else Conditions(start, costs)
+        self._gas = start.gas
         self._chance = random.Random(seed)
         own = sum(int(holding.available) for holding in start.inventory if holding.asset == USDC)
         self._held = {CHAIN: own // 4, OTHER: own - own // 4}
@@ -78,6 +83,9 @@ class InventorySimulator:
         else:
             self._spend(prices)
         self._prices.update(prices)
+        if self._conditions is not None:
+            self._conditions.advance(at_ms, self._prices)
+            self._gas = self._conditions.gas()
         holdings = tuple(
             Holding(
                 chain,
@@ -105,6 +113,7 @@ class InventorySimulator:
                 for price in self._start.prices
             ),
             inventory=holdings,
+            gas=self._gas,
             bridges=LANES,
             orders=tuple(order.order for order in self._orders.values()),
         )
@@ -181,7 +190,7 @@ class InventorySimulator:
         if asked > self._held[order.destination]:
             self.score.void += 1
             return
-        gas = self._start.gas[0]
+        gas = self._gas[0]
         fee = ceil_div(250_000 * gas.price_wei * gas.coin_price, 10**12 * PRICE_UNIT)
         fee += ceil_div(given * BACK_PPM, PPM)
         self._held[order.destination] -= asked

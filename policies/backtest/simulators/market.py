@@ -22,6 +22,7 @@ from keeper.common.units import PPM, ceil_div
 from policies import api
 from policies.api import COLLATERAL, DEBT, PERP, Account, Leg, MarketView, Price, Task, Wide
 from policies.backtest.columns import MOST_QUICK, Columns, Ints, is_near
+from policies.backtest.costs import ChainCosts, Conditions
 from policies.lib import sizing
 
 TARGET_PPM = 1_020_000
@@ -72,6 +73,8 @@ class Settled:
     profit: int
     volume: int
     healed: bool
+    reverted: bool = False
+    """The sale would have lost money, so nothing changed and only gas was paid."""
 
 
 class MarketSimulator:
@@ -81,8 +84,11 @@ class MarketSimulator:
     task stays open until its account is healthy.
     """
 
-    def __init__(self, start: MarketView) -> None:
+    def __init__(self, start: MarketView, costs: ChainCosts | None = None) -> None:
         self.start = start
+        self.conditions = None if costs is None else Conditions(start, costs)
+        """Changes gas and depth over time. Without it, both stay as the record starts."""
+        self.gas, self.depth = start.gas, start.depth
         self.decimals = {price.market: price.decimals for price in start.prices}
         self.markets = tuple(sorted(self.decimals))
         self.prices = {price.market: price.price for price in start.prices}
@@ -166,6 +172,9 @@ class MarketSimulator:
         self.now_ms = at_ms
         self.number += 1
         self.prices.update(prices)
+        if self.conditions is not None:
+            self.conditions.advance(at_ms, self.prices)
+            self.gas, self.depth = self.conditions.gas(), self.conditions.depth()
         return self._view(1)
 
     def again(self) -> MarketView:
@@ -205,6 +214,8 @@ class MarketSimulator:
                 ]
             ),
             tasks=tuple(tasks),
+            gas=self.gas,
+            depth=self.depth,
         )
 
     def _judge(
@@ -288,9 +299,7 @@ class MarketSimulator:
     def slippage(self, market: bytes, size: int) -> int:
         """Return ppm lost by selling a size on the deepest curve; all of it beyond the curve."""
         impacts = [
-            sizing.impact_ppm(curve.points, size)
-            for curve in self.start.depth
-            if curve.market == market
+            sizing.impact_ppm(curve.points, size) for curve in self.depth if curve.market == market
         ]
         known = [impact for impact in impacts if impact is not None]
         if known:
@@ -299,7 +308,7 @@ class MarketSimulator:
 
     def gas_cost(self, task: Task) -> int:
         """Return µUSD of one execution."""
-        for gas in self.start.gas:
+        for gas in self.gas:
             if gas.chain == task.chain:
                 return ceil_div(task.gas_units * gas.price_wei * gas.coin_price, 10**20)
         return 0
@@ -319,6 +328,8 @@ class MarketSimulator:
         size = min(size, abs(leg.size), allowed)
         act = self._close if kind == PERP else self._seize
         gross = act(holder, task, leg, size)
+        if gross is None:
+            return Settled(-self.gas_cost(task), 0, healed=False, reverted=True)
         self._relevel(index)
         after = self.margin(holder)
         healed = after.equity >= after.requirement
@@ -356,8 +367,8 @@ class MarketSimulator:
         )
         return bonus
 
-    def _seize(self, holder: Holder, task: Task, leg: Leg, size: int) -> int:
-        """Repay and take the collateral that brings most, sold along its depth."""
+    def _seize(self, holder: Holder, task: Task, leg: Leg, size: int) -> int | None:
+        """Repay debt, sell the most profitable collateral and return the gain; None: reverted."""
         paid = sizing.value_ceil(size, self.prices[task.market], self.decimals[task.market])
         best: tuple[int, Leg, int] | None = None
         for term in task.terms:
@@ -371,9 +382,14 @@ class MarketSimulator:
             gain = worth - ceil_div(worth * self.slippage(term.asset, seized), PPM) - paid
             if best is None or gain > best[0]:
                 best = (gain, held, seized)
+        if self.conditions is not None and (best is None or best[0] < 0):
+            return None
         if best is None:
             return -paid
         gain, held, seized = best
+        if self.conditions is not None:
+            self.conditions.sell(held.market, seized)
+            self.depth = self.conditions.depth()
         change = msgspec.structs.replace
         holder.legs[held.venue, held.market, COLLATERAL] = change(held, size=held.size - seized)
         holder.legs[leg.venue, leg.market, DEBT] = change(leg, size=leg.size - size)

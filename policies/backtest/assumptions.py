@@ -1,0 +1,58 @@
+"""State in plain sentences what a simulated backtest assumes."""
+
+from pathlib import Path
+
+from policies.api import Kind, MarketView
+from policies.backtest.costs import CRASH_PPM, GWEI, STRESS_MINUTES, ChainCosts
+from policies.backtest.trial import Settings, load
+from policies.data.initial_state import ETH, PRICE_UNIT
+from policies.records.format import PATH_SEED, head_of
+
+WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.FILLING)
+"""The kinds whose simulator takes its gas price from the chosen chain."""
+
+
+def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
+    """Return the assumptions of a backtest over a record.
+
+    Raises:
+        ValueError: the settings name a chain that is unknown or has no effect on this kind.
+    """
+    costs, found = settings.costs(), []
+    if settings.kind in WITH_GAS:
+        found.append(_gas(load(record)[0], settings.chain, costs))
+    elif costs is not None:
+        raise ValueError(f"the {settings.kind} simulator has its own fixed fees; omit --chain")
+    else:
+        found.append("Fees and delays are the simulator's own, and do not depend on prices.")
+    if settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER):
+        found.append(
+            "Every sale of collateral meets the same depth, whatever was sold before."
+            if costs is None
+            else "Sales of collateral consume depth, half of which recovers each minute. A crash"
+            " halves the depth. A liquidation whose sale would lose money reverts and pays gas."
+        )
+    seed = head_of(record).get(PATH_SEED)
+    found.append(
+        "The price inside a candle moves straight from open to low to high to close, so its first"
+        " tick reveals the low. --path random avoids that."
+        if seed is None
+        else f"The price inside a candle is a random walk (seed {seed!r}) through its low and high."
+    )
+    return tuple(found)
+
+
+def _gas(start: MarketView, chain: str, costs: ChainCosts | None) -> str:
+    if costs is None:
+        prices = ", ".join(
+            f"{gas.price_wei / GWEI:g} gwei of a token worth {gas.coin_price / PRICE_UNIT:g} USD"
+            for gas in start.gas
+        )
+        return f"Gas is constant at {prices or 'zero'}. --chain gives realistic costs."
+    follows = costs.token == "ETH" and any(price.market == ETH for price in start.prices)
+    worth = "at its replayed price" if follows else f"at {costs.token_price / PRICE_UNIT:g} USD"
+    return (
+        f"Gas on {chain} costs {costs.calm_wei / GWEI:g} gwei when calm, rising to"
+        f" {costs.crash_wei / GWEI:g} gwei when prices move by {CRASH_PPM // 10_000} % within"
+        f" {STRESS_MINUTES} minutes, with {costs.token} {worth}."
+    )
