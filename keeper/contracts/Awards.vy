@@ -4,20 +4,21 @@
 """
 @title Awards
 @license Apache-2.0
-@notice A certified award lets its winner, and in its absence others, liquidate once.
+@notice Lets the winner of a liquidation auction, or a fallback keeper, liquidate once.
 @dev
-    time    start ........ start+exclusive .. +step .. +step .. openAt ....... last
-    who     rank 0, pays the price │ rank 1 ... │ rank 2 ... │ any bonded keeper │ nobody
-                                   └─ whoever steps in makes rank 0 a no-show
+    rank 0 (pays the price)   from start
+    rank i                    from start + exclusive + (i - 1) * step
+    any bonded keeper         from open_at, only where Bonds is on this chain
+    no caller                 after last
 
-    execute: window ─▶ seal and leaf ─▶ state[task] = executed ─▶ permission on ─▶ venue.liquidate
-             ─▶ permission off ─▶ no-show to Bonds
+    execute: check the window, seal and leaf ─▶ mark the task executed ─▶ venue.liquidate ─▶ events
 
-    The permission lives in transient storage: `permitted(task)` is true only inside the call, and
-    who may act is msg.sender, so copied calldata is worth nothing. The price is in µUSD and is
-    taken from the bonus before the purse is credited: it cannot stay unpaid. A sealed attestation
-    that the account healed voids the task and nobody is punished; after its last second an award is
-    worth nothing by itself. Nobody owns this contract.
+    The winner stays eligible until `last`, so a short chain halt does not cost it its turn. If
+    another keeper executes first, `NoShow` is logged and the keepers decide the winner's penalty.
+    The venue's permission is in transient storage and is valid only during the call. The rank
+    follows from msg.sender, so copying the calldata gains nothing. The price is in µUSD and is
+    deducted from the bonus, so it cannot stay unpaid. A sealed attestation that the account is
+    healthy again voids the task without a penalty. The contract has no owner.
 """
 from keeper.contracts import IAwards
 from keeper.contracts import IBonds
@@ -38,7 +39,7 @@ event Executed:
     market: bytes32
     size: uint256
     bonus: uint256
-    spent: uint256  # wei the keeper's transaction costs, to a few thousand gas
+    spent: uint256  # estimated cost of the keeper's transaction in wei, for the gas refund
 
 event NoShow:
     task: indexed(bytes32)
@@ -48,18 +49,10 @@ event NoShow:
 event Voided:
     task: indexed(bytes32)
 
-event Given:  # by a decision; keepers find by it who else has a group key
-    leaf: indexed(bytes32)
-    account: indexed(bytes32)
-    epoch: uint32
-    source: bytes32
-    token: address
-    amount: uint256
-
 event LeafUsed:
     leaf: indexed(bytes32)
 
-OUTSIDE_GAS: constant(uint256) = 36_000  # of a winner's transaction, before the first measure and after the last
+OUTSIDE_GAS: constant(uint256) = 36_000  # estimate of the gas that `msg.gas` cannot see; it only affects `spent`
 OPEN: constant(uint8) = 0
 EXECUTED: constant(uint8) = 1
 VOIDED: constant(uint8) = 2
@@ -86,7 +79,7 @@ def __init__(snapshots: address, bonds: address):
 @view
 def permitted(task: bytes32) -> bool:
     """
-    @notice Whether the task is being executed in this very call.
+    @notice Whether the task is being executed in the current call.
     """
     return task != empty(bytes32) and self.active_task == task
 
@@ -101,9 +94,9 @@ def execute(
     purse: bytes32,
 ):
     """
-    @notice Liquidate as awarded. The caller must be a rank in its window, or bonded once open.
-    @param size How much to close: at least half of what can be closed, at most the award's size.
-    @param purse Account that is credited the bonus less the price.
+    @notice Execute an award. The caller must be a ranked or bonded keeper whose window has opened.
+    @param size Size to close: at least half of what can be closed, at most the award's size.
+    @param purse The account that is credited with the bonus minus the price.
     """
     before: uint256 = msg.gas
     assert self.state[award.task] == OPEN, "awards: task is done"
@@ -129,13 +122,13 @@ def execute(
     self.active_task = empty(bytes32)
     assert closed != 0 and 2 * closed >= min(award.max_size, closed + left), "awards: too small"
     log LeafUsed(leaf=leaf)
-    log Given(
+    log proofs.Given(
         leaf=leaf,
         account=purse,
         epoch=seal.epoch,
-        source=empty(bytes32),
+        source=award.account,
         token=empty(address),
-        amount=0,
+        amount=bonus,
     )
     log Executed(
         task=award.task,
@@ -149,14 +142,13 @@ def execute(
     )
     if rank != 0 and len(award.ranks) != 0:
         log NoShow(task=award.task, keeper=award.ranks[0], amount=award.lock)
-        if BONDS.address != empty(address):
-            extcall BONDS.no_show(award.task, award.ranks[0], award.lock, msg.sender)
 
 
 @external
 def void(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], task: bytes32):
     """
-    @notice Close a task whose account healed, by a sealed attestation; nobody is punished.
+    @notice Cancel a task whose account is healthy again, by a sealed attestation. No penalty
+        follows.
     @dev The attestation's event hash is keccak(abi.encode(keccak("Healed(bytes32 task)"), task)).
     """
     assert self.state[task] == OPEN, "awards: task is done"
@@ -176,6 +168,7 @@ def void(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], task: by
     assert proofs._included(leaf, seal.root, proof), "awards: not in the root"
     self.state[task] = VOIDED
     log LeafUsed(leaf=leaf)
+    proofs._log_use(leaf, seal.epoch)
     log Voided(task=task)
 
 
@@ -188,11 +181,10 @@ def _rank(
     step: uint64,
     open_at: uint64,
 ) -> uint256:
-    # the caller's rank, or the number of ranks for a bonded stranger
+    # Returns the caller's rank, or the number of ranks for a bonded keeper without one.
     now: uint64 = convert(block.timestamp, uint64)
     assert now >= start, "awards: too early"
-    late: bool = now >= start + exclusive
-    if not late and len(ranks) != 0 and ranks[0] == msg.sender:
+    if len(ranks) != 0 and ranks[0] == msg.sender:
         return 0
     rank: uint256 = 0
     for keeper: address in ranks:
@@ -200,7 +192,7 @@ def _rank(
             if now >= start + exclusive + (convert(rank, uint64) - 1) * step:
                 return rank
         rank += 1
-    assert late and now >= open_at, "awards: not your turn"
+    assert now >= max(start + exclusive, open_at), "awards: not your turn"
     assert BONDS.address != empty(address), "awards: only ranks on this chain"
     assert staticcall BONDS.is_active(msg.sender), "awards: not bonded"
     return max(rank, 1)

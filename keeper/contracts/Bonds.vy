@@ -4,16 +4,16 @@
 """
 @title Bonds
 @license Apache-2.0
-@notice What keepers have at stake, on the hub chain, in its native coin.
+@notice Holds the keepers' bonds on the hub chain, in its native token, and slashes them.
 @dev
     join ─▶ active ─ leave ─▶ leaving ─ unbonding ─▶ withdraw
-               │ 3 no-shows ─▶ jailed ─ jail time ─▶ unjail ─▶ active
-               └ equivocation or a false head ─▶ tombstoned, for ever
+               │ 3 penalties ─▶ jailed ─ jail time ─▶ unjail ─▶ active
+               └ equivocation ─▶ tombstoned, permanently
 
-    Taken only by: two conflicting signed votes, a signed head the chain contradicts, a no-show
-    shown by Awards on this chain, or a sealed Penalty. There is no owner and no other way.
-    The worker key joins and signs; the admin key alone leaves and withdraws.
-    Invariants: sum of locks of a keeper <= its bond; coin held = bonds + claimable + insurance.
+    A bond is slashed only for two conflicting signed votes, or by a Penalty under a root that the
+    members voted for. A seal alone takes nothing, so a stolen group key cannot touch a bond.
+    The worker key joins and signs; only the admin key can leave and withdraw. There is no owner.
+    Invariants: a keeper's locks <= its bond; contract balance = bonds + claimable + insurance.
 """
 from keeper.contracts import IAwards
 from keeper.contracts import IBonds
@@ -25,6 +25,15 @@ from keeper.contracts import sealing
 initializes: sealing
 
 implements: IBonds
+
+interface IAccusations:
+    def accuse_head(
+        observation: heads.Observation,
+        sig: heads.CompactSignature,
+        number: uint64,
+        hash: bytes32,
+        proof: DynArray[bytes32, proofs.MAX_PROOF],
+    ): nonpayable
 
 event Bond:
     keeper: indexed(address)
@@ -50,18 +59,7 @@ event Claimable:
     who: indexed(address)
     amount: uint256
 
-event Bound:
-    awards: indexed(address)
-
 event Swept:
-    amount: uint256
-
-event Given:  # by a decision; keepers find by it who else has a group key
-    leaf: indexed(bytes32)
-    account: indexed(bytes32)
-    epoch: uint32
-    source: bytes32
-    token: address
     amount: uint256
 
 event LeafUsed:
@@ -77,8 +75,8 @@ struct Stake:
 struct Lock:
     keeper: address
     amount: uint256
-    awards: address  # contract of this chain that says when it is over, or empty
-    until: uint64  # unix seconds at which it falls away by itself
+    awards: address  # the Awards contract on this chain that can end the lock early, or empty
+    until: uint64  # unix time at which the lock expires
 
 struct Vote:
     kind: uint8
@@ -93,7 +91,7 @@ TOMBSTONED: constant(uint8) = 4
 NOTARIZE: constant(uint8) = 1
 NULLIFY: constant(uint8) = 2
 FINALIZE: constant(uint8) = 3
-JAIL_AT: constant(uint8) = 3  # no-shows
+JAIL_AT: constant(uint8) = 3  # penalties
 PPM: constant(uint256) = 1_000_000
 VOTE_TYPE: constant(bytes32) = keccak256("Vote(uint32 epoch,bytes32 config,uint8 kind,uint64 view,bytes32 digest)")
 PENALTY_TYPE: constant(bytes32) = keccak256("Penalty(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,address keeper,uint256 amount,address beneficiary,uint64 nonce,uint64 expiry)")
@@ -104,10 +102,8 @@ MIN_BOND: immutable(uint256)  # wei
 UNBONDING: immutable(uint64)  # seconds
 JAIL: immutable(uint64)  # seconds
 LOCK_LIFE: immutable(uint64)  # seconds
-REWARD_PPM: immutable(uint256)  # reporter's part of a slash by evidence
+REWARD_PPM: immutable(uint256)  # the reporter's share of a slash for equivocation
 
-deployer: address  # may bind the awards once; empty afterwards
-awards: public(address)
 stakes: HashMap[address, uint256]  # amount 96 | locked 96 | until 48 | no_shows 8 | status 8
 admin: public(HashMap[address, address])
 peer: public(HashMap[address, Bytes[MAX_PEER]])
@@ -130,12 +126,12 @@ def __init__(
 ):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param insurance Who `sweep` pays.
-    @param min_bond Wei a keeper must have at stake: the price of a Sybil.
-    @param unbonding Seconds between `leave` and `withdraw`; above every dispute window.
-    @param jail Seconds after the third no-show.
-    @param lock_life Seconds after which a lock falls away.
-    @param reward_ppm Reporter's part of a slash by evidence, at most half.
+    @param insurance The address that `sweep` pays.
+    @param min_bond Minimum bond in wei, which is the cost of a Sybil identity.
+    @param unbonding Seconds between `leave` and `withdraw`; longer than every dispute window.
+    @param jail Seconds of jail after the third penalty.
+    @param lock_life Seconds after which a lock expires.
+    @param reward_ppm The reporter's share of a slash for equivocation, at most half.
     """
     assert insurance != empty(address), "bonds: no insurance"
     assert lock_life < unbonding, "bonds: locks outlive unbonding"
@@ -148,19 +144,6 @@ def __init__(
     JAIL = jail
     LOCK_LIFE = lock_life
     REWARD_PPM = reward_ppm
-    self.deployer = msg.sender
-
-
-@external
-def bind(awards: address):
-    """
-    @notice Name the Awards contract of this chain: by the deployer, once, and never again.
-    """
-    assert msg.sender == self.deployer, "bonds: not the deployer"
-    assert awards != empty(address), "bonds: no awards"
-    self.deployer = empty(address)
-    self.awards = awards
-    log Bound(awards=awards)
 
 
 # ------------------------------------------------------------------ stake
@@ -170,9 +153,9 @@ def bind(awards: address):
 @payable
 def join(admin: address, peer: Bytes[MAX_PEER]):
     """
-    @notice Become a keeper: called by the worker key, with the first bond.
-    @param admin The only key that can leave and withdraw; not the worker's.
-    @param peer Peer id the keeper speaks with.
+    @notice Register as a keeper and post the first bond. The worker key calls this.
+    @param admin The only key that can leave and withdraw. It must differ from the worker key.
+    @param peer The keeper's libp2p peer id.
     """
     assert admin != empty(address) and admin != msg.sender, "bonds: admin must be another key"
     stake: Stake = self._stake(msg.sender)
@@ -191,7 +174,7 @@ def join(admin: address, peer: Bytes[MAX_PEER]):
 @payable
 def post(keeper: address):
     """
-    @notice Add to a keeper's bond. Anyone may; only its admin can ever take it out.
+    @notice Add to a keeper's bond. Anyone may call; only the keeper's admin can withdraw it.
     """
     stake: Stake = self._stake(keeper)
     assert stake.status != 0, "bonds: unknown keeper"
@@ -214,7 +197,7 @@ def register_peer(peer: Bytes[MAX_PEER]):
 @external
 def leave(keeper: address):
     """
-    @notice Start unbonding. By the admin.
+    @notice Start unbonding. Only the admin.
     """
     assert msg.sender == self.admin[keeper], "bonds: not the admin"
     stake: Stake = self._stake(keeper)
@@ -228,7 +211,7 @@ def leave(keeper: address):
 @nonreentrant
 def withdraw(keeper: address, to: address):
     """
-    @notice Take the bond out after unbonding, when nothing is locked. By the admin.
+    @notice Withdraw the bond after unbonding, if nothing is locked. Only the admin.
     """
     assert msg.sender == self.admin[keeper], "bonds: not the admin"
     assert to != empty(address), "bonds: bad receiver"
@@ -239,7 +222,7 @@ def withdraw(keeper: address, to: address):
     amount: uint256 = stake.amount
     assert amount != 0 or stake.status == LEAVING, "bonds: nothing left"
     if stake.status == LEAVING:
-        stake = empty(Stake)  # may join again
+        stake = empty(Stake)  # the keeper can join again
     stake.amount = 0
     self._store(keeper, stake)
     raw_call(to, b"", value=amount)
@@ -248,7 +231,7 @@ def withdraw(keeper: address, to: address):
 @external
 def unjail(keeper: address):
     """
-    @notice Return after the jail time with a full bond. By the admin.
+    @notice Become active again after the jail time, with at least the minimum bond. Only the admin.
     """
     assert msg.sender == self.admin[keeper], "bonds: not the admin"
     stake: Stake = self._stake(keeper)
@@ -265,7 +248,7 @@ def unjail(keeper: address):
 @nonreentrant
 def claim(to: address):
     """
-    @notice Take out what the caller earned by reports and executions.
+    @notice Withdraw the caller's share of penalties.
     """
     amount: uint256 = self.claimable[msg.sender]
     assert amount != 0, "bonds: nothing to claim"
@@ -279,7 +262,7 @@ def claim(to: address):
 @nonreentrant
 def sweep():
     """
-    @notice Send what slashes collected to the insurance.
+    @notice Send the slashed funds to the insurance address.
     """
     amount: uint256 = self.insurance
     assert amount != 0, "bonds: nothing to sweep"
@@ -292,7 +275,7 @@ def sweep():
 @view
 def is_active(keeper: address) -> bool:
     """
-    @notice Whether a keeper is bonded, not leaving, not below the minimum, and its jail time over.
+    @notice Whether a keeper has the minimum bond, is not leaving, and is not serving jail time.
     """
     stake: Stake = self._stake(keeper)
     free: bool = stake.status == JAILED and convert(block.timestamp, uint64) >= stake.until
@@ -303,7 +286,7 @@ def is_active(keeper: address) -> bool:
 @view
 def stake(keeper: address) -> Stake:
     """
-    @notice All about a keeper's bond.
+    @notice A keeper's bond, locks, penalty count and status.
     """
     return self._stake(keeper)
 
@@ -312,7 +295,7 @@ def stake(keeper: address) -> Stake:
 @view
 def parameters() -> (uint256, uint64, uint64, uint64, uint256):
     """
-    @notice Minimum bond, unbonding, jail, lock life, reporter's part.
+    @notice Minimum bond, unbonding time, jail time, lock lifetime and the reporter's share.
     """
     return MIN_BOND, UNBONDING, JAIL, LOCK_LIFE, REWARD_PPM
 
@@ -329,9 +312,10 @@ def lock(
     award: awarding.Award,
 ):
     """
-    @notice Lock a winner's bond by the award, for any chain. Anyone may bring it.
-    @param place Chain the award is for.
-    @param awards Awards contract it is for.
+    @notice Lock part of a winner's bond for an award on any chain. Anyone may submit it.
+    @dev A lock moves no funds and expires before unbonding can end.
+    @param place The award's chain.
+    @param awards The Awards contract on that chain.
     """
     assert len(award.ranks) != 0, "bonds: nobody awarded"
     assert not self.lock_taken[award.task], "bonds: task was locked"
@@ -341,7 +325,7 @@ def lock(
     keeper: address = award.ranks[0]
     stake: Stake = self._stake(keeper)
     assert stake.status != 0, "bonds: unknown keeper"
-    assert stake.status != LEAVING, "bonds: leaving"  # its locks end before its unbonding does
+    assert stake.status != LEAVING, "bonds: leaving"  # so that locks expire before unbonding ends
     assert stake.locked + award.lock <= stake.amount, "bonds: locks exceed the bond"
     here: bool = place == convert(chain.id, uint64)
     self.lock_taken[award.task] = True
@@ -359,7 +343,7 @@ def lock(
 @external
 def unlock(task: bytes32):
     """
-    @notice Free a lock whose task is done on this chain, or whose time is over.
+    @notice Release a lock that has expired, or whose task is finished on this chain.
     """
     held: Lock = self.locks[task]
     assert held.keeper != empty(address), "bonds: no lock"
@@ -376,16 +360,6 @@ def unlock(task: bytes32):
 
 
 @external
-def no_show(task: bytes32, keeper: address, amount: uint256, reporter: address):
-    """
-    @notice A fallback stepped in for an awarded keeper. Only Awards, inside that transaction.
-    @param reporter Who stepped in: gets half; the rest is insurance.
-    """
-    assert msg.sender == self.awards, "bonds: only awards"
-    self._penalise(task, keeper, amount, reporter)
-
-
-@external
 def penalise(
     seal: proofs.Seal,
     proof: DynArray[bytes32, proofs.MAX_PROOF],
@@ -397,10 +371,13 @@ def penalise(
     expiry: uint64,
 ):
     """
-    @notice Take a penalty that was proven on another chain, by certificate.
-    @param expiry Last second in which the decision has an effect.
+    @notice Apply a penalty that the members voted for. The beneficiary gets half, insurance the
+        rest.
+    @param seal Must refer to a root that `Snapshots.ensure_votes` stored (s = 0).
+    @param expiry Last second in which the decision is valid.
     """
     assert convert(block.timestamp, uint64) <= expiry, "bonds: decision expired"
+    assert seal.s == 0, "seal: needs votes"
     sealing._require(seal)
     leaf: bytes32 = keccak256(
         keccak256(
@@ -421,7 +398,7 @@ def penalise(
     )
     assert proofs._included(leaf, seal.root, proof), "bonds: not in the root"
     log LeafUsed(leaf=leaf)
-    log Given(
+    log proofs.Given(
         leaf=leaf,
         account=convert(beneficiary, bytes32),
         epoch=seal.epoch,
@@ -436,8 +413,9 @@ def penalise(
 @nonreentrant
 def slash_conflict(epoch: uint32, config: bytes32, view: uint64, a: Vote, b: Vote):
     """
-    @notice Take the whole bond of a keeper that signed two votes no honest keeper can sign.
-    @dev In one view: two digests among notarize and finalize, or nullify with finalize.
+    @notice Slash the whole bond of a keeper that signed two conflicting votes.
+    @dev Votes of one view conflict if they notarize or finalize different digests, or if one
+        nullifies and the other finalizes.
     """
     if a.kind == NULLIFY or b.kind == NULLIFY:
         assert a.kind + b.kind == NULLIFY + FINALIZE, "bonds: no conflict"
@@ -450,7 +428,6 @@ def slash_conflict(epoch: uint32, config: bytes32, view: uint64, a: Vote, b: Vot
 
 
 @external
-@nonreentrant
 def slash_head(
     observation: heads.Observation,
     sig: heads.CompactSignature,
@@ -459,16 +436,19 @@ def slash_head(
     proof: DynArray[bytes32, proofs.MAX_PROOF],
 ):
     """
-    @notice Take the bond of a keeper that signed a head of this chain that is not its block.
+    @notice Forward evidence of a false head to `Committee.accuse_head`.
+    @dev The contract cannot distinguish a false head from a finality failure of this chain. Keepers
+        can, by the number of signers, so they decide the penalty.
     @param number Block number of the false head.
-    @param hash Hash the keeper signed.
+    @param hash The hash that the member signed.
     @param proof Merkle proof of the head under the observation's heads root.
     """
-    keeper: address = heads._contradicted(DOMAIN, observation, sig, number, hash, proof)
-    self._tombstone(keeper, hash)
+    extcall IAccusations(sealing.COMMITTEE.address).accuse_head(
+        observation, sig, number, hash, proof
+    )
 
 
-# ------------------------------------------------------------------ inside
+# ------------------------------------------------------------------ internal
 
 
 @internal

@@ -4,20 +4,22 @@
 """
 @title Breaker
 @license Apache-2.0
-@notice What keepers decided to hold back, and limits that hold even when keepers are wrong.
+@notice Circuit breaker: restrictions that keepers sealed, and rate limits that hold without them.
 @dev
     BreakerChange leaf ─▶ grade[scope][action] = level, until       0 closed 1 slow 2 stop 3 cursed
-    governor ─▶ pause / unpause (liquidations wait for the grace) / lift a curse
-             ├▶ tighten a limit at once; loosen one by a step, announced before (steps.vy)
-             └▶ propose parameters: keepers judge their steps and wait the delay themselves
+    governor ─▶ pause, unpause (liquidations resume after a grace period), lift a curse
+             ├▶ tighten a limit at once; loosen it by one step after a timelock (steps.vy)
+             └▶ propose parameters; keepers enforce their step size and delay
     guard (a bridge) ─▶ consume(lane)  token bucket per lane and direction
                      └▶ outflow(asset) trips when less than the retained share is left
-    guard (a vault)  ─▶ let_out(asset) grade, bucket and net outflow in one call, or a revert
-                     └▶ count(asset)   what came in, or left without asking: never refused
+    guard (a vault)  ─▶ let_out(asset) checks grade, bucket and net outflow, or reverts
+                     └▶ count(asset)   records a deposit or an exit and never reverts
 
-    Scope zero is everywhere: the strictest of it and the asked scope holds. A curse is never lowered
-    by a leaf. Reducing is stopped by nothing but a curse. The contract holds no funds. A lane and an
-    outflow take two words of storage each, because every release reads and writes them.
+    Scope zero is global; the stricter of the global and the specific level applies. A slow or stop
+    expires after MAX_HOLD at the latest, and a nonce can only advance by MAX_NONCE_STEP, so a forged
+    change can always be replaced. A curse does not expire. Only the governor or a change that the
+    members voted for ends it. Only a curse stops reductions. The contract holds no funds. Lanes and
+    outflows are packed into two words each, because every release reads and writes them.
 """
 from keeper.contracts import ISnapshots
 from keeper.contracts import proofs
@@ -79,7 +81,7 @@ event Governed:
 struct Grade:
     level: uint8
     nonce: uint64
-    until: uint64  # last second in which it holds; 0: until changed
+    until: uint64  # last second in which it applies; 0: no expiry
 
 struct Words:
     rule: uint256  # 0: no limit
@@ -98,7 +100,7 @@ struct Outflow:
     began: uint64
     before: uint256
     left: uint256
-    until: uint64  # tripped up to this time, 0: it is not
+    until: uint64  # tripped until this time; 0: not tripped
 
 PPM: constant(uint256) = 10**6
 ACTIONS: constant(uint8) = 6
@@ -107,13 +109,15 @@ REDUCE: constant(uint8) = 3
 LIQUIDATE: constant(uint8) = 4
 MAX_AMOUNT: constant(uint256) = 2**128 - 1
 MAX_WINDOW: constant(uint64) = 2**24 - 1
-MAX_PARAMETERS: constant(uint256) = 16_384  # ten times a set of a few markets
+MAX_PARAMETERS: constant(uint256) = 16_384  # ten times the size of a parameter set with a few markets
 MASK_40: constant(uint256) = 2**40 - 1
 MASK_24: constant(uint256) = 2**24 - 1
 SIGN: constant(uint8) = 5
 STOP: constant(uint8) = 2
 CURSED: constant(uint8) = 3
 MAX_GRACE: constant(uint64) = 4 * 3600
+MAX_NONCE_STEP: constant(uint64) = 2**24  # exhausting the nonces would take 2^40 transactions
+MAX_HOLD: constant(uint64) = 2 * 86_400  # seconds; keepers ask for one day and renew at half time
 CHANGE_TYPE: constant(bytes32) = keccak256(
     "BreakerChange(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 scope,uint8 action,uint8 level,uint64 nonce,uint64 until)"
 )
@@ -144,11 +148,11 @@ def __init__(
 ):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param governor Who pauses, sets limits and lifts curses: a timelock.
-    @param grace Seconds after an un-pause in which nothing is liquidated, at most four hours.
-    @param step_ppm Largest loosening of a limit, as a share of it.
-    @param step_delay Seconds between the announcement of a loosening and its use.
-    @param step_expiry Seconds in which it may then be used.
+    @param governor The address that pauses, sets limits and lifts curses. It should be a timelock.
+    @param grace Seconds without liquidations after an unpause, at most four hours.
+    @param step_ppm Largest loosening of a limit, as a share of that limit.
+    @param step_delay Seconds between announcing a loosening and applying it.
+    @param step_expiry Seconds in which it can then be applied.
     """
     steps.__init__(step_ppm, step_delay, step_expiry)
     assert governor != empty(address), "breaker: no governor"
@@ -160,7 +164,7 @@ def __init__(
     log Governed(governor=governor)
 
 
-# --------------------------------------------------------------------- what keepers decided
+# --------------------------------------------------------------------- sealed levels
 
 
 @external
@@ -174,18 +178,20 @@ def change(
     until: uint64,
 ):
     """
-    @notice Trip or release one action of one scope by certificate. Anyone may bring it.
+    @notice Set the level of one action in one scope by a sealed decision. Anyone may submit it.
     @param action 0 open, 1 increase, 2 withdraw, 3 reduce, 4 liquidate, 5 sign.
     @param level 0 closed, 1 slow, 2 stop, 3 cursed.
-    @param nonce Above the last one used for this scope and action.
-    @param until Last second in which it holds; 0: until changed.
+    @param nonce Above the last nonce of this scope and action, by at most MAX_NONCE_STEP.
+    @param until Last second of a slow or stop. Zero, or a time beyond MAX_HOLD, means MAX_HOLD from
+        now.
     """
     assert action < ACTIONS, "breaker: no such action"
     assert level <= CURSED, "breaker: no such level"
     assert action != REDUCE or level == 0 or level == CURSED, "breaker: reducing is never stopped"
     grade: Grade = self.grades[scope][action]
     assert nonce > grade.nonce, "breaker: old nonce"
-    assert grade.level != CURSED, "breaker: cursed"
+    assert nonce - grade.nonce <= MAX_NONCE_STEP, "breaker: nonce too far ahead"
+    assert grade.level != CURSED or seal.s == 0, "breaker: cursed"
     assert staticcall SNAPSHOTS.check(seal)
     leaf: bytes32 = keccak256(
         keccak256(
@@ -204,10 +210,13 @@ def change(
         )
     )
     assert proofs._included(leaf, seal.root, proof), "breaker: not in the root"
-    # a curse has no end of its own
-    ends: uint64 = until if level != CURSED else 0
+    ends: uint64 = 0  # a curse does not expire, and level 0 restricts nothing
+    if level != 0 and level != CURSED:
+        latest: uint64 = convert(block.timestamp, uint64) + MAX_HOLD
+        ends = latest if until == 0 else min(until, latest)
     self.grades[scope][action] = Grade(level=level, nonce=nonce, until=ends)
     log LeafUsed(leaf=leaf)
+    proofs._log_use(leaf, seal.epoch)
     log Graded(scope=scope, action=action, level=level, nonce=nonce, until=ends)
 
 
@@ -215,7 +224,7 @@ def change(
 @view
 def level(scope: bytes32, action: uint8) -> uint8:
     """
-    @notice The strictest level of an action for a scope and everywhere.
+    @notice The stricter of an action's levels in this scope and globally.
     """
     return self._level(scope, action)
 
@@ -224,7 +233,7 @@ def level(scope: bytes32, action: uint8) -> uint8:
 @view
 def require_open(scope: bytes32, action: uint8):
     """
-    @notice Revert where an action is stopped.
+    @notice Revert if the action is stopped.
     """
     assert self._level(scope, action) < STOP, "breaker: stopped"
 
@@ -266,7 +275,7 @@ def _only_governor():
 @external
 def pause(scope: bytes32):
     """
-    @notice Stop opening, increasing, withdrawing and liquidating; reducing goes on.
+    @notice Stop opening, increasing, withdrawing and liquidating. Reducing stays possible.
     """
     self._only_governor()
     self.paused[scope] = True
@@ -276,7 +285,8 @@ def pause(scope: bytes32):
 @external
 def unpause(scope: bytes32):
     """
-    @notice Go on at once, but liquidate only after the grace, so that positions can be repaired.
+    @notice Resume. Liquidations resume after the grace period, so that traders can add margin
+        first.
     """
     self._only_governor()
     assert self.paused[scope], "breaker: not paused"
@@ -289,7 +299,7 @@ def unpause(scope: bytes32):
 @external
 def lift(scope: bytes32, action: uint8):
     """
-    @notice End a curse: nobody else can.
+    @notice End a curse.
     """
     self._only_governor()
     grade: Grade = self.grades[scope][action]
@@ -302,8 +312,9 @@ def lift(scope: bytes32, action: uint8):
 @external
 def propose_parameters(parameters: Bytes[MAX_PARAMETERS]):
     """
-    @notice Propose the network's next parameters; an empty proposal withdraws the last one.
-    @dev Keepers read it on the hub, judge every step, and wait the delay of the set in force.
+    @notice Propose the network's next parameters. An empty proposal withdraws the last one.
+    @dev Keepers read it on the hub, check every step, and wait for the delay of the current
+        parameters.
     """
     self._only_governor()
     log ParametersProposed(at=convert(block.timestamp, uint64), parameters=parameters)
@@ -312,7 +323,7 @@ def propose_parameters(parameters: Bytes[MAX_PARAMETERS]):
 @external
 def announce(change: bytes32):
     """
-    @notice Announce a loosening, named by `guard_change`, `lane_change` or `outflow_change`.
+    @notice Announce a loosening by its id from `guard_change`, `lane_change` or `outflow_change`.
     """
     self._only_governor()
     steps._announce(change)
@@ -322,7 +333,7 @@ def announce(change: bytes32):
 @view
 def guard_change(guard: address, allowed: bool) -> bytes32:
     """
-    @notice The name of counting what a guard reports, or of no longer limiting what it pays.
+    @notice The id of adding or removing a guard.
     """
     return self._guard_change(guard, allowed)
 
@@ -331,7 +342,7 @@ def guard_change(guard: address, allowed: bool) -> bytes32:
 @view
 def lane_change(lane: bytes32, inbound: bool, capacity: uint256, rate: uint256) -> bytes32:
     """
-    @notice The name of a lane's next bucket.
+    @notice The id of a change to a lane's token bucket.
     """
     return self._lane_change(lane, inbound, capacity, rate)
 
@@ -342,7 +353,7 @@ def outflow_change(
     asset: bytes32, window: uint64, retained_ppm: uint256, begin: uint256
 ) -> bytes32:
     """
-    @notice The name of an asset's next outflow limit.
+    @notice The id of a change to an asset's outflow limit.
     """
     return self._outflow_change(asset, window, retained_ppm, begin)
 
@@ -370,9 +381,9 @@ def _outflow_change(
 @external
 def set_guard(guard: address, allowed: bool):
     """
-    @notice Say which contracts report flows: the limits hold for what they pay.
-    @dev To free a guard of its limits is announced before; so is a new one once there are limits,
-        because it could report what never came in.
+    @notice Add or remove a guard: a contract that reports its flows and is subject to the limits.
+    @dev Removing a guard needs an announcement. So does adding one once limits exist, because it
+        could report false inflows.
     """
     self._only_governor()
     if self.guards[guard] != allowed and (self.limited or not allowed):
@@ -384,8 +395,8 @@ def set_guard(guard: address, allowed: bool):
 @external
 def set_lane(lane: bytes32, inbound: bool, capacity: uint256, rate: uint256):
     """
-    @notice Set a lane's bucket; a new one starts full, an old one keeps at most what it has.
-    @dev A larger or faster bucket is announced before, and a step at most.
+    @notice Set a lane's token bucket. A new bucket starts full; an existing one gains no tokens.
+    @dev Raising the capacity or rate needs an announcement and is limited to one step.
     @param rate Tokens per second, above 0 and below the capacity.
     """
     self._only_governor()
@@ -411,12 +422,13 @@ def set_outflow(
 ):
     """
     @notice Limit an asset's net outflow.
-    @dev A shorter window, a smaller share or a larger beginning is announced before, and a step at
-        most. The window that runs goes on, and so does its trip.
+    @dev A shorter window, a smaller share or a higher threshold needs an announcement and is
+        limited to one step. The current window and its trip continue.
     @param window Seconds, at most 194 days.
     @param retained_ppm Share that must be left at the end of any window.
-    @param begin Windows that begin with less never trip.
-    @param holding What is there now; asked for a new limit only, afterwards it is counted.
+    @param begin Threshold: a window that starts with a smaller holding never trips.
+    @param holding The current holding. It is used for a new limit only; afterwards flows are
+        counted.
     """
     self._only_governor()
     assert 0 < window and window <= MAX_WINDOW and retained_ppm <= PPM, "breaker: bad outflow"
@@ -443,7 +455,7 @@ def set_outflow(
 @external
 def hand_over(to: address):
     """
-    @notice Name the next governor, who takes over by `accept`.
+    @notice Nominate the next governor, who must call `accept`.
     """
     self._only_governor()
     self.next_governor = to
@@ -468,7 +480,7 @@ def accept():
 @view
 def lanes(lane: bytes32, inbound: bool) -> Lane:
     """
-    @notice A lane's bucket as it was kept last; without a limit all is zero.
+    @notice A lane's bucket as last stored. All fields are zero if it has no limit.
     """
     return self._lane(lane, inbound)
 
@@ -477,7 +489,7 @@ def lanes(lane: bytes32, inbound: bool) -> Lane:
 @view
 def outflows(asset: bytes32) -> Outflow:
     """
-    @notice An asset's window as it was kept last; without a limit all is zero.
+    @notice An asset's window as last stored. All fields are zero if it has no limit.
     """
     return self._outflow(asset)
 
@@ -539,7 +551,7 @@ def _filled(lane: Lane) -> uint256:
 @view
 def available(lane: bytes32, inbound: bool) -> uint256:
     """
-    @notice What the lane would let through now.
+    @notice The amount that the lane would let through now.
     """
     return self._filled(self._lane(lane, inbound))
 
@@ -548,7 +560,7 @@ def available(lane: bytes32, inbound: bool) -> uint256:
 @view
 def wait(lane: bytes32, inbound: bool, amount: uint256) -> uint256:
     """
-    @notice Seconds until an amount passes: 0 for now, the largest number for never.
+    @notice Seconds until an amount can pass: 0 for now, max_value(uint256) for never.
     """
     known: Lane = self._lane(lane, inbound)
     if amount > known.capacity:
@@ -570,7 +582,8 @@ def _consume(lane: bytes32, inbound: bool, amount: uint256, known: Lane):
 @external
 def consume(lane: bytes32, inbound: bool, amount: uint256):
     """
-    @notice Take an amount from a lane's bucket, or revert. A lane without a limit lets nothing pass.
+    @notice Take an amount from a lane's bucket, or revert. A lane without a limit lets nothing
+        pass.
     """
     assert self.guards[msg.sender], "breaker: not a guard"
     assert self._level(lane, WITHDRAW) < STOP, "breaker: stopped"
@@ -591,7 +604,7 @@ def _window(known: Outflow) -> Outflow:
 @internal
 @pure
 def _over(state: Outflow, amount: uint256) -> bool:
-    # whether too little would be left; the amount is there
+    # Whether the outflow would leave less than the retained share. Requires amount <= state.left.
     left: uint256 = state.left - amount
     return state.before >= state.begin and left * PPM < state.before * state.retained_ppm
 
@@ -609,7 +622,7 @@ def _count(asset: bytes32, known: Outflow, inbound: bool, amount: uint256):
 @external
 def inflow(asset: bytes32, amount: uint256):
     """
-    @notice Count what came in.
+    @notice Record an inflow.
     """
     assert self.guards[msg.sender], "breaker: not a guard"
     known: Outflow = self._outflow(asset)
@@ -620,8 +633,8 @@ def inflow(asset: bytes32, amount: uint256):
 @external
 def outflow(asset: bytes32, amount: uint256) -> bool:
     """
-    @notice Count what is to go out: False where it must not, and then nothing is counted.
-    @dev It does not revert, so that the trip is kept until the window ends.
+    @notice Record an outflow. Returns False, and records nothing, if the limit forbids it.
+    @dev It does not revert, so that the trip stays stored until the window ends.
     """
     assert self.guards[msg.sender], "breaker: not a guard"
     state: Outflow = self._outflow(asset)
@@ -641,15 +654,15 @@ def outflow(asset: bytes32, amount: uint256) -> bool:
     return True
 
 
-# --------------------------------------------------------------------- what a vault calls
+# --------------------------------------------------------------------- calls from a vault
 
 
 @external
 @view
 def require_room(asset: bytes32, amount: uint256):
     """
-    @notice Revert where withdrawing is stopped, or where the amount could never pass.
-    @dev For what is let out later: it must not wait for a bucket that is too small for it.
+    @notice Revert if withdrawals are stopped, or if the amount exceeds the bucket's capacity.
+    @dev This keeps a vault from queueing a release that could never pass.
     """
     assert self._level(asset, WITHDRAW) < STOP, "breaker: stopped"
     capacity: uint256 = self.lane_words[asset][False].rule >> 128
@@ -660,9 +673,9 @@ def require_room(asset: bytes32, amount: uint256):
 @external
 def let_out(asset: bytes32, amount: uint256):
     """
-    @notice Take an amount from the asset's outward bucket and count it as outflow, or revert.
-    @dev Limits that are not set limit nothing, and so does a caller that is no guard. A revert keeps
-        no trip: what is too much is refused, and less may still pass. A kept trip refuses all.
+    @notice Take an amount from the asset's outbound bucket and record it as outflow, or revert.
+    @dev Unset limits do not apply, and no limit applies to a caller that is not a guard. A revert
+        stores no trip, so a smaller amount may still pass. A stored trip rejects every amount.
     """
     assert self._level(asset, WITHDRAW) < STOP, "breaker: stopped"
     lane: Lane = self._lane(asset, False)
@@ -682,7 +695,8 @@ def let_out(asset: bytes32, amount: uint256):
 @external
 def count(asset: bytes32, inbound: bool, amount: uint256):
     """
-    @notice Count what came in, or what left without asking. It refuses nothing to anybody.
+    @notice Record a deposit or an exit. This never reverts, and it ignores callers that are not
+        guards.
     """
     known: Outflow = self._outflow(asset)
     if known.window != 0 and self.guards[msg.sender]:

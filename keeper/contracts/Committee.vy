@@ -3,27 +3,28 @@
 """
 @title Committee
 @license Apache-2.0
-@notice Whose seal this chain trusts: one x-only group key per epoch, with an expiry.
+@notice Registry of committees: the members, x-only group key and expiry of each epoch.
 @dev
-    genesis (deployer, once) ─▶ epoch 1 ─ propose_change_by_votes ─▶ timelock ─▶ activate ─▶ epoch 2 …
-                                       └─ revoke ─▶ its seals end at once; its votes go on
+    genesis (deployer, once) ─▶ epoch 1 ─ propose_change_by_votes ─▶ timelock ─▶ activate ─▶ epoch 2
+                                       └─ revoke ─▶ its seals are invalid; its votes stay valid
 
-    A seal is one BIP340 signature made by FROST, whatever the size of the committee:
+    A seal is one BIP340 signature, produced with FROST, for any committee size:
 
         e = sha256(T || T || rx || px || m) mod n,  T = sha256("BIP0340/challenge")
         s*G - e*P = R   checked as   ecrecover(n - s*px, 27, px, n - e*px) = address(rx, ry)
 
-    `ry` is a hint that is checked, so the same 64 bytes (rx, s) spend a Bitcoin taproot output.
-    A finality certificate (a bitmap and at least a quorum of EIP-712 votes in EIP-2098 form) says the
-    same, and more: it alone changes the committee, and shuts a group key off that was stolen. So
-    whoever has the group key can neither seat anybody nor hold a change up. Nobody owns this
-    contract: after `genesis` the deployer is forgotten, and the committee changes only by the votes
-    of the old one and time. Two committees overlap for days, so a chain that follows late takes no
-    working seal away from the others.
-    All durations and expiries are seconds by this chain's clock.
+    `ry` is only a verified hint, so the same 64 bytes (rx, s) can spend a Bitcoin taproot output.
+    A finality certificate is a bitmap and a quorum of EIP-712 votes in EIP-2098 form. Only a
+    certificate can change the committee or revoke a key, so a stolen group key can neither install
+    members nor delay a change. The contract has no owner after `genesis`.
 
-    Whoever shows a member's signed observation with a head that is not this chain's block makes a
-    `FalseHead` here; keepers carry it to the hub as a sealed penalty of the member's whole bond.
+    Keepers switch to a new epoch once every chain has activated it. The old key therefore stays
+    valid for one grace period after the first seal of the new epoch is shown (`retire`), and at
+    most MAX_GRACES periods after the activation. One halted chain does not stop the others' seals.
+    All durations and expiries are in seconds of this chain's clock.
+
+    `accuse_head` records that a member signed a wrong block hash for this chain. Keepers turn the
+    `FalseHead` event into a penalty on the hub.
 """
 from keeper.contracts import heads
 from keeper.contracts import proofs
@@ -85,9 +86,10 @@ event FalseHead:
     head: indexed(bytes32)
     number: uint64
 
-MAX_MEMBERS: constant(uint256) = 64  # a bitmap and a loop that stay far below a block's gas
+MAX_MEMBERS: constant(uint256) = 64  # keeps vote verification far below the block gas limit
 MAX_MESSAGE: constant(uint256) = 256
 FINALIZE: constant(uint256) = 3  # kind of a vote
+MAX_GRACES: constant(uint64) = 4  # an old key outlives the activation by at most this many graces
 NEVER: constant(uint64) = max_value(uint64)
 
 # secp256k1: order of the group, prime of the field
@@ -110,7 +112,7 @@ REVOCATION_TYPE: constant(bytes32) = keccak256("Revocation(bytes32 network,uint3
 NETWORK: immutable(bytes32)
 DOMAIN: immutable(bytes32)  # EIP-712 separator without chain id and contract
 TIMELOCK: immutable(uint64)  # seconds between a proposed change and its activation
-GRACE: immutable(uint64)  # most seconds an old key may live after the activation
+GRACE: immutable(uint64)  # seconds that an old key stays valid once the next epoch is in use
 
 deployer: address  # may call `genesis` once; empty afterwards
 current: public(uint32)
@@ -128,9 +130,9 @@ ready_at: public(uint64)
 @deploy
 def __init__(network: bytes32, timelock: uint64, grace: uint64):
     """
-    @param network Id of the network, in every digest.
+    @param network The network id, which is part of every digest.
     @param timelock Seconds between a proposed change and its activation.
-    @param grace Most seconds the old key may live after the activation.
+    @param grace Seconds that the old key stays valid once the next epoch is in use.
     """
     assert network != empty(bytes32), "committee: empty network"
     NETWORK = network
@@ -147,7 +149,7 @@ def genesis(
     epoch: uint32, group_key: uint256, config: bytes32, members: DynArray[address, MAX_MEMBERS]
 ):
     """
-    @notice Install the first committee. The deployer calls this once and has no rights after it.
+    @notice Install the first committee. Only the deployer, once.
     @param epoch Number of the first epoch, at least 1.
     @param group_key The x-only group key.
     @param config Digest of network, epoch, members, peers and parameters.
@@ -163,7 +165,7 @@ def genesis(
 @view
 def network() -> bytes32:
     """
-    @notice The network id that is in every digest.
+    @notice The network id, which is part of every digest.
     """
     return NETWORK
 
@@ -181,7 +183,7 @@ def timelock() -> uint64:
 @view
 def grace() -> uint64:
     """
-    @notice Most seconds an old key may live after the activation of the next.
+    @notice Seconds that the old key stays valid once the next epoch is in use.
     """
     return GRACE
 
@@ -199,7 +201,7 @@ def members(epoch: uint32) -> DynArray[address, MAX_MEMBERS]:
 @view
 def is_member(epoch: uint32, operator: address) -> bool:
     """
-    @notice Whether an operator sits in the committee of an epoch.
+    @notice Whether an operator is a member of an epoch's committee.
     """
     return self.seat[epoch][operator] != 0
 
@@ -208,7 +210,7 @@ def is_member(epoch: uint32, operator: address) -> bool:
 @view
 def quorum(epoch: uint32) -> uint256:
     """
-    @notice Members that must agree: (n + f) // 2 + 1 with f = (n - 1) // 3.
+    @notice Number of members that must agree: (n + f) // 2 + 1 with f = (n - 1) // 3.
     """
     return self._quorum(len(self.roster[epoch]))
 
@@ -228,10 +230,10 @@ def verify_seal(
     epoch: uint32, view: uint64, root: bytes32, rx: uint256, ry: uint256, s: uint256
 ) -> bool:
     """
-    @notice Whether the committee of `epoch`, not expired, sealed `root` in `view`.
+    @notice Whether the key of `epoch` is valid and signed `root` for `view`.
     @param rx X coordinate of the nonce point.
-    @param ry Its even Y coordinate, a hint that is checked.
-    @param s The scalar.
+    @param ry Its even Y coordinate, which is verified.
+    @param s The signature's scalar.
     """
     return self._verify_seal(epoch, view, root, rx, ry, s)
 
@@ -277,7 +279,7 @@ def verify_bip340(px: uint256, message: bytes32, rx: uint256, ry: uint256, s: ui
     """
     if px == 0 or px >= N:
         return False
-    return self._opens(
+    return self._is_signature(
         px,
         sha256(
             concat(
@@ -296,21 +298,21 @@ def verify_bip340_bytes(
     px: uint256, message: Bytes[MAX_MESSAGE], rx: uint256, ry: uint256, s: uint256
 ) -> bool:
     """
-    @notice The same for a message of any length up to MAX_MESSAGE bytes.
+    @notice Like `verify_bip340`, for a message of up to MAX_MESSAGE bytes.
     """
     if px == 0 or px >= N:
         return False
     head: Bytes[128] = concat(
         CHALLENGE_TAG, CHALLENGE_TAG, convert(rx, bytes32), convert(px, bytes32)
     )
-    return self._opens(px, sha256(concat(head, message)), rx, ry, s)
+    return self._is_signature(px, sha256(concat(head, message)), rx, ry, s)
 
 
 @external
 def take(seal: Seal):
     """
-    @notice Verify a seal for the caller, once: for a contract that keeps no record of its own.
-    @dev Reverts if the seal is bad, or if this caller took the seal of that view before.
+    @notice Verify a seal with replay protection, for a contract that has none of its own.
+    @dev Reverts if the seal is invalid, or if this caller has already used a seal of that view.
     """
     at: uint256 = (convert(seal.epoch, uint256) << 64) | convert(seal.view, uint256)
     assert not self.taken[msg.sender][at], "committee: taken before"
@@ -328,10 +330,9 @@ def propose_change_by_votes(
     change: Change,
 ):
     """
-    @notice Bring a change of committee that its members voted for; it can be activated after the
-        timelock. No seal is enough.
-    @dev Another change of a later view replaces a pending one and starts the clock anew; the same
-        one does not.
+    @notice Propose a committee change that the members voted for. It can be activated after the
+        timelock. A seal is not sufficient.
+    @dev A different change from a later view replaces a pending one and restarts the timelock.
     """
     epoch: uint32 = self.current
     assert finality.epoch == epoch, "committee: not the current epoch"
@@ -382,8 +383,8 @@ def revoke(
     epoch: uint32,
 ):
     """
-    @notice End the seals of an epoch at once, by the votes of its members or of later ones: somebody
-        else has its group key. What its members keep in Snapshots by votes goes on to count.
+    @notice Invalidate a compromised group key at once, by the votes of its epoch or a later one.
+        Roots that Snapshots stores on the members' votes stay valid.
     """
     assert epoch <= finality.epoch, "committee: a later epoch"
     assert self.group_key[epoch] != 0, "committee: no such key"
@@ -402,7 +403,7 @@ def revoke(
             )
         ),
     )
-    self.group_key[epoch] = 0  # no signature opens with it
+    self.group_key[epoch] = 0  # no signature verifies against a zero key
     log KeyRevoked(epoch=epoch)
 
 
@@ -410,7 +411,7 @@ def revoke(
 def activate(members: DynArray[address, MAX_MEMBERS]):
     """
     @notice Install the pending committee once the timelock has passed. Anyone may call.
-    @param members Operator addresses whose hash the old committee agreed on.
+    @param members The operator addresses whose hash is in the pending change.
     """
     change: Change = self.pending
     now: uint64 = convert(block.timestamp, uint64)
@@ -418,13 +419,29 @@ def activate(members: DynArray[address, MAX_MEMBERS]):
     assert now >= self.ready_at, "committee: timelocked"
     assert keccak256(abi_encode(members)) == change.members_hash, "committee: other members"
     old: uint32 = self.current
-    until: uint64 = min(change.old_expiry, now + GRACE)
+    until: uint64 = min(change.old_expiry, now + MAX_GRACES * GRACE)
     self.pending = empty(Change)
     self.pending_view = 0
     self.ready_at = 0
     self.expiry[old] = until
     log EpochExpires(epoch=old, expiry=until)
     self._install(change.next_epoch, change.group_key, change.config, members)
+
+
+@external
+def retire(seal: Seal):
+    """
+    @notice Start the grace period of the previous epoch's key. Any seal of an epoch shows that
+        keepers have switched to it. `Snapshots.record_header` calls this, and so may anyone.
+    """
+    assert self._verify_seal(
+        seal.epoch, seal.view, seal.root, seal.rx, seal.ry, seal.s
+    ), "committee: bad seal"
+    old: uint32 = seal.epoch - 1
+    until: uint64 = convert(block.timestamp, uint64) + GRACE
+    if until < self.expiry[old]:
+        self.expiry[old] = until
+        log EpochExpires(epoch=old, expiry=until)
 
 
 @external
@@ -436,9 +453,9 @@ def accuse_head(
     proof: DynArray[bytes32, proofs.MAX_PROOF],
 ):
     """
-    @notice Show that a member signed a head of this chain that is not its block. Anyone may.
+    @notice Prove that a member signed a wrong hash for a block of this chain. Anyone may call.
     @param number Block number of the false head.
-    @param hash Hash the member signed.
+    @param hash The hash that the member signed.
     @param proof Merkle proof of the head under the observation's heads root.
     """
     member: address = heads._contradicted(DOMAIN, observation, sig, number, hash, proof)
@@ -472,7 +489,7 @@ def _install(
 
 @internal
 def _use(root: bytes32, proof: DynArray[bytes32, proofs.MAX_PROOF], hashed: bytes32):
-    # a decision whose fields hash to this is under the root
+    # Requires that the decision with this struct hash is under the root.
     leaf: bytes32 = keccak256(hashed)
     assert proofs._included(leaf, root, proof), "committee: not in the root"
     log LeafUsed(leaf=leaf)
@@ -489,7 +506,7 @@ def _quorum(size: uint256) -> uint256:
 @internal
 @pure
 def _is_key(px: uint256) -> bool:
-    # ecrecover lifts r to a point, so it answers empty for an x that is not on the curve
+    # ecrecover lifts r to a curve point, so it returns zero for an x that is not on the curve.
     if px == 0 or px >= N:
         return False
     return ecrecover(CHALLENGE_TAG, 27, px, 1) != empty(address)
@@ -504,7 +521,7 @@ def _verify_seal(
         return False
     px: uint256 = self.group_key[epoch]
     message: bytes32 = keccak256(abi_encode(SEAL_TYPE, NETWORK, epoch, view, root))
-    return self._opens(
+    return self._is_signature(
         px,
         sha256(
             concat(
@@ -519,7 +536,7 @@ def _verify_seal(
 
 @internal
 @pure
-def _opens(px: uint256, challenge: bytes32, rx: uint256, ry: uint256, s: uint256) -> bool:
+def _is_signature(px: uint256, challenge: bytes32, rx: uint256, ry: uint256, s: uint256) -> bool:
     # s*G = R + e*P, R even; px was checked to be in (0, n) when it was installed or passed
     if s == 0 or s >= N or rx >= P or ry >= P or ry & 1 == 1:
         return False

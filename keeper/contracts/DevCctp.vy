@@ -3,11 +3,13 @@
 """
 @title DevCctp
 @license Apache-2.0
-@notice CCTP v2 for local networks, in its published byte format: messenger, transmitter and minter in one.
-@dev Tokens are DevTokens, which anybody can mint; what is burnt stays here. One key attests. Never use it for anything real.
+@notice CCTP v2 for local networks, with its published message format. One contract acts as
+    messenger, transmitter and minter.
+@dev For tests only: anyone can mint the DevTokens, burned tokens stay here, and one key attests.
 
-    version 0 · source 4 · destination 8 · nonce 12 · sender 44 · recipient 76 · caller 108 · least finality 140
-    finality 144 · body 148: version 0 · token 4 · recipient 36 · amount 68 · sender 100 · most fee 132 · fee 164 · expiry 196
+    version 0 · source 4 · destination 8 · nonce 12 · sender 44 · recipient 76 · caller 108
+    minimum finality 140 · finality 144 · body 148
+    body: version 0 · token 4 · recipient 36 · amount 68 · sender 100 · maximum fee 132 · fee 164 · expiry 196
 """
 from ethereum.ercs import IERC20
 
@@ -38,9 +40,9 @@ paused: public(bool)
 @deploy
 def __init__(domain: uint32, token: address, attester: address):
     """
-    @param domain The chain's number in CCTP.
-    @param token What is burnt and minted here.
-    @param attester Whose signature lets a message in.
+    @param domain The chain's CCTP domain.
+    @param token The token that is burned and minted here.
+    @param attester The address whose signature authorizes a message.
     """
     DOMAIN = domain
     TOKEN = token
@@ -51,7 +53,7 @@ def __init__(domain: uint32, token: address, attester: address):
 @view
 def localMessageTransmitter() -> address:
     """
-    @notice This contract is both.
+    @notice The transmitter, which is this contract.
     """
     return self
 
@@ -59,7 +61,7 @@ def localMessageTransmitter() -> address:
 @external
 def addRemoteTokenMessenger(domain: uint32, messenger: bytes32):
     """
-    @notice Name the contract on another chain, once.
+    @notice Set the messenger of another domain, once.
     """
     assert self.remoteTokenMessengers[domain] == empty(bytes32), "cctp: known already"
     self.remoteTokenMessengers[domain] = messenger
@@ -70,7 +72,7 @@ def depositForBurn(
     amount: uint256, destination: uint32, recipient: bytes32, token: address, caller: bytes32, most_fee: uint256, finality: uint32
 ):
     """
-    @notice Take tokens here, to be minted there once they are attested.
+    @notice Burn tokens here, to be minted on the destination once they are attested.
     """
     assert token == TOKEN and amount > 0 and most_fee < amount, "cctp: bad burn"
     remote: bytes32 = self.remoteTokenMessengers[destination]
@@ -90,7 +92,7 @@ def depositForBurn(
 @external
 def receiveMessage(message: Bytes[376], attestation: Bytes[65]) -> bool:
     """
-    @notice Mint what was burnt elsewhere, less the fee that the attester took.
+    @notice Mint the tokens that were burned on another chain, minus the attester's fee.
     """
     assert len(message) == 376, "cctp: bad message"
     r: uint256 = extract32(attestation, 0, output_type=uint256)

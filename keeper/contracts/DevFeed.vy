@@ -3,7 +3,7 @@
 """
 @title DevFeed
 @license Apache-2.0
-@notice A price feed for local networks with Chainlink's AggregatorV3Interface; its deployer sets it.
+@notice A price feed for local networks, with Chainlink's AggregatorV3Interface. Its deployer sets the price.
 """
 
 struct Round:
@@ -47,7 +47,7 @@ def set_answer(answer: int256):
 @external
 def set_answer_at(answer: int256, updated: uint256):
     """
-    @notice Publish a price as of some other time, to rehearse a stale feed.
+    @notice Publish a price with any timestamp, to simulate a stale feed.
     """
     assert msg.sender == owner, "feed: not the owner"
     self._set(answer, updated, updated)
@@ -56,7 +56,7 @@ def set_answer_at(answer: int256, updated: uint256):
 @external
 def report(answer: int256, observed: uint256):
     """
-    @notice Publish a price that was observed earlier: real feeds take seconds to bring one.
+    @notice Publish a price that was observed earlier, as real feeds do.
     """
     assert msg.sender == owner, "feed: not the owner"
     self._set(answer, observed, block.timestamp)
@@ -66,7 +66,7 @@ def report(answer: int256, observed: uint256):
 @view
 def latestAnswer() -> int256:
     """
-    @notice The price alone, as Aave's oracle asks for it.
+    @notice The latest price, as Aave's oracle reads it.
     """
     return self.rounds[self.round].answer
 
@@ -84,7 +84,7 @@ def latestRoundData() -> (uint80, int256, uint256, uint256, uint80):
 @view
 def getRoundData(round: uint80) -> (uint80, int256, uint256, uint256, uint80):
     """
-    @notice The same for any round.
+    @notice Like `latestRoundData`, for any round.
     """
     assert 0 < round and round <= self.round, "feed: no such round"
     return self._round(round)

@@ -3,7 +3,7 @@
 """
 @title DevToken
 @license Apache-2.0
-@notice A plain ERC-20 for local networks that anybody can mint. Never use it for anything real.
+@notice A plain ERC-20 for local networks. Anyone can mint it, so it must never hold real value.
 """
 from ethereum.ercs import IERC20
 
@@ -30,7 +30,7 @@ allowance: public(HashMap[address, HashMap[address, uint256]])
 @deploy
 def __init__(name: String[32], symbol: String[16], decimals: uint8):
     """
-    @param decimals Of one whole token.
+    @param decimals Number of decimals of the token.
     """
     self.name = name
     self.symbol = symbol
@@ -40,7 +40,7 @@ def __init__(name: String[32], symbol: String[16], decimals: uint8):
 @external
 def mint(to: address, amount: uint256):
     """
-    @notice Make tokens out of nothing.
+    @notice Mint tokens to any address.
     """
     self.totalSupply += amount
     self.balanceOf[to] += amount
@@ -50,7 +50,7 @@ def mint(to: address, amount: uint256):
 @external
 def approve(_spender: address, _value: uint256) -> bool:
     """
-    @notice Let another address spend the caller's tokens.
+    @notice Allow another address to spend the caller's tokens.
     """
     self.allowance[msg.sender][_spender] = _value
     log Approval(owner=msg.sender, spender=_spender, value=_value)
@@ -69,7 +69,7 @@ def transfer(_to: address, _value: uint256) -> bool:
 @external
 def transferFrom(_from: address, _to: address, _value: uint256) -> bool:
     """
-    @notice Send tokens the caller was approved for.
+    @notice Send tokens that the caller is approved to spend.
     """
     allowed: uint256 = self.allowance[_from][msg.sender]
     if allowed != max_value(uint256):

@@ -4,27 +4,30 @@
 """
 @title Escrow
 @license Apache-2.0
-@notice Legs on several chains that all happen or none: one sealed outcome decides them all.
+@notice Escrow for atomic cross-chain flows: one sealed outcome commits or aborts all legs.
 @dev
     pledge (deposit) ─▶ prepare (lock) ─▶ FlowOutcome leaf ─┬─ commit ─▶ receiver is paid
        by armBy            by lockBy                        └─ abort  ─▶ payer is refunded
                                                                   └─ late ─▶ deposit to the others
     no outcome for ESCAPE seconds ─▶ escape: payer is refunded
 
-    flow = keccak(network, epoch, number, armBy, lockBy, Merkle root of the leg hashes), and a leg's
-    hash names its place, chain, escrow, payer, token, amount, deposit and receiver: no leg, time or
-    deposit can be slipped in or changed. There is no local time lock below the escape: one side's
-    time-out while the other side commits is how such swaps split. A leg cannot be locked after
-    `lockBy`, so a chain whose clock has passed it says for ever who has locked and who has not.
-    A leg is a payment, or changes a position at a venue of this chain: its payer agrees to it by
-    locking the leg, and on commit anyone has the venue close, or open, so much of it. What is to be
-    opened takes credit of its payer's there from the lock on, so the venue cannot refuse it then.
-    Deposits come first: once every leg has one, whoever does not lock loses it to those who did.
-    The escape is days long, for a quorum that is lost for good, and it trades atomicity away: an
-    outcome that comes after it finds that leg gone. Nobody owns this contract.
+    flow = keccak(network, epoch, number, armBy, lockBy, Merkle root of the leg hashes). A leg's hash
+    covers all its fields, so no leg, deadline or deposit can be added or changed. There is no short
+    local timeout, because a timeout on one chain could race a commit on another. A leg cannot be
+    locked after `lockBy`, so the set of locked legs is final once a chain's clock has passed it.
+
+    A leg is a payment or a position change at a venue on this chain. The payer consents by locking
+    the leg, and after a commit anyone can have the venue execute it. An opening reserves the
+    payer's credit from the lock on, so the venue cannot reject it later. Once every leg has its
+    deposit, a payer that does not lock loses its deposit to those that did.
+
+    The escape takes days and is meant for a permanently lost quorum. It gives up atomicity: a later
+    outcome no longer affects that leg. The value that a seal alone can settle is rate-limited
+    (seal_limit.vy). The contract has no owner.
 """
 from ethereum.ercs import IERC20
 from keeper.contracts import proofs
+from keeper.contracts import seal_limit
 from keeper.contracts import sealing
 
 initializes: sealing
@@ -38,7 +41,7 @@ interface IVenue:
     def promise(owner: address, index: uint256, id: bytes32, size: int256, until: uint64): nonpayable
     def open_for(owner: address, index: uint256, id: bytes32, size: int256, opens: bool): nonpayable
 
-event Prepared:  # the last one of a leg says how far it is
+event Prepared:  # a leg's latest event holds its current stage
     flow: indexed(bytes32)
     index: indexed(uint256)
     payer: address
@@ -84,28 +87,28 @@ event LeafUsed:
 
 struct Terms:
     epoch: uint32  # committee epoch in which it is opened
-    number: uint32  # tells flows with the very same legs apart
+    number: uint32  # distinguishes flows with identical legs
     armBy: uint64  # last second for a deposit; 0: a flow without deposits
     lockBy: uint64  # last second for a lock
 
 struct Leg:
-    index: uint256  # its place among the legs
+    index: uint256  # position among the flow's legs
     chain: uint64
     escrow: address
     payer: address
     token: address
-    amount: uint256  # of the token; where `market` is set, the size to close or open
-    deposit: uint256  # of the token, lost by a payer that does not lock
-    receiver: bytes32  # address, or who is credited by the vault, or side and number of an account
-    vault: address  # where to deposit, or empty; where `market` is set, the venue
-    market: bytes32  # of the position to change, or empty: a payment
+    amount: uint256  # token amount; if `market` is set, the size to close or open
+    deposit: uint256  # token amount that the payer forfeits if it does not lock
+    receiver: bytes32  # an address, a vault account, or the side and index of the payer's account
+    vault: address  # the vault to deposit into, or empty; if `market` is set, the venue
+    market: bytes32  # market of the position to change; empty for a payment
 
 MAX_LEGS: constant(uint256) = 16
 MAX_PATH: constant(uint256) = 4  # siblings from a leg up to the root
 MAX_WAIT: constant(uint256) = 86_400
 PLEDGED: constant(uint256) = 1
 LOCKED: constant(uint256) = 2
-GONE: constant(uint256) = 3
+PAID_OUT: constant(uint256) = 3
 SIDE: constant(uint256) = 248  # bits of `receiver` below the side: 0 closes, 1 opens a long, 2 a short
 COMMIT: constant(uint256) = 1
 ABORT: constant(uint256) = 2
@@ -117,17 +120,22 @@ ESCAPE: immutable(uint256)  # seconds
 
 legs: HashMap[bytes32, HashMap[bytes32, uint256]]  # flow -> leg hash -> stage | second
 outcomes: HashMap[bytes32, uint256]  # outcome | late legs
-heirs: HashMap[bytes32, HashMap[uint256, uint256]]  # flow -> late leg -> heirs paid already
+compensated: HashMap[bytes32, HashMap[uint256, uint256]]  # flow -> late leg -> bitmap of the legs that were compensated
+fractions: HashMap[bytes32, uint256]  # flow -> its tokens here, as a fraction of an hourly limit
+
+initializes: seal_limit
+exports: (seal_limit.bind, seal_limit.vault)
 
 
 @deploy
 def __init__(snapshots: address, escape: uint64):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param escape Seconds without an outcome after which a payer may take a leg back: days.
+    @param escape Seconds without an outcome after which a leg can be refunded. It should be days.
     """
     assert escape != 0, "escrow: no escape delay"
     sealing.__init__(snapshots)
+    seal_limit.__init__()
     ESCAPE = convert(escape, uint256)
 
 
@@ -135,7 +143,7 @@ def __init__(snapshots: address, escape: uint64):
 @view
 def escape_delay() -> uint256:
     """
-    @notice Seconds without an outcome after which a payer may take a leg back.
+    @notice Seconds without an outcome after which a leg can be refunded.
     """
     return ESCAPE
 
@@ -144,7 +152,7 @@ def escape_delay() -> uint256:
 @view
 def outcome(flow: bytes32) -> uint8:
     """
-    @notice 0 none yet, 1 commit, 2 abort.
+    @notice A flow's outcome: 0 none yet, 1 commit, 2 abort.
     """
     return convert(self.outcomes[flow] & 255, uint8)
 
@@ -153,7 +161,7 @@ def outcome(flow: bytes32) -> uint8:
 @view
 def stage(flow: bytes32, leg_hash: bytes32) -> uint8:
     """
-    @notice 0 nothing here, 1 deposit placed, 2 locked, 3 gone.
+    @notice A leg's stage: 0 unknown, 1 deposit placed, 2 locked, 3 paid out.
     """
     return convert(self.legs[flow][leg_hash] & 255, uint8)
 
@@ -162,7 +170,7 @@ def stage(flow: bytes32, leg_hash: bytes32) -> uint8:
 @pure
 def leg_hash(leg: Leg) -> bytes32:
     """
-    @notice The hash of a leg as a flow's id binds it.
+    @notice The hash of a leg, as used in a flow's id.
     """
     return self._hash(leg)
 
@@ -171,7 +179,7 @@ def leg_hash(leg: Leg) -> bytes32:
 @view
 def flow_id(terms: Terms, legs: DynArray[Leg, MAX_LEGS]) -> bytes32:
     """
-    @notice The id of a flow over its times and all its legs, in order.
+    @notice The id of a flow, from its terms and all its legs in order.
     """
     return self._flow(terms, self._root(self._hashes(legs)))
 
@@ -180,11 +188,11 @@ def flow_id(terms: Terms, legs: DynArray[Leg, MAX_LEGS]) -> bytes32:
 @nonreentrant
 def pledge(terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg: Leg) -> bytes32:
     """
-    @notice Place the deposit of the caller's leg; it is lost only if all are placed and this leg is
-        then not locked while another's is.
-    @param terms Times and number of the flow.
-    @param root Merkle root of the hashes of all legs, on whatever chain.
-    @param path Siblings from the hash of the caller's leg up to the root.
+    @notice Place the deposit for the caller's leg. It is forfeited only if all deposits are placed
+        and another leg is locked while this one is not.
+    @param terms The flow's deadlines and number.
+    @param root Merkle root of the hashes of all legs, on all chains.
+    @param path Merkle proof of the caller's leg.
     @return The flow's id.
     """
     assert terms.armBy != 0, "escrow: a flow without deposits"
@@ -195,7 +203,7 @@ def pledge(terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg: 
 @nonreentrant
 def prepare(terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg: Leg) -> bytes32:
     """
-    @notice Lock the caller's leg, with its deposit where that was not placed before.
+    @notice Lock the caller's leg, and its deposit if that is not placed yet.
     @return The flow's id.
     """
     return self._enter(terms, root, path, leg, LOCKED)
@@ -210,9 +218,10 @@ def settle(
     late: uint16,
 ):
     """
-    @notice Bring a flow's one outcome. Anyone may; the first is the last.
+    @notice Record a flow's outcome by a sealed decision. Anyone may submit it. The first outcome is
+        final.
     @param outcome 1 commit, 2 abort.
-    @param late One bit per leg whose deposit is lost to the others.
+    @param late One bit per leg whose deposit is forfeited.
     """
     word: uint256 = convert(outcome, uint256)
     assert word == COMMIT or word == ABORT, "escrow: no such outcome"
@@ -233,8 +242,10 @@ def settle(
         )
     )
     assert proofs._included(leaf, seal.root, proof), "escrow: not in the root"
+    seal_limit._spend(seal, self.fractions[flow])
     self.outcomes[flow] = word | (convert(late, uint256) << 8)
     log LeafUsed(leaf=leaf)
+    proofs._log_use(leaf, seal.epoch)
     log Settled(flow=flow, outcome=outcome, late=late)
 
 
@@ -242,10 +253,10 @@ def settle(
 @nonreentrant
 def pay(flow: bytes32, leg: Leg):
     """
-    @notice Pay a leg of a settled flow: to its receiver on commit, back to its payer on abort. A
-        position is reduced by as much of it as is still there, or opened.
-    @dev On commit a deposit goes back to the payer by a second call, so that a payer whom the token
-        refuses cannot keep the receiver from being paid.
+    @notice Pay out a leg of a settled flow: to its receiver on commit, to its payer on abort. A
+        committed position leg opens the position, or reduces as much of it as is still open.
+    @dev After a commit, a second call refunds the deposit, so that a payer whom the token blocks
+        cannot prevent the payment to the receiver.
     """
     hash: bytes32 = self._hash(leg)
     word: uint256 = self.legs[flow][hash]
@@ -254,9 +265,9 @@ def pay(flow: bytes32, leg: Leg):
     assert settled != 0, "escrow: not settled"
     if settled & 255 == ABORT:
         assert word & 255 == LOCKED or not self._late(settled, leg.index), "escrow: deposit is lost"
-        self._back(flow, hash, word, leg)
+        self._refund(flow, hash, word, leg)
     elif word & 255 == LOCKED:
-        self._mark(flow, hash, word, PLEDGED if leg.deposit != 0 else GONE)
+        self._mark(flow, hash, word, PLEDGED if leg.deposit != 0 else PAID_OUT)
         paid: uint256 = leg.amount
         if self._opens(leg):
             self._open(leg, True)
@@ -272,7 +283,7 @@ def pay(flow: bytes32, leg: Leg):
         else:
             self._into_vault(leg)
     else:
-        self._mark(flow, hash, word, GONE)
+        self._mark(flow, hash, word, PAID_OUT)
         log Refunded(flow=flow, index=leg.index, amount=leg.deposit)
         self._send(leg.token, leg.payer, leg.deposit)
 
@@ -281,10 +292,10 @@ def pay(flow: bytes32, leg: Leg):
 @nonreentrant
 def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, heir: uint256):
     """
-    @notice Pay one of those who had locked their leg its share of a lost deposit. Anyone may.
-    @param legs Every leg of the flow, in order.
-    @param index The leg whose deposit is lost.
-    @param heir A leg of another payer that is not late: its payer is paid here.
+    @notice Pay a share of a forfeited deposit to a payer that locked in time. Anyone may call.
+    @param legs All legs of the flow, in order.
+    @param index The leg whose deposit is forfeited.
+    @param heir A leg of another payer that was not late. Its payer is paid on this chain.
     """
     hashes: DynArray[bytes32, MAX_LEGS] = self._hashes(legs)
     flow: bytes32 = self._flow(terms, self._root(hashes))
@@ -302,9 +313,9 @@ def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, heir
                 rank = count
             count += 1
     assert rank < count, "escrow: no heir"
-    paid: uint256 = self.heirs[flow][index]
+    paid: uint256 = self.compensated[flow][index]
     assert paid & (1 << heir) == 0, "escrow: paid already"
-    self.heirs[flow][index] = paid | (1 << heir)
+    self.compensated[flow][index] = paid | (1 << heir)
     share: uint256 = lost.deposit * (rank + 1) // count - lost.deposit * rank // count
     log Compensated(
         flow=flow, index=index, heir=heir, to=legs[heir].payer, token=lost.token, amount=share
@@ -316,14 +327,14 @@ def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, heir
 @nonreentrant
 def escape(flow: bytes32, leg: Leg):
     """
-    @notice Give a leg and its deposit back to its payer when no outcome came for the escape delay.
+    @notice Refund a leg and its deposit if no outcome arrived within the escape delay.
     """
     hash: bytes32 = self._hash(leg)
     word: uint256 = self.legs[flow][hash]
     assert self._held(word), "escrow: nothing locked"
     assert self.outcomes[flow] == 0, "escrow: flow is settled"
     assert block.timestamp >= (word >> 8) + ESCAPE, "escrow: still waiting"
-    self._back(flow, hash, word, leg)
+    self._refund(flow, hash, word, leg)
 
 
 @internal
@@ -364,6 +375,7 @@ def _enter(
             terms.armBy, uint256
         ), "escrow: too late for a deposit"
         due += leg.deposit
+    self.fractions[flow] += seal_limit._fraction(leg.token, due)
     self.legs[flow][hash] = stage | (block.timestamp << 8)
     log Prepared(
         flow=flow,
@@ -404,7 +416,7 @@ def _opens(leg: Leg) -> bool:
 @internal
 @pure
 def _number(leg: Leg) -> uint256:
-    # which of the payer's accounts
+    # The index of the payer's account.
     return convert(leg.receiver, uint256) & ((1 << SIDE) - 1)
 
 
@@ -418,18 +430,18 @@ def _size(leg: Leg) -> int256:
 
 @internal
 def _open(leg: Leg, opens: bool):
-    # have the venue order what it promised, or forget it
+    # Has the venue place the reserved order, or release the reserved credit.
     extcall IVenue(leg.vault).open_for(
         leg.payer, self._number(leg), leg.market, self._size(leg), opens
     )
 
 
 @internal
-def _back(flow: bytes32, hash: bytes32, word: uint256, leg: Leg):
+def _refund(flow: bytes32, hash: bytes32, word: uint256, leg: Leg):
     amount: uint256 = leg.deposit
     if word & 255 == LOCKED and leg.market == empty(bytes32):
         amount += leg.amount
-    self._mark(flow, hash, word, GONE)
+    self._mark(flow, hash, word, PAID_OUT)
     if word & 255 == LOCKED and self._opens(leg):
         self._open(leg, False)
     payer: bytes32 = convert(convert(leg.payer, uint256), bytes32)
@@ -505,7 +517,7 @@ def _hashes(legs: DynArray[Leg, MAX_LEGS]) -> DynArray[bytes32, MAX_LEGS]:
 @internal
 @pure
 def _root(hashes: DynArray[bytes32, MAX_LEGS]) -> bytes32:
-    # the complete tree in an array whose paths `proofs` follows: leaves fill it from the back
+    # A complete binary tree in an array, with the leaves filled in from the back, as `proofs` expects.
     last: uint256 = 2 * len(hashes) - 2
     nodes: bytes32[2 * MAX_LEGS] = empty(bytes32[2 * MAX_LEGS])
     for i: uint256 in range(len(hashes), bound=MAX_LEGS):

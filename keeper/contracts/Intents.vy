@@ -4,22 +4,23 @@
 """
 @title Intents
 @license Apache-2.0
-@notice ERC-7683 origin and destination settler; a sealed attestation of the fill is the settlement.
+@notice ERC-7683 origin and destination settler. A sealed attestation of the fill settles an order.
 @dev
-    origin       open / openFor ─▶ input locked ─┬─ Attestation of Filled   ─▶ claim: filler is paid
-                                                 ├─ Attestation of Unfilled ─▶ refund: user is
+    origin       open / openFor ─▶ input locked ─┬─ Attestation of Filled   ─▶ claim: pays the filler
+                                                 ├─ Attestation of Unfilled ─▶ refund: pays the user
                                                  └─ days after the deadline ─▶ escape
     destination  fill ─▶ output to the recipient, or into a margin account of a Vault
 
-    The one order type says what has to arrive where, and not how. A fill is known by the order's id
-    and the hash of its origin data: a fill with other data is another fill, so nobody can block or
-    fake one, and an id that a third party announced is recomputed here, never trusted.
-    A refund needs the keepers' word too: a local time-out could race a fill. Nobody owns this.
-    A token that refuses its receiver cannot stop a settlement: it is owed, and collected later.
+    The only order type states what must arrive where. A fill is identified by the order id and the
+    hash of its origin data, so a fill with other data can neither block nor impersonate it. Order
+    ids are always computed here. A refund needs an attestation too, because a local timeout could
+    race a fill. If the token rejects a payout, the amount is recorded as owed and can be collected
+    later. The value that a seal alone can settle is rate-limited (seal_limit.vy). There is no owner.
 """
 from ethereum.ercs import IERC20
 from keeper.contracts import erc7683
 from keeper.contracts import proofs
+from keeper.contracts import seal_limit
 from keeper.contracts import sealing
 
 initializes: sealing
@@ -42,7 +43,7 @@ event Closed:
     to: address
     amount: uint256
 
-event Owed:  # a token would not go where it should; absolute
+event Owed:  # the token rejected a payout; `amount` is the total that is owed
     who: indexed(address)
     token: indexed(address)
     amount: uint256
@@ -55,8 +56,8 @@ struct Order:
     inputAmount: uint256
     outputToken: bytes32
     outputAmount: uint256
-    recipient: bytes32  # address, or the margin account where `vault` is set
-    vault: bytes32  # where to deposit, or empty
+    recipient: bytes32  # an address, or a margin account if `vault` is set
+    vault: bytes32  # the vault to deposit into, or empty
     destinationChain: uint64
     destinationSettler: bytes32
 
@@ -84,25 +85,28 @@ FILLED_TYPE: constant(bytes32) = keccak256("Filled(bytes32 orderId,bytes32 dataH
 UNFILLED_TYPE: constant(bytes32) = keccak256("Unfilled(bytes32 orderId,bytes32 dataHash)")
 HALF_N: constant(uint256) = 57896044618658097711785492504343953926418782139537452191302581570759080747168
 
-SEND_GAS: constant(uint256) = 300_000  # of a transfer out: far more than any honest token takes
-
 ESCAPE: immutable(uint256)  # seconds after the fill deadline
 
 orders: public(HashMap[bytes32, Locked])
 filled: public(HashMap[bytes32, bytes32])  # keccak(order id, data hash) -> payee
-nonces: public(HashMap[address, uint256])  # of `open`
-used: public(HashMap[address, HashMap[uint256, bool]])  # of `openFor`
-owed: public(HashMap[address, HashMap[address, uint256]])  # who -> token
+nonces: public(HashMap[address, uint256])  # for `open`
+used: public(HashMap[address, HashMap[uint256, bool]])  # nonces used by `openFor`
+owed: public(HashMap[address, HashMap[address, uint256]])  # creditor -> token -> amount
+
+initializes: seal_limit
+exports: (seal_limit.bind, seal_limit.vault)
 
 
 @deploy
 def __init__(snapshots: address, escape: uint256):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param escape Seconds after the fill deadline after which a user may take the input back: days.
+    @param escape Seconds after the fill deadline until the input can be refunded without keepers.
+        It should be days.
     """
     assert escape != 0, "intents: no escape delay"
     sealing.__init__(snapshots)
+    seal_limit.__init__()
     ESCAPE = escape
 
 
@@ -128,7 +132,7 @@ def openFor(
     originFillerData: Bytes[erc7683.MAX_DATA],
 ):
     """
-    @notice Lock a user's input by the user's EIP-712 signature; the user approved this contract.
+    @notice Lock a user's input with the user's EIP-712 signature and token approval.
     @param originFillerData Unused by this settler.
     """
     self._check_gasless(order)
@@ -153,7 +157,7 @@ def openFor(
 @view
 def resolve(order: erc7683.OnchainCrossChainOrder) -> erc7683.ResolvedCrossChainOrder:
     """
-    @notice What `open` by the caller would announce now.
+    @notice The resolved order that `open` would log for the caller now.
     """
     return self._resolve(
         msg.sender, self.nonces[msg.sender], False, max_value(uint32), order
@@ -166,7 +170,7 @@ def resolveFor(
     order: erc7683.GaslessCrossChainOrder, originFillerData: Bytes[erc7683.MAX_DATA]
 ) -> erc7683.ResolvedCrossChainOrder:
     """
-    @notice What `openFor` would announce.
+    @notice The resolved order that `openFor` would log.
     """
     self._check_gasless(order)
     return self._resolve(
@@ -191,8 +195,9 @@ def claim(
     payee: address,
 ):
     """
-    @notice Pay whom the filler named, by a sealed attestation of the fill. Anyone may bring it.
-    @dev Event hash: keccak(abi.encode(keccak("Filled(bytes32 orderId,bytes32 dataHash,bytes32 payee)"), ...)).
+    @notice Pay the filler's payee, by a sealed attestation of the fill. Anyone may submit it.
+    @dev Event hash: keccak(abi.encode(keccak("Filled(bytes32 orderId,bytes32 dataHash,bytes32
+        payee)"), ...)).
     """
     locked: Locked = self.orders[orderId]
     assert locked.amount != 0, "intents: order is not open"
@@ -210,7 +215,7 @@ def claim(
 @nonreentrant
 def refund(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], orderId: bytes32):
     """
-    @notice Give the input back by a sealed attestation that the deadline passed without a fill.
+    @notice Refund the input, by a sealed attestation that the deadline passed without a fill.
     @dev Event hash: keccak(abi.encode(keccak("Unfilled(bytes32 orderId,bytes32 dataHash)"), ...)).
     """
     locked: Locked = self.orders[orderId]
@@ -225,7 +230,7 @@ def refund(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], orderI
 @nonreentrant
 def escape(orderId: bytes32):
     """
-    @notice Give the input back long after the deadline, for a quorum that is lost for good.
+    @notice Refund the input long after the deadline, in case the quorum is permanently lost.
     """
     locked: Locked = self.orders[orderId]
     assert locked.amount != 0, "intents: order is not open"
@@ -239,7 +244,7 @@ def escape(orderId: bytes32):
 @nonreentrant
 def collect(who: address, token: address):
     """
-    @notice Send what is owed to somebody after all. Anyone may ask.
+    @notice Retry a payout that the token rejected. Anyone may call.
     """
     amount: uint256 = self.owed[who][token]
     assert amount != 0, "intents: nothing owed"
@@ -256,8 +261,8 @@ def collect(who: address, token: address):
 def fill(orderId: bytes32, originData: Bytes[erc7683.MAX_DATA], fillerData: Bytes[32]):
     """
     @notice Deliver an order's output from the caller's tokens.
-    @param originData As the order's fill instruction says.
-    @param fillerData Who is paid on the origin chain: an address as a 32-byte word.
+    @param originData The origin data of the order's fill instruction.
+    @param fillerData The address to pay on the origin chain, as a 32-byte word.
     """
     assert len(fillerData) == 32, "intents: no payee"
     payee: bytes32 = convert(fillerData, bytes32)
@@ -281,7 +286,7 @@ def fill(orderId: bytes32, originData: Bytes[erc7683.MAX_DATA], fillerData: Byte
         extcall IVault(vault).deposit_for(delivery.recipient, token, delivery.outputAmount)
 
 
-# ------------------------------------------------------------------ inside
+# ------------------------------------------------------------------ internal
 
 
 @internal
@@ -415,7 +420,7 @@ def _attested(
     locked: Locked,
     eventHash: bytes32,
 ):
-    # the attestation is of an event on the destination chain, at its settler
+    # The attestation names the destination chain and its settler, where the event happened.
     sealing._require(seal)
     leaf: bytes32 = keccak256(
         keccak256(
@@ -430,7 +435,9 @@ def _attested(
         )
     )
     assert proofs._included(leaf, seal.root, proof), "intents: not in the root"
+    seal_limit._spend(seal, seal_limit._fraction(locked.token, locked.amount))
     log LeafUsed(leaf=leaf)
+    proofs._log_use(leaf, seal.epoch)
 
 
 @internal
@@ -446,15 +453,14 @@ def _close(orderId: bytes32, locked: Locked, to: address):
 
 @internal
 def _sent(token: address, to: address, amount: uint256) -> bool:
-    # who brings it cannot make this fail by too little gas: a 64th of what failed is all that is
-    # left then, less than writing down what is owed takes
+    # The token gets all remaining gas. If the transfer fails for any reason, including too little
+    # gas, `_close` records the amount as owed, and anyone can retry with `collect`.
     success: bool = False
     answer: Bytes[32] = b""
     success, answer = raw_call(
         token,
         abi_encode(to, amount, method_id=method_id("transfer(address,uint256)")),
         max_outsize=32,
-        gas=SEND_GAS,
         revert_on_failure=False,
     )
     return success and (len(answer) == 0 or convert(answer, uint256) == 1)

@@ -1,53 +1,53 @@
 # pragma version 0.4.3
 # pragma evm-version prague
 # pragma optimize codesize
-# for size, not gas: it is the largest contract, and EIP-170 allows 24,576 bytes
+# This is the largest contract, and EIP-170 allows 24,576 bytes.
 """
 @title Perps
 @license Apache-2.0
-@notice Reference derivatives venue: perpetuals at oracle prices, within certified credit.
+@notice Reference venue: perpetual futures at oracle prices, within credit limits that keepers seal.
 @dev
-    request_credit ─▶ Credit leaf ─▶ apply_credit ─▶ order, to grow    credit not expired
-                                                     order, to close   always
-                      by Escrow, as the owner agreed in a flow ─▶ reduce_for ─▶ such an order
-    promise, as a leg of a flow is locked ─┬▶ open_for ─▶ an order that cannot fail
-                                           └▶ release, as nothing comes of the flow
+    request_credit ─▶ Credit leaf ─▶ apply_credit ─▶ order to open     needs unexpired credit
+                                                     order to close    always possible
+    Escrow, for a flow's leg ─┬▶ reduce_for ─▶ order to close
+                              └▶ promise ─▶ open_for ─▶ an order that cannot fail, or a release
     order at t ─▶ fill, by anyone, oldest first ─┬▶ traded at the one price that follows from t
-                                                 └▶ ended: IMR + losses > credit, market stopped …
-    liquidate         by Awards, inside its transient permission
-    flag … public_after blocks … liquidate_public   by anyone, from local state alone
+                                                 └▶ cancelled: above the credit, market stopped, …
+    liquidate                    by Awards, during an award's execution
+    flag, then liquidate_public  by anyone, only when the keepers are gone
 
-    It holds no tokens: `Realised` is cumulative µUSD per account, the venue's own account takes the
-    other side of every trade, and the sum over all accounts is always 0. Keepers turn realised
-    totals into Transfers in the vaults.
+    The venue holds no tokens. `Realised` is each account's cumulative profit in µUSD. The liquidity
+    pool (the house) takes the other side of every trade, and the sum over all accounts is always 0.
+    Keepers settle the totals with Transfers in the vaults.
 
     units   price 1e-8 USD · size 10^-decimals · quote µUSD (negative for a long) · rates ppm
             equity of a position = floor(size·price / 10^(dec+2)) + quote + floor(-size·ΔF / 10^12)
     funding ΔF = price in µUSD per size unit · rate · Δt / day · 10^12, where
-            rate = max_funding · clamp(skew / skew_scale, -1, 1): the crowded side pays.
+            rate = max_funding · clamp(skew / skew_scale, -1, 1). The larger side pays.
 
-    The price of an order of second t
-        1   of the first round observed after t, if it is here by t + WAIT
-        2   else of the round that stood then, worse by the feed's threshold: silence says that the
-            price has hardly moved, if the feed was fresh and the sequencer up since GRACE before t
-        3   else of the first round observed after t, whenever it comes
-    Nobody knows it at t, and nobody chooses it later: an order cannot be taken back, an account's
-    orders are filled in the order in which they came, its credit stays as it is while one waits, and
-    what cannot be carried out ends. A fill that a trader could make fail would be an option.
+    The price of an order placed at time t is
+        1   that of the first round observed after t, if it arrives by t + WAIT;
+        2   otherwise that of the round current at t + WAIT, worsened by the feed's deviation
+            threshold, provided that the feed was fresh and the sequencer up since t - GRACE;
+        3   otherwise that of the first round observed after t, whenever it arrives.
+    The price is unknown at t and cannot be chosen later. A fill that the trader could make fail
+    would be a free option. So orders cannot be cancelled and are filled in sequence, the owner
+    cannot change the credit while one is pending, the credit check ignores later prices, and an
+    order that cannot be executed is cancelled at once.
 
-    The house needs credit like everybody else. What it may lose when a market jumps is the larger
-    side · price · gap, as if no loser could pay; positions grow while the sum over all markets is
-    within the house's credit, so they only shrink when keepers are gone.
+    The pool needs credit too. Its risk in a market is larger side · price · gap, which assumes that
+    no losing trader pays. Positions can grow only while the sum over all markets is within the
+    pool's credit. Keepers renew that credit continually, so its expiry shows that they are gone:
+    then positions can only shrink, and public liquidation opens.
 
-    What a flow is to open takes credit from the lock on. Its order is filled whatever has become of
-    the credit, the breakers or the house since, for the flow's other legs are carried out too; keepers
-    limit what flows trade in a while. Until then the account opens nothing else here, so the position
-    is on the order's side.
+    A flow's opening reserves credit when its leg is locked. Its order is filled regardless of later
+    changes to credit, breakers or pool, because the flow's other legs are executed too. Keepers
+    rate-limit flows. Until the fill, the account can open nothing else here.
 
-    An account's loss since its credit was requested (from the best total reached) counts against
-    the credit until a newer request is granted: lost collateral cannot be used twice. Parameters
-    are fixed at deployment; a change is a new venue. A Breaker, if one is bound, can hold growth and
-    liquidation back, never a reduction. Nobody owns this contract.
+    An account's loss since its credit request, measured from its best realised total, counts
+    against the credit until a newer request is granted, so lost collateral cannot be used twice.
+    Parameters are fixed at deployment. A bound Breaker can stop openings and liquidations but not
+    reductions. The contract has no owner.
 """
 from keeper.contracts import AggregatorV3
 from keeper.contracts import IAwards
@@ -70,7 +70,7 @@ event Position:
 
 event Ordered:
     account: indexed(bytes32)
-    number: uint64  # of the account's orders, from 1
+    number: uint64  # the account's order counter, from 1
     market: bytes32
     size: int256
     closes: bool
@@ -78,11 +78,11 @@ event Ordered:
 
 event Filled:
     account: indexed(bytes32)
-    number: uint64  # orders up to this one are over
+    number: uint64  # all orders up to this number are finished
     market: bytes32
-    size: int256  # what was traded; 0: nothing
+    size: int256  # traded size; 0: the order was cancelled
     price: uint256  # 1e-8 USD
-    why: bytes32  # nothing was traded
+    why: bytes32  # the reason for a cancellation
 
 event CreditRequested:
     account: indexed(bytes32)
@@ -97,7 +97,7 @@ event CreditSet:
 
 event Promised:
     account: indexed(bytes32)
-    amount: uint256  # µUSD of its credit that a flow's leg holds
+    amount: uint256  # µUSD of credit reserved for a flow's leg
 
 event Realised:
     account: indexed(bytes32)
@@ -108,22 +108,14 @@ event Funding:
     index: int256
 
 event AtRisk:
-    amount: uint256  # µUSD the house may lose when every market jumps by its gap
+    amount: uint256  # µUSD that the pool can lose if every market jumps by its gap
 
 event Flagged:
     account: indexed(bytes32)
-    at: uint64  # second; 0: cleared
+    at: uint64  # unix time; 0: cleared
 
 event LeafUsed:
     leaf: indexed(bytes32)
-
-event Given:  # by a decision; keepers find by it who else has a group key
-    leaf: indexed(bytes32)
-    account: indexed(bytes32)
-    epoch: uint32
-    source: bytes32
-    token: address
-    amount: uint256
 
 struct Market:
     market: bytes32
@@ -134,10 +126,10 @@ struct Market:
     mm_ppm: uint32
     fee_ppm: uint32
     bonus_ppm: uint32
-    max_funding_ppm: uint32  # a day, at full skew
-    skew_scale: uint96  # size of the skew at which funding is full
-    threshold_ppm: uint32  # the feed publishes when the price has moved by so much
-    gap_ppm: uint32  # the jump of the price that the house must survive
+    max_funding_ppm: uint32  # per day, at full skew
+    skew_scale: uint96  # skew at which funding reaches its maximum
+    threshold_ppm: uint32  # the feed's deviation threshold
+    gap_ppm: uint32  # the price jump that the pool must be able to cover
 
 struct Holding:
     size: int256
@@ -148,21 +140,21 @@ struct Credit:
     limit: uint256  # µUSD
     nonce: uint64
     expiry: uint64  # last second in which positions may grow
-    markets: uint256  # bit i: the account holds something in market i
+    markets: uint256  # bit i: the account has a position in market i
 
 struct Order:
     market: uint256
-    size: int256  # what it adds to the position
+    size: int256  # signed change of the position
     closes: bool
     limit_price: uint256
     at: uint256
-    round: uint256  # the feed's newest one then
+    round: uint256  # the feed's latest round when the order was placed
 
 struct Round:
     id: uint256
     price: uint256
     seen: uint256  # when its price was observed
-    came: uint256  # when it arrived here
+    came: uint256  # when it arrived on chain
 
 struct Exposure:
     imr: uint256
@@ -176,45 +168,52 @@ MAX_DECIMALS: constant(uint8) = 10  # keeps the funding index of one size unit a
 PPM: constant(uint256) = 1_000_000
 DAY: constant(int256) = 86_400
 FUNDING_ONE: constant(int256) = 10**12
-FLAG_LIFE: constant(uint64) = 1_000  # seconds a flag may be used after `public_after`
-SILENCE: constant(uint256) = 3 * 86_400  # seconds after which a feed counts as retired
+FLAG_LIFE: constant(uint64) = 1_000  # seconds for which a flag stays usable after `public_after`
+FEED_RETIRED: constant(uint256) = 3 * 86_400  # seconds without an update after which a feed counts as retired
 HALF: constant(uint256) = 2**128 - 1
-WAIT: constant(uint256) = 40  # seconds: feeds bring a price within 30 of its observation
-GRACE: constant(uint256) = 1_800  # seconds a sequencer is up before silence says anything
-MAX_ROUNDS: constant(uint256) = 32  # that may arrive after an order and were observed before it
-MAX_WAITING: constant(uint256) = 8  # orders of one account: flows wait behind them
-END_GAS: constant(uint256) = 40_000  # left over, a trade that failed had 63 times as much
-AGREED: constant(uint256) = 2**59 - 1  # in place of a price limit: a flow's leg, at any price
+WAIT: constant(uint256) = 40  # seconds; feeds deliver a price within 30 s of observing it
+GRACE: constant(uint256) = 1_800  # seconds that a sequencer must be up before a missing update is meaningful
+MAX_ROUNDS: constant(uint256) = 32  # bound on the rounds that are searched for an order's price
+MAX_WAITING: constant(uint256) = 8  # pending orders per account; a flow's order queues behind them
+MAX_NONCE_STEP: constant(uint64) = 2**24  # exhausting the nonces would take 2^40 transactions
+MAX_CREDIT_LIFE: constant(uint64) = 86_400  # seconds; keepers grant about an hour
+MEMBER_FEE_PERCENT: constant(uint256) = 20  # of each trading fee, paid to the committee's pool
+FLOW_PRICE: constant(uint256) = 2**59 - 1  # special price limit of a flow's leg: fill at any price
 SHARES: constant(uint256[4]) = [60, 15, 15, 10]  # percent: insurance, committee, consistency, protocol
 
 AWARDS: immutable(address)
 ESCROW: immutable(address)
-HOUSE: immutable(bytes32)  # the venue's own account
-POT: immutable(bytes32)  # prices paid by winners, until `distribute`
+HOUSE: immutable(bytes32)  # the liquidity pool's account
+POT: immutable(bytes32)  # collects auction prices until `distribute`
 RECEIVERS: immutable(bytes32[4])
 PUBLIC_AFTER: immutable(uint64)  # seconds
 SEQUENCER: immutable(address)  # Chainlink's uptime feed of a rollup
-FILL_FEE: immutable(uint256)  # µUSD, for whoever fills an order
+FILL_FEE: immutable(uint256)  # µUSD, paid to the caller of `fill`
 
 ids: DynArray[bytes32, MAX_MARKETS]
 place: HashMap[bytes32, uint256]  # index + 1
 rules_a: HashMap[uint256, uint256]  # feed 160 | max_age 32 | fee 32 | bonus 32
 rules_b: HashMap[uint256, uint256]  # gap 24 | threshold 32 | skew_scale 96 | max_funding 32 | mm 32 | im 32 | decimals 8
-tides: HashMap[uint256, uint256]  # skew 88 | funding 80 | time 64
+funding_states: HashMap[uint256, uint256]  # skew 88 | funding 80 | time 64
 holdings: HashMap[bytes32, HashMap[uint256, uint256]]  # size 88 | quote 88 | funding 80
 credits: HashMap[bytes32, uint256]  # limit 112 | nonce 64 | expiry 64 | markets 16
 request_nonce: public(HashMap[bytes32, uint64])
-request_mark: HashMap[bytes32, int256]  # realised when the credit was requested
+request_mark: HashMap[bytes32, int256]  # realised total when the credit was requested
 mark: HashMap[bytes32, int256]  # best realised total since the granted request
 realised: public(HashMap[bytes32, int256])
 flagged_at: public(HashMap[bytes32, uint64])
-# after the others: keepers prove totals and positions by slot
-lines: HashMap[bytes32, uint256]  # orders placed 128 | over 128
+# New variables go below, because keepers prove totals and positions by slot.
+queues: HashMap[bytes32, uint256]  # orders placed 128 | orders finished 128
 orders: HashMap[bytes32, HashMap[uint256, uint256]]
 # size 88 | at 40 | phase 16, round 48 | limit_price 59 | market 4 | closes 1
 promised: HashMap[bytes32, uint256]  # µUSD of credit
-stakes: HashMap[uint256, uint256]  # of a market: sizes of both sides 128 | µUSD at risk 128
+open_interest: HashMap[uint256, uint256]  # per market: sum of long and short sizes 128 | µUSD at risk 128
 at_risk: public(uint256)  # sum over the markets
+
+# The order that `carry_out` is filling: its time (0: none), market and price.
+fill_at: transient(uint256)
+fill_market: transient(uint256)
+fill_price: transient(uint256)
 
 
 @deploy
@@ -232,20 +231,21 @@ def __init__(
     """
     @param snapshots The Snapshots contract of this chain.
     @param awards The Awards contract of this chain.
-    @param escrow The Escrow of this chain: it closes what owners agreed to by locking a leg there.
-    @param house Account that takes the other side of every trade.
-    @param receivers Accounts of insurance, committee, consistency pool and protocol.
-    @param public_after Seconds between `flag` and `liquidate_public`.
-    @param sequencer A rollup's uptime feed, or the zero address where there is none.
-    @param fill_fee µUSD that an order pays to whoever fills it: about what that costs in gas.
-    @param markets Markets and their parameters, for good.
+    @param escrow The Escrow of this chain, which places orders for the legs that owners locked.
+    @param house The liquidity pool's account, which takes the other side of every trade.
+    @param receivers Accounts of the insurance fund, committee, consistency pool and protocol.
+    @param public_after Seconds from `flag`, and from the expiry of the pool's credit, until
+        `liquidate_public`.
+    @param sequencer A rollup's sequencer uptime feed, or the zero address.
+    @param fill_fee µUSD that an order pays the caller of `fill`, to cover gas.
+    @param markets The markets and their permanent parameters.
     """
     gated.__init__()
     sealing.__init__(snapshots)
     AWARDS = awards
     ESCROW = escrow
     HOUSE = house
-    POT = keccak256(abi_encode(sealing.NETWORK, self, convert(1, uint256)))  # account 0 is the house
+    POT = keccak256(abi_encode(sealing.NETWORK, self, convert(1, uint256)))  # account 0 is the pool
     RECEIVERS = receivers
     PUBLIC_AFTER = public_after
     SEQUENCER = sequencer
@@ -278,16 +278,16 @@ def __init__(
             | (convert(market.im_ppm, uint256) << 8)
             | convert(market.decimals, uint256)
         )
-        self.tides[i] = block.timestamp
+        self.funding_states[i] = block.timestamp
 
 
-# ------------------------------------------------------------------ what it says
+# ------------------------------------------------------------------ setup and views
 
 
 @external
 def bind(breaker: address):
     """
-    @notice Name the Breaker of this chain: by the deployer, once, and never again.
+    @notice Set this chain's Breaker. Only the deployer, once.
     """
     gated._bind(breaker)
 
@@ -296,7 +296,7 @@ def bind(breaker: address):
 @view
 def breaker() -> address:
     """
-    @notice The Breaker that can hold growth and liquidation back, or the zero address.
+    @notice The Breaker that can stop openings and liquidations, or the zero address.
     """
     return gated.breaker
 
@@ -305,7 +305,7 @@ def breaker() -> address:
 @view
 def house() -> bytes32:
     """
-    @notice The account that takes the other side of every trade.
+    @notice The liquidity pool's account, which takes the other side of every trade.
     """
     return HOUSE
 
@@ -314,7 +314,7 @@ def house() -> bytes32:
 @view
 def pot() -> bytes32:
     """
-    @notice The account that prices paid by winners collect in.
+    @notice The account that collects the auction prices that winners pay.
     """
     return POT
 
@@ -332,7 +332,7 @@ def public_after() -> uint64:
 @view
 def fill_fee() -> uint256:
     """
-    @notice What an order pays to whoever fills it, µUSD.
+    @notice The fee in µUSD that an order pays the caller of `fill`.
     """
     return FILL_FEE
 
@@ -341,10 +341,10 @@ def fill_fee() -> uint256:
 @view
 def waiting(account: bytes32) -> uint256:
     """
-    @notice How many orders of an account wait to be filled.
+    @notice Number of an account's pending orders.
     """
-    line: uint256 = self.lines[account]
-    return (line >> 128) - (line & HALF)
+    queue: uint256 = self.queues[account]
+    return (queue >> 128) - (queue & HALF)
 
 
 @external
@@ -387,7 +387,7 @@ def credit(account: bytes32) -> Credit:
 @view
 def exposure(account: bytes32) -> Exposure:
     """
-    @notice Requirements and unrealised profit at present prices, in µUSD.
+    @notice Margin requirements and unrealised profit at current prices, in µUSD.
     """
     return self._exposure(account, self._credit(account).markets)
 
@@ -396,11 +396,11 @@ def exposure(account: bytes32) -> Exposure:
 @view
 def funding_index(id: bytes32) -> int256:
     """
-    @notice The funding index at this moment.
+    @notice The current funding index.
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
-    return self._tide(i, market, self._price(market))[1]
+    return self._funding_state(i, market, self._price(market))[1]
 
 
 @external
@@ -409,7 +409,7 @@ def skew(id: bytes32) -> int256:
     """
     @notice The sum of all sizes in a market.
     """
-    return self._signed(self.tides[self._index(id)], 24, 88)
+    return self._signed(self.funding_states[self._index(id)], 24, 88)
 
 
 @external
@@ -430,7 +430,7 @@ def engaged(account: bytes32) -> bool:
 @external
 def request_credit(index: uint256, limit: uint256):
     """
-    @notice Ask the keepers for credit; the newest request replaces the one before.
+    @notice Ask the keepers for credit. A new request replaces the previous one.
     @param limit Absolute limit in µUSD.
     """
     account: bytes32 = self._account(msg.sender, index)
@@ -450,15 +450,19 @@ def apply_credit(
     expiry: uint64,
 ):
     """
-    @notice Set an account's credit by certificate. Anyone may bring it.
-    @param nonce Above the last applied one, and not below the account's newest request.
+    @notice Set an account's credit by a sealed decision. Anyone may submit it.
+    @param nonce Above the last applied nonce. Unless the limit is 0, not below the account's newest
+        request.
+    @param expiry Last second of the credit. It is capped at MAX_CREDIT_LIFE from now.
     """
     self._require(self._now() <= expiry, "perps: decision expired")
     credit: Credit = self._credit(account)
     requested: uint64 = self.request_nonce[account]
     self._require(nonce > credit.nonce, "perps: decision used")
-    self._require(not self._waits(account), "perps: an order waits")
-    self._require(nonce >= requested, "perps: a newer request is open")
+    self._require(nonce <= max(credit.nonce, requested) + MAX_NONCE_STEP, "perps: nonce too far ahead")
+    if limit != 0:  # the owner must not be able to block the cancellation of a forged credit
+        self._require(not self._waits(account), "perps: an order waits")
+        self._require(nonce >= requested, "perps: a newer request is open")
     sealing._require(seal)
     leaf: bytes32 = keccak256(
         keccak256(
@@ -480,10 +484,10 @@ def apply_credit(
         self.mark[account] = max(self.request_mark[account], self.realised[account])
     credit.limit = limit
     credit.nonce = nonce
-    credit.expiry = expiry
+    credit.expiry = min(expiry, self._now() + MAX_CREDIT_LIFE)
     self._store_credit(account, credit)
     log LeafUsed(leaf=leaf)
-    log Given(
+    log proofs.Given(
         leaf=leaf,
         account=account,
         epoch=seal.epoch,
@@ -491,13 +495,13 @@ def apply_credit(
         token=empty(address),
         amount=0,
     )
-    log CreditSet(account=account, limit=limit, nonce=nonce, expiry=expiry)
+    log CreditSet(account=account, limit=limit, nonce=nonce, expiry=credit.expiry)
 
 
 @external
 def lower_credit(index: uint256, limit: uint256):
     """
-    @notice Give credit back; it must still cover what is open.
+    @notice Lower the caller's credit. The new limit must cover the open positions.
     """
     account: bytes32 = self._account(msg.sender, index)
     credit: Credit = self._credit(account)
@@ -515,16 +519,16 @@ def lower_credit(index: uint256, limit: uint256):
 @external
 def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: uint256):
     """
-    @notice Ask for a trade. It cannot be taken back; `fill` makes it, or ends it.
-    @param size What to open, less than 0 for a short; or how much to close.
-    @param closes Whether to close, at most what is open: that needs no credit.
-    @param limit_price Worst price accepted, 1e-8 USD; 0 for any.
+    @notice Place an order. It cannot be withdrawn; `fill` executes or cancels it.
+    @param size Size to open, negative for a short; or the size to close.
+    @param closes Whether the order reduces a position, which needs no credit.
+    @param limit_price Worst accepted price in 1e-8 USD; 0 for any.
     """
     self._require(size != 0, "perps: nothing to do")
-    self._require(limit_price < AGREED, "perps: number too large")
+    self._require(limit_price < FLOW_PRICE, "perps: number too large")
     account: bytes32 = self._account(msg.sender, index)
-    line: uint256 = self.lines[account]
-    before: uint256 = (line >> 128) - (line & HALF)
+    queue: uint256 = self.queues[account]
+    before: uint256 = (queue >> 128) - (queue & HALF)
     self._require(before < MAX_WAITING, "perps: too many orders wait")
     i: uint256 = self._index(id)
     market: Market = self._market(i)
@@ -534,22 +538,22 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
         self._require(0 < size and self._abs(size) <= self._abs(held), "perps: not that much open")
         change = -size if held > 0 else size
     else:
-        self._growth(account, i, size, before + 1, self._now())
+        self._credit_to_increase(account, i, size, before + 1, self._now())
     self._place(account, i, market, change, closes, limit_price)
 
 
 @external
 def fill(account: bytes32, purse: bytes32) -> uint256:
     """
-    @notice Carry out the oldest order of an account at its price, or end it. Anyone may.
-    @param purse Account that gets the fee.
-    @return The fee, µUSD. An order to close pays at most the bonus on what it closes.
+    @notice Execute an account's oldest order at its price, or cancel it. Anyone may call.
+    @param purse The account that receives the fill fee.
+    @return The fee in µUSD. A closing order pays at most the liquidation bonus on the closed size.
     """
     self._require(self._waits(account), "perps: no order waits")
     one: Order = self._oldest(account)
     market: Market = self._market(one.market)
     price: uint256 = self._price_of(one, market)
-    if price == 0 and one.limit_price == AGREED:
+    if price == 0 and one.limit_price == FLOW_PRICE:
         price = self._newest(market).price
     done: bool = False
     answer: Bytes[100] = b""
@@ -568,19 +572,20 @@ def fill(account: bytes32, purse: bytes32) -> uint256:
         traded = convert(extract32(answer, 0), int256)
         fee = convert(extract32(answer, 32), uint256)
     else:
-        # nobody ends an order by giving too little
-        self._require(msg.gas > END_GAS, "perps: too little gas")
+        # Running out of gas returns no data. Such a failure must not end the order, or the caller
+        # could cancel it by sending too little gas. After FEED_RETIRED it is treated as permanent.
+        self._require(len(answer) != 0 or block.timestamp > one.at + FEED_RETIRED, "perps: too little gas")
         if len(answer) == 100:
             why = extract32(answer, 68)
         if not one.closes:
-            # it must end at once, or it could be carried out later, when its price has become a gift
+            # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
             fee = self._pay(account, purse, min(FILL_FEE, self._unspent(account)))
-    line: uint256 = self.lines[account] + 1
-    self.lines[account] = line
-    self.orders[account][line & HALF] = 0
+    queue: uint256 = self.queues[account] + 1
+    self.queues[account] = queue
+    self.orders[account][queue & HALF] = 0
     log Filled(
         account=account,
-        number=convert(line & HALF, uint64),
+        number=convert(queue & HALF, uint64),
         market=market.market,
         size=traded,
         price=price,
@@ -592,14 +597,14 @@ def fill(account: bytes32, purse: bytes32) -> uint256:
 @external
 def carry_out(account: bytes32, purse: bytes32, price: uint256) -> (int256, uint256):
     """
-    @notice Make the trade of an account's oldest order. Only this contract itself: where it reverts,
-        nothing of it stays, and the order ends.
-    @return The size traded, and the fee.
+    @notice Execute an account's oldest order. Only `fill` calls this, as an external call, so that
+        a revert undoes the trade and cancels the order.
+    @return The traded size and the fee.
     """
     self._require(msg.sender == self, "perps: only itself")
     self._require(price != 0, "perps: the feed is gone")
     one: Order = self._oldest(account)
-    agreed: bool = one.limit_price == AGREED
+    agreed: bool = one.limit_price == FLOW_PRICE
     if one.limit_price != 0 and not agreed:
         good: bool = price <= one.limit_price if one.size > 0 else price >= one.limit_price
         self._require(good, "perps: beyond the price limit")
@@ -611,27 +616,33 @@ def carry_out(account: bytes32, purse: bytes32, price: uint256) -> (int256, uint
     fee: uint256 = FILL_FEE
     if one.closes:
         size = min(size, -held.size) if size > 0 else max(size, -held.size)
-        # nothing secures what closing costs but the margin of what is closed
+        # Only the margin of the closed size backs this fee.
         fee = min(fee, self._rate(self._notional(size, price, market), market.bonus_ppm))
     self._pay(account, purse, fee)
     if one.closes:
         self._reduce(account, one.market, market, price, held, self._abs(size))
     else:
-        self._grow(account, one.market, market, price, held, size, agreed)
+        self.fill_at = one.at
+        self.fill_market = one.market
+        self.fill_price = price
+        self._increase(account, one.market, market, price, held, size, agreed)
+        self.fill_at = 0
     return size, fee
 
 
 @external
 def wind_down(account: bytes32, id: bytes32):
     """
-    @notice Close a position at its feed's last price, once the feed has been silent for days. Anyone
-        may: a feed that is retired must lock nobody in.
+    @notice Close a position at the last price once its feed has not updated for three days, so that
+        a retired feed cannot lock positions in. Anyone may call, but not just after a sequencer
+        outage.
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
     last: Round = self._newest(market)
     self._require(last.price != 0, "perps: no price")
-    self._require(block.timestamp > last.came + SILENCE, "perps: the feed speaks")
+    self._require(block.timestamp > last.came + FEED_RETIRED, "perps: the feed speaks")
+    self._require_up()
     held: Holding = self._holding(account, i)
     self._require(held.size != 0, "perps: nothing open")
     size: uint256 = self._abs(held.size)
@@ -641,9 +652,9 @@ def wind_down(account: bytes32, id: bytes32):
 @external
 def reduce_for(owner: address, index: uint256, id: bytes32, size: uint256) -> uint256:
     """
-    @notice Order to close what an owner agreed to in a flow that has committed, or what is left of
-        it. Only the escrow, which takes the owner from the leg that this very address has locked.
-    @return How much is to be closed.
+    @notice Place a closing order for a leg of a committed flow, capped at the open size. Only the
+        escrow, for the owner that locked the leg.
+    @return The size that will be closed.
     """
     account: bytes32 = self._agreed_by(owner, index)
     i: uint256 = self._index(id)
@@ -658,26 +669,26 @@ def reduce_for(owner: address, index: uint256, id: bytes32, size: uint256) -> ui
 @external
 def promise(owner: address, index: uint256, id: bytes32, size: int256, until: uint64):
     """
-    @notice Hold the credit that a flow's leg needs to open a position, until its outcome. Only the
-        escrow, as the owner locks the leg.
-    @param size What is to be opened, less than 0 for a short.
-    @param until Second that the credit must outlast.
+    @notice Reserve the credit that a flow's leg needs to open a position. Only the escrow, when the
+        owner locks the leg.
+    @param size Size to open, negative for a short.
+    @param until Time until which the credit must be valid.
     """
     account: bytes32 = self._agreed_by(owner, index)
     self._require(not self._waits(account), "perps: an order waits")
-    self._promise(account, self._growth(account, self._index(id), size, 1, until))
+    self._promise(account, self._credit_to_increase(account, self._index(id), size, 1, until))
 
 
 @external
 def open_for(owner: address, index: uint256, id: bytes32, size: int256, opens: bool):
     """
-    @notice Order what was promised, as the flow has committed; or give its credit back. Only the
+    @notice Place the reserved order of a committed flow, or release the reserved credit. Only the
         escrow.
     """
     account: bytes32 = self._agreed_by(owner, index)
     if opens:
         i: uint256 = self._index(id)
-        self._place(account, i, self._market(i), size, False, AGREED)
+        self._place(account, i, self._market(i), size, False, FLOW_PRICE)
     else:
         self._promise(account, 0)
 
@@ -686,7 +697,7 @@ def open_for(owner: address, index: uint256, id: bytes32, size: int256, opens: b
 @view
 def reducible(owner: address, index: uint256, id: bytes32) -> uint256:
     """
-    @notice How much of a position `reduce_for` could close now.
+    @notice The size that `reduce_for` could close now.
     """
     return self._abs(self._holding(self._account(owner, index), self._index(id)).size)
 
@@ -698,10 +709,10 @@ def settle(account: bytes32, id: bytes32):
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
-    tide: int256[2] = self._move_tide(i, market, self._price(market), 0, 0)
+    state: int256[2] = self._update_market(i, market, self._price(market), 0, 0)
     held: Holding = self._holding(account, i)
     if held.size != 0:
-        self._store(account, i, id, self._settle(held, tide[1]))
+        self._store(account, i, id, self._settle(held, state[1]))
 
 
 # ------------------------------------------------------------------ liquidation
@@ -718,10 +729,10 @@ def liquidate(
     bonus_ppm: uint256,
 ) -> (uint256, uint256, uint256):
     """
-    @notice Close what an award allows. Only Awards, only inside its permission.
-    @param purse Account credited the bonus less `price`.
-    @param price µUSD the winner owes, never more than the bonus.
-    @param bonus_ppm Share of what is closed that the account pays, at most the market's.
+    @notice Liquidate as an award allows. Only Awards, while it executes that award.
+    @param purse The account that is credited with the bonus minus `price`.
+    @param price µUSD that the winner pays, capped at the bonus.
+    @param bonus_ppm Share of the closed notional that the account pays, capped at the market's.
     @return Size closed, size left, bonus in µUSD.
     """
     self._require(msg.sender == AWARDS, "perps: only awards")
@@ -732,7 +743,7 @@ def liquidate(
 @external
 def flag(account: bytes32):
     """
-    @notice Start the clock of public liquidation for an account that breaches its credit.
+    @notice Start the public liquidation timer for an account that exceeds its credit.
     """
     self._require(self._breached(account), "perps: within its credit")
     now: uint64 = self._now()
@@ -745,7 +756,7 @@ def flag(account: bytes32):
 @external
 def unflag(account: bytes32):
     """
-    @notice Stop the clock for an account that is within its credit again.
+    @notice Stop the timer for an account that is within its credit again.
     """
     self._require(self.flagged_at[account] != 0, "perps: not flagged")
     self._require(not self._breached(account), "perps: beyond its credit")
@@ -756,7 +767,9 @@ def unflag(account: bytes32):
 @external
 def liquidate_public(account: bytes32, market: bytes32, size: uint256, purse: bytes32) -> uint256:
     """
-    @notice Liquidate with no certificate: the way out when the whole network is down.
+    @notice Liquidate a flagged account without an award, once the keepers are gone.
+    @dev The venue sees credit but not collateral, so this is allowed only `public_after` seconds
+        after the pool's credit has expired.
     @return The bonus in µUSD.
     """
     at: uint64 = self.flagged_at[account]
@@ -764,7 +777,8 @@ def liquidate_public(account: bytes32, market: bytes32, size: uint256, purse: by
     self._require(at != 0, "perps: not flagged")
     self._require(now >= at + PUBLIC_AFTER, "perps: not public yet")
     self._require(now <= at + PUBLIC_AFTER + FLAG_LIFE, "perps: flag is stale")
-    self._require(self._up(block.timestamp), "perps: just after an outage")
+    self._require(now > self._credit(HOUSE).expiry + PUBLIC_AFTER, "perps: keepers are alive")
+    self._require_up()
     self._require(self._breached(account), "perps: within its credit")
     return self._liquidate(account, market, size, purse, 0, PPM)[2]
 
@@ -772,8 +786,9 @@ def liquidate_public(account: bytes32, market: bytes32, size: uint256, purse: by
 @external
 def distribute() -> uint256:
     """
-    @notice Split collected prices 60/15/15/10 over insurance, committee, consistency, protocol.
-    @return How much was split, µUSD.
+    @notice Split the collected auction prices 60/15/15/10 between insurance fund, committee,
+        consistency pool and protocol.
+    @return The amount that was split, in µUSD.
     """
     total: int256 = self.realised[POT]
     self._require(total > 0, "perps: nothing to split")
@@ -787,14 +802,14 @@ def distribute() -> uint256:
     return convert(total, uint256)
 
 
-# ------------------------------------------------------------------ inside
+# ------------------------------------------------------------------ internal
 
 
 @internal
 @pure
 def _require(holds: bool, why: String[32]):
     """
-    @dev An assertion; a function of its own, as each reason written out costs 100 bytes of code.
+    @dev An assertion as a function, because each inline revert string costs 100 bytes of code.
     """
     if not holds:
         raise why
@@ -803,7 +818,7 @@ def _require(holds: bool, why: String[32]):
 @internal
 @view
 def _now() -> uint64:
-    # the clock of expiries and delays
+    # The clock for all expiries and delays.
     return convert(block.timestamp, uint64)
 
 
@@ -816,7 +831,7 @@ def _account(owner: address, index: uint256) -> bytes32:
 @internal
 @view
 def _agreed_by(owner: address, index: uint256) -> bytes32:
-    # the account of who locked a leg
+    # The account of the owner that locked a leg.
     self._require(msg.sender == ESCROW, "perps: only the escrow")
     return self._account(owner, index)
 
@@ -860,7 +875,7 @@ def _latest(feed: address) -> (uint80, int256, uint256, uint256, uint80):
 @internal
 @view
 def _newest(market: Market) -> Round:
-    # the feed's last round, however old
+    # The feed's latest round, regardless of its age.
     id: uint80 = 0
     answer: int256 = 0
     seen: uint256 = 0
@@ -873,7 +888,7 @@ def _newest(market: Market) -> Round:
 @internal
 @view
 def _round(market: Market, round: uint256) -> Round:
-    # one that there is
+    # The round must exist.
     id: uint80 = 0
     answer: int256 = 0
     seen: uint256 = 0
@@ -895,8 +910,8 @@ def _as_round(id: uint80, answer: int256, seen: uint256, came: uint256) -> Round
 
 @internal
 @view
-def _up(at: uint256) -> bool:
-    # whether the sequencer was up since GRACE before a moment
+def _sequencer_up(at: uint256) -> bool:
+    # Whether the sequencer has been up since GRACE before the given time.
     if SEQUENCER == empty(address):
         return True
     id: uint80 = 0
@@ -910,9 +925,15 @@ def _up(at: uint256) -> bool:
 
 @internal
 @view
-def _stood(one: Order, market: Market, round: uint256) -> uint256:
-    # the price of the round that stood at the end of the wait, if silence says anything: else 0
-    if not self._up(one.at):
+def _require_up():
+    self._require(self._sequencer_up(block.timestamp), "perps: just after an outage")
+
+
+@internal
+@view
+def _unchanged_price(one: Order, market: Market, round: uint256) -> uint256:
+    # Case 2 of the order price, or 0 if the feed was stale or the sequencer down.
+    if not self._sequencer_up(one.at):
         return 0
     last: Round = self._round(market, round)
     if last.came + convert(market.max_age, uint256) < one.at + WAIT:
@@ -924,10 +945,10 @@ def _stood(one: Order, market: Market, round: uint256) -> uint256:
 @internal
 @view
 def _price_of(one: Order, market: Market) -> uint256:
-    # the only price of an order; 0 if there will never be one, and a revert if there is none yet
+    # The order's price. Returns 0 if there will never be one, and reverts if there is none yet.
     newest: Round = self._newest(market)
     if newest.id >> 64 != one.round >> 64:
-        return 0  # the feed has another aggregator, whose rounds do not follow
+        return 0  # the feed switched to another aggregator, whose round ids are unrelated
     until: uint256 = one.at + WAIT
     last: uint256 = one.round
     late: bool = False
@@ -937,7 +958,7 @@ def _price_of(one: Order, market: Market) -> uint256:
         after: Round = newest if last + 1 == newest.id else self._round(market, last + 1)
         if after.came > until and not late:
             late = True
-            price: uint256 = self._stood(one, market, last)
+            price: uint256 = self._unchanged_price(one, market, last)
             if price != 0:
                 return price
         if after.seen > one.at:
@@ -947,10 +968,10 @@ def _price_of(one: Order, market: Market) -> uint256:
         return 0
     self._require(block.timestamp > until, "perps: the price is yet to come")
     if not late:
-        price: uint256 = self._stood(one, market, last)
+        price: uint256 = self._unchanged_price(one, market, last)
         if price != 0:
             return price
-    self._require(block.timestamp > newest.came + SILENCE, "perps: the price is yet to come")
+    self._require(block.timestamp > newest.came + FEED_RETIRED, "perps: the price is yet to come")
     return 0
 
 
@@ -968,6 +989,23 @@ def _price(market: Market) -> uint256:
     self._require(block.timestamp - updated <= convert(market.max_age, uint256), "perps: stale price")
     self._require(answered >= round, "perps: unfinished round")
     return convert(answer, uint256)
+
+
+@internal
+@view
+def _mark_price(i: uint256, market: Market) -> uint256:
+    # The price at which a position is valued. While an order is being filled, rounds that arrived
+    # after the order are ignored: otherwise they could decide whether it passes the credit check.
+    if self.fill_at == 0:
+        return self._price(market)
+    if i == self.fill_market:
+        return self.fill_price
+    found: Round = self._newest(market)
+    for k: uint256 in range(MAX_ROUNDS):
+        if found.came <= self.fill_at or found.id & (2**64 - 1) <= 1:
+            break
+        found = self._round(market, found.id - 1)
+    return found.price
 
 
 @internal
@@ -1008,21 +1046,21 @@ def _notional(size: int256, price: uint256, market: Market) -> uint256:
 @internal
 @pure
 def _rate(amount: uint256, ppm: uint32) -> uint256:
-    # rounds up: what an account owes
+    # Rounds up, against the account.
     return (amount * convert(ppm, uint256) + PPM - 1) // PPM
 
 
 @internal
 @pure
 def _signed(word: uint256, above: uint256, bits: uint256) -> int256:
-    # the signed field of `bits` bits that has `above` bits above it
+    # Reads the signed field of `bits` bits that starts `above` bits from the top.
     return convert(convert(word << above, bytes32), int256) >> (256 - bits)
 
 
 @internal
 @pure
 def _field(number: int256, bits: uint256) -> uint256:
-    # two's complement in `bits` bits
+    # Encodes a number as two's complement in `bits` bits.
     half: int256 = convert(1 << (bits - 1), int256)
     self._require(-half <= number and number < half, "perps: number too large")
     return convert(convert(number, bytes32), uint256) & ((1 << bits) - 1)
@@ -1078,14 +1116,14 @@ def _store_credit(account: bytes32, credit: Credit):
 @internal
 @view
 def _waits(account: bytes32) -> bool:
-    line: uint256 = self.lines[account]
-    return line >> 128 != line & HALF
+    queue: uint256 = self.queues[account]
+    return queue >> 128 != queue & HALF
 
 
 @internal
 @view
 def _oldest(account: bytes32) -> Order:
-    word: uint256 = self.orders[account][(self.lines[account] & HALF) + 1]
+    word: uint256 = self.orders[account][(self.queues[account] & HALF) + 1]
     return Order(
         market=(word >> 1) & (MAX_MARKETS - 1),
         size=self._signed(word, 0, 88),
@@ -1104,10 +1142,10 @@ def _promise(account: bytes32, amount: uint256):
 
 @internal
 @view
-def _growth(
+def _credit_to_increase(
     account: bytes32, i: uint256, size: int256, orders: uint256, until: uint64
 ) -> uint256:
-    # the credit that a position needs to grow, if it may
+    # Returns the credit needed to increase a position, or reverts if that is not allowed.
     market: Market = self._market(i)
     held: int256 = self._holding(account, i).size
     self._require(held == 0 or (held > 0) == (size > 0), "perps: reduce first")
@@ -1122,10 +1160,10 @@ def _growth(
 @internal
 @view
 def _require_credit(account: bytes32, id: bytes32, credit: Credit, until: uint64, more: uint256):
-    # whether a position may grow
+    # Reverts unless a position may be increased.
     gated._require_open(id, gated.INCREASE)
     self._require_house()
-    self._require(until <= credit.expiry, "perps: credit expired")  # its collateral is free again
+    self._require(until <= credit.expiry, "perps: credit expired")  # keepers may have released the collateral
     self._require(self._used(account, credit.markets) + more <= credit.limit, "perps: above the credit")
 
 
@@ -1134,9 +1172,9 @@ def _place(
     account: bytes32, i: uint256, market: Market, size: int256, closes: bool, limit_price: uint256
 ):
     round: uint256 = self._newest(market).id
-    line: uint256 = self.lines[account] + 2**128
-    self.lines[account] = line
-    self.orders[account][line >> 128] = (
+    queue: uint256 = self.queues[account] + 2**128
+    self.queues[account] = queue
+    self.orders[account][queue >> 128] = (
         (self._field(size, 88) << 168)
         | (block.timestamp << 128)
         | (round >> 64 << 112)
@@ -1147,7 +1185,7 @@ def _place(
     )
     log Ordered(
         account=account,
-        number=convert(line >> 128, uint64),
+        number=convert(queue >> 128, uint64),
         market=market.market,
         size=size,
         closes=closes,
@@ -1164,7 +1202,7 @@ def _add(account: bytes32, amount: int256):
 
 @internal
 def _pay(account: bytes32, purse: bytes32, fee: uint256) -> uint256:
-    # whoever fills an order
+    # Moves a fee from one account to another.
     if fee != 0:
         self._add(account, -convert(fee, int256))
         self._add(purse, convert(fee, int256))
@@ -1174,15 +1212,23 @@ def _pay(account: bytes32, purse: bytes32, fee: uint256) -> uint256:
 @internal
 @view
 def _unspent(account: bytes32) -> uint256:
-    # what an account may still lose: nothing once its credit is over
+    # The amount that an account may still lose; 0 once its credit has expired.
     credit: Credit = self._credit(account)
     lost: uint256 = convert(max(0, self.mark[account] - self.realised[account]), uint256)
     return credit.limit - min(lost, credit.limit) if self._now() <= credit.expiry else 0
 
 
 @internal
+def _trading_fee(size: int256, price: uint256, market: Market) -> int256:
+    # Returns the fee that the trader pays the house, and passes the members' share on to their pool.
+    fee: uint256 = self._rate(self._notional(size, price, market), market.fee_ppm)
+    self._pay(HOUSE, RECEIVERS[1], fee * MEMBER_FEE_PERCENT // 100)
+    return convert(fee, int256)
+
+
+@internal
 def _trade(account: bytes32, amount: int256):
-    # the trader's side of a trade, and the venue's
+    # Books the trader's side of a trade and the pool's.
     self._add(account, amount)
     self._add(HOUSE, -amount)
     total: int256 = self.realised[account]
@@ -1192,9 +1238,9 @@ def _trade(account: bytes32, amount: int256):
 
 @internal
 @view
-def _tide(i: uint256, market: Market, price: uint256) -> int256[2]:
-    # skew and funding index now
-    word: uint256 = self.tides[i]
+def _funding_state(i: uint256, market: Market, price: uint256) -> int256[2]:
+    # The current skew and funding index.
+    word: uint256 = self.funding_states[i]
     skew: int256 = self._signed(word, 24, 88)
     index: int256 = self._signed(word, 112, 80)
     elapsed: int256 = convert(block.timestamp - (word & (2**64 - 1)), int256)
@@ -1211,31 +1257,31 @@ def _tide(i: uint256, market: Market, price: uint256) -> int256[2]:
 
 
 @internal
-def _move_tide(
+def _update_market(
     i: uint256, market: Market, price: uint256, size_delta: int256, opened: int256
 ) -> int256[2]:
-    before: int256 = self._signed(self.tides[i], 112, 80)
-    tide: int256[2] = self._tide(i, market, price)
-    tide[0] += size_delta
-    self.tides[i] = (
-        (self._field(tide[0], 88) << 144)
-        | (self._field(tide[1], 80) << 64)
+    before: int256 = self._signed(self.funding_states[i], 112, 80)
+    state: int256[2] = self._funding_state(i, market, price)
+    state[0] += size_delta
+    self.funding_states[i] = (
+        (self._field(state[0], 88) << 144)
+        | (self._field(state[1], 80) << 64)
         | block.timestamp
     )
-    if tide[1] != before:
-        log Funding(market=market.market, index=tide[1])
-    # what the house may lose here: half of both sides and the skew is the larger side
-    was: uint256 = self.stakes[i]
+    if state[1] != before:
+        log Funding(market=market.market, index=state[1])
+    # The pool's risk in this market. The larger side is (long + short + |skew|) / 2.
+    was: uint256 = self.open_interest[i]
     both: uint256 = convert(convert(was >> 128, int256) + opened, uint256)
     risk: uint256 = self._rate(
-        self._notional(convert((both + self._abs(tide[0])) // 2, int256), price, market),
+        self._notional(convert((both + self._abs(state[0])) // 2, int256), price, market),
         market.gap_ppm,
     )
-    self.stakes[i] = (both << 128) | risk
+    self.open_interest[i] = (both << 128) | risk
     risk += self.at_risk - (was & HALF)
     self.at_risk = risk
     log AtRisk(amount=risk)
-    return tide
+    return state
 
 
 @internal
@@ -1249,7 +1295,7 @@ def _require_house():
 @internal
 @pure
 def _settle(held: Holding, index: int256) -> Holding:
-    # fold funding accrued since `held.funding` into the quote
+    # Folds the funding accrued since `held.funding` into the quote.
     return Holding(
         size=held.size,
         quote=held.quote + self._floor(-held.size * (index - held.funding), FUNDING_ONE),
@@ -1261,12 +1307,12 @@ def _settle(held: Holding, index: int256) -> Holding:
 def _close(
     account: bytes32, i: uint256, market: Market, price: uint256, was: Holding, size: uint256
 ) -> int256:
-    # take `size` off a position and return the profit realised, in µUSD
+    # Reduces a position by `size` and returns the realised profit in µUSD.
     part: int256 = convert(size, int256)
     whole: int256 = convert(self._abs(was.size), int256)
     signed_part: int256 = part if was.size > 0 else -part
-    tide: int256[2] = self._move_tide(i, market, price, -signed_part, -part)
-    held: Holding = self._settle(was, tide[1])
+    state: int256[2] = self._update_market(i, market, price, -signed_part, -part)
+    held: Holding = self._settle(was, state[1])
     quote: int256 = self._floor(held.quote * part, whole)
     held.size -= signed_part
     held.quote -= quote
@@ -1280,7 +1326,7 @@ def _close(
 
 
 @internal
-def _grow(
+def _increase(
     account: bytes32,
     i: uint256,
     market: Market,
@@ -1289,17 +1335,16 @@ def _grow(
     size: int256,
     agreed: bool,
 ):
-    tide: int256[2] = self._move_tide(i, market, price, size, convert(self._abs(size), int256))
-    held: Holding = self._settle(was, tide[1])
+    state: int256[2] = self._update_market(i, market, price, size, convert(self._abs(size), int256))
+    held: Holding = self._settle(was, state[1])
     held.size += size
-    # the price of a trade rounds against the account: more paid for a long, less got for a short
+    # Rounds against the account: a long pays more, a short receives less.
     held.quote -= self._ceil(size * convert(price, int256), self._unit(market))
     self._store(account, i, market.market, held)
     credit: Credit = self._credit(account)
     credit.markets |= 1 << i
     self._store_credit(account, credit)
-    fee: uint256 = self._rate(self._notional(size, price, market), market.fee_ppm)
-    self._trade(account, -convert(fee, int256))
+    self._trade(account, -self._trading_fee(size, price, market))
     if agreed:
         self._promise(account, 0)
         return
@@ -1310,12 +1355,9 @@ def _grow(
 def _reduce(
     account: bytes32, i: uint256, market: Market, price: uint256, held: Holding, size: uint256
 ):
-    # the trader's own close, for the fee
+    # A voluntary close, which pays the trading fee.
     profit: int256 = self._close(account, i, market, price, held, size)
-    fee: int256 = convert(
-        self._rate(self._notional(convert(size, int256), price, market), market.fee_ppm), int256
-    )
-    self._trade(account, profit - fee)
+    self._trade(account, profit - self._trading_fee(convert(size, int256), price, market))
 
 
 @internal
@@ -1336,7 +1378,7 @@ def _liquidate(
         * min(convert(market.bonus_ppm, uint256), bonus_ppm)
         // PPM
     )
-    paid: uint256 = min(due, bonus)  # it may have shrunk since the price was agreed
+    paid: uint256 = min(due, bonus)  # the bonus may have shrunk since the auction
     profit: int256 = self._close(account, i, market, price, held, closed)
     self._add(account, profit - convert(bonus, int256))
     self._add(HOUSE, -profit)
@@ -1356,9 +1398,9 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
         if (held_markets >> i) & 1 == 0:
             continue
         market: Market = self._market(i)
-        price: uint256 = self._price(market)
+        price: uint256 = self._mark_price(i, market)
         held: Holding = self._settle(
-            self._holding(account, i), self._tide(i, market, price)[1]
+            self._holding(account, i), self._funding_state(i, market, price)[1]
         )
         notional: uint256 = self._notional(held.size, price, market)
         sum.imr += self._rate(notional, market.im_ppm)
@@ -1372,7 +1414,7 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
 @internal
 @view
 def _used(account: bytes32, held_markets: uint256) -> uint256:
-    # credit that is taken: initial margin, unrealised loss, and what was lost since the request
+    # Credit in use: initial margin, unrealised loss, and the realised loss since the request.
     sum: Exposure = self._exposure(account, held_markets)
     lost: int256 = max(0, self.mark[account] - self.realised[account])
     return sum.imr + convert(max(0, -sum.unrealised) + lost, uint256)

@@ -4,15 +4,15 @@
 """
 @title Snapshots
 @license Apache-2.0
-@notice The decision roots a committee voted for, and the latest snapshot header this chain was shown.
+@notice Stores decision roots that the members voted for, and the latest snapshot header.
 @dev
-    seal ────────▶ check ────────▶ Committee.verify_seal            nothing stored, about 9k gas
-    certificate ─▶ ensure_votes ─▶ Committee.verify_votes ─▶ root   when no seal can be made, or none
-    later: a seal with s = 0 means "look the root up"               counts, as the key was stolen
+    seal ────────▶ check ────────▶ Committee.verify_seal            stores nothing
+    certificate ─▶ ensure_votes ─▶ Committee.verify_votes ─▶ root   stored; a later seal with s = 0
+                                                                    refers to it
 
-    Only votes keep a root, so nothing that a stolen group key sealed outlives that key. A root dies
-    with its epoch: every answer asks the committee again. Nobody owns this contract; it holds no
-    funds.
+    Stored roots serve when no seal can be produced, when the key is revoked, and for decisions that
+    need votes. Only votes can store a root, so a forged root is useless once its key is revoked. A
+    root expires with its epoch. The contract has no owner and holds no funds.
 """
 from keeper.contracts import ICommittee
 from keeper.contracts import ISnapshots
@@ -41,7 +41,7 @@ COMMITTEE: immutable(ICommittee)
 NETWORK: immutable(bytes32)
 
 roots: HashMap[uint256, bytes32]  # epoch << 64 | view
-latest: public(Header)  # never goes back: neither epoch nor view
+latest: public(Header)  # (epoch, view) only increases
 
 
 @deploy
@@ -57,7 +57,7 @@ def __init__(committee: address):
 @view
 def network() -> bytes32:
     """
-    @notice The network id that is in every leaf.
+    @notice The network id, which is part of every leaf.
     """
     return NETWORK
 
@@ -75,8 +75,8 @@ def committee() -> address:
 @view
 def check(seal: proofs.Seal) -> bool:
     """
-    @notice True; reverts unless `seal.root` is sealed by a committee whose key has not expired.
-    @param seal The seal; with s = 0 a root that `ensure_votes` stored.
+    @notice Returns True, or reverts unless `seal.root` is sealed by a committee whose key is valid.
+    @param seal The seal. With s = 0 it refers to a root that `ensure_votes` stored.
     """
     self._check(seal)
     return True
@@ -95,7 +95,7 @@ def ensure_votes(
     sigs: DynArray[ICommittee.CompactSignature, 64],
 ):
     """
-    @notice Keep a root by its finality certificate, once.
+    @notice Store a root on the strength of its finality certificate, once.
     @param bitmap Bit i set: member i voted to finalize.
     @param sigs One EIP-2098 signature per set bit, in member order.
     """
@@ -113,7 +113,8 @@ def record_header(
     seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], header_hash: bytes32
 ):
     """
-    @notice Show this chain a snapshot header; only one later than the latest counts.
+    @notice Record a snapshot header that is later than the latest one. Its seal also starts the
+        grace period of the previous epoch's key.
     @param header_hash Hash of the header as the keepers encode it.
     """
     self._check(seal)
@@ -125,6 +126,8 @@ def record_header(
         self.latest.epoch, self.latest.view
     ), "snapshots: not later"
     self.latest = Header(epoch=seal.epoch, view=seal.view, hash=header_hash)
+    if seal.s != 0:
+        extcall COMMITTEE.retire(seal)
     log Headed(view=seal.view, epoch=seal.epoch, header_hash=header_hash)
 
 
@@ -132,7 +135,8 @@ def record_header(
 @view
 def root_of(epoch: uint32, view: uint64) -> bytes32:
     """
-    @notice The kept root of a view, or zero. It may belong to an expired epoch; `proven` asks.
+    @notice The stored root of a view, or zero. Unlike `proven`, this does not check the epoch's
+        expiry.
     """
     return self.roots[self._slot(epoch, view)]
 
@@ -143,7 +147,7 @@ def proven(
     epoch: uint32, view: uint64, leaf: bytes32, proof: DynArray[bytes32, proofs.MAX_PROOF]
 ) -> bool:
     """
-    @notice Whether a leaf is under the kept root of a view of an epoch that has not expired.
+    @notice Whether a leaf is under the stored root of a view whose epoch has not expired.
     """
     root: bytes32 = self.roots[self._slot(epoch, view)]
     if root == empty(bytes32) or not staticcall COMMITTEE.is_active(epoch):

@@ -4,31 +4,31 @@
 """
 @title Vault
 @license Apache-2.0
-@notice The universal margin account of one chain: tokens per account, moved only by certificate.
+@notice Holds the margin accounts' tokens on one chain. Balances move only by sealed decisions.
 @dev
     deposit ─▶ balance ─┬─ Transfer leaf ─▶ another account's balance
-                        ├─ request_withdraw + Release leaf ─▶ tokens out, to whom the owner named
-                        └─ start_exit … delay … exit ─▶ tokens out without any keeper
-                                        └─ challenge_exit: who owes something stays
+                        ├─ request_withdraw + Release leaf ─▶ paid to the address the owner named
+                        └─ start_exit … delay … exit ─▶ paid without any keeper
+                                        └─ challenge_exit stops an account that owes something
 
-    Per token two sums leak away, each at its most an hour: what went out, and what moved between
-    accounts. A decision that fits is done at once. One that does not is taken from the balance but
-    waits in `queued`, half of the delay from the first call of `finish` on: a chain that stood still
-    until then leaves time as well. In the delay a later sealed attestation can stop it, or anybody who shows that
-    the snapshot it was sealed with names a block this chain never had, and the owner can take a
-    release back; then the balance is put back. So a stolen group key takes out at most one sum, and
-    what leaks away until votes have stopped it.
+    Rate limit. Each token has two leaky buckets of `big` per hour, one for releases and one for
+    transfers. A decision that fits is executed at once. Otherwise the amount is debited and
+    queued. The second half of the delay starts with the first call of `finish`, so members also
+    have time to react after a chain halt. A queued amount returns to its account if a sealed
+    attestation stops it, if anyone proves that its snapshot names a block that this chain does not
+    contain, or if the owner cancels a release. A stolen group key can therefore take one bucket
+    plus what drains until the members revoke the key.
 
-    An exit has an end, and evidence against it is for that exit alone, so nobody is armed to leave at
-    any moment, and no old leaf keeps anybody in. It pays what lay in the account since it began:
-    what came later stays, so nothing passes the sums through an exit that was begun beforehand.
-    Invariant, per token: sum of balances + sum queued = tokens that came in - tokens that went out.
-    A Release pays only what the owner requested on this chain, to the address requested: even a
-    stolen group key cannot send tokens anywhere else at once. A Breaker, if one is bound, can hold
-    releases back but move nothing: it limits what goes out where limits are set for the token, and
-    is told what comes in or exits. A deposit and an exit ask nobody. Nobody owns this contract.
-    Votes of the committee may name a successor; after a delay anyone moves any balance there, each
-    to the same account. What waits in the queue ends here.
+    Exit. An exit expires, so an owner cannot keep one ready indefinitely. A challenge applies to
+    one exit only, so an old leaf cannot block a later one. An exit pays only what the account has
+    held since the exit started, so it cannot carry stolen tokens past the rate limit.
+
+    A Release pays only the amount and address that the owner requested on this chain. A bound
+    Breaker can delay releases but cannot move tokens. Deposits and exits are reported to it and
+    need no approval. The members can elect a successor vault; after a delay, anyone can move any
+    balance to the same account there. Queued decisions finish in this vault. There is no owner.
+
+    Invariant, per token: sum of balances + sum queued = tokens received - tokens paid.
 """
 from ethereum.ercs import IERC20
 from keeper.contracts import IVenue
@@ -53,22 +53,14 @@ event AccountOwner:
 event WithdrawRequested:
     account: indexed(bytes32)
     token: indexed(address)
-    amount: uint256  # 0: served or taken back
+    amount: uint256  # 0: paid or cancelled
     to: address
     nonce: uint64
 
 event LeafUsed:
     leaf: indexed(bytes32)
 
-event Given:  # by a decision; keepers find by it who else has a group key
-    leaf: indexed(bytes32)
-    account: indexed(bytes32)
-    epoch: uint32
-    source: bytes32
-    token: address
-    amount: uint256
-
-event Queued:  # again when `finish` is called for the first time
+event Queued:  # logged again at the first call of `finish`
     leaf: indexed(bytes32)
     account: indexed(bytes32)
     token: address
@@ -83,24 +75,27 @@ event Stopped:
 
 event Exit:
     account: indexed(bytes32)
-    ready: uint64  # second from which `exit` works; 0: none under way
+    ready: uint64  # time from which `exit` works; 0: no exit
 
 interface IVault:
     def account_of(owner: address, index: uint256) -> bytes32: view
     def deposit_for(account: bytes32, token: address, amount: uint256): nonpayable
 
+interface IBreaker:
+    def guards(guard: address) -> bool: view
+
 struct Rule:
     token: address
-    big: uint256  # most that goes out, and most that moves, at once in an hour; 0: none waits
+    big: uint256  # hourly limit for releases, and separately for transfers; 0: unlimited
 
 struct Pending:
-    ready: uint64  # second; 0: there is none
+    ready: uint64  # unix time; 0: nothing is queued
     source: bytes32
-    to: bytes32  # account credited at the end, empty for a release
+    to: bytes32  # account to credit; empty for a release
     token: address
     amount: uint256
-    receiver: address  # paid at the end, empty for a transfer
-    called: bool  # whether `finish` was, and the rest of the delay runs
+    receiver: address  # address to pay; empty for a transfer
+    called: bool  # whether `finish` was called, which starts the second half of the delay
 
 RELEASE_TYPE: constant(bytes32) = keccak256("Release(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 account,address token,uint256 amount,address to,uint64 nonce,uint64 expiry)")
 TRANSFER_TYPE: constant(bytes32) = keccak256("Transfer(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 from,bytes32 to,address token,uint256 amount,uint64 nonce,uint64 expiry)")
@@ -108,9 +103,9 @@ CREDIT_TYPE: constant(bytes32) = keccak256("Credit(bytes32 network,uint32 epoch,
 ATTESTATION_TYPE: constant(bytes32) = keccak256("Attestation(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 eventHash)")
 STOP_TYPE: constant(bytes32) = keccak256("Stop(bytes32 leaf)")
 MAX_RULES: constant(uint256) = 16
-WINDOW: constant(uint256) = 3_600  # seconds in which a sum of `big` leaks away
+WINDOW: constant(uint256) = 3_600  # seconds in which a full bucket drains
 SUM: constant(uint256) = 2**104 - 1
-OUT: constant(uint256) = 152  # place of a sum in its word
+OUT: constant(uint256) = 152  # bit offset of a bucket in its storage word
 MOVED: constant(uint256) = 48
 MAX_VENUES: constant(uint256) = 4
 
@@ -121,14 +116,14 @@ VENUES: immutable(DynArray[address, MAX_VENUES])
 balances: HashMap[bytes32, HashMap[address, uint256]]
 requests: HashMap[bytes32, HashMap[address, bytes32]]  # hash of (amount, to, nonce)
 request_nonce: public(HashMap[bytes32, uint64])
-spent: HashMap[bytes32, bool]  # transfers, by what they do: the same one sealed again is no other
+spent: HashMap[bytes32, bool]  # executed transfers, keyed by content so that resealing cannot repeat one
 queued: public(HashMap[bytes32, Pending])
 big: public(HashMap[address, uint256])
-flows: HashMap[address, uint256]  # went out 104 | moved 104 | time 48
+flows: HashMap[address, uint256]  # released 104 | transferred 104 | time 48
 exit_at: public(HashMap[bytes32, uint64])
-late: HashMap[bytes32, HashMap[address, uint256]]  # came since the exit began 192 | its time 64
+late: HashMap[bytes32, HashMap[address, uint256]]  # credited since the exit started 192 | the exit's ready time 64
 
-initializes: succession[sealing := sealing]  # after the variables: keepers prove balances by slot
+initializes: succession[sealing := sealing]  # last, because keepers prove balances by slot
 exports: succession.successor
 
 
@@ -143,12 +138,12 @@ def __init__(
 ):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param big_delay Seconds a big decision waits, so that it can be stopped.
+    @param big_delay Seconds that a decision above the rate limit is queued.
     @param exit_delay Seconds between `start_exit` and `exit`.
-    @param hand_over_delay Seconds a successor waits: longer than an exit, so that whoever does not
-        follow can leave before.
-    @param rules What may go out, and what may move, of a token in an hour without waiting.
-    @param venues Venues of this chain, asked before an exit.
+    @param hand_over_delay Seconds until a successor is final. Longer than an exit, so that owners
+        who disagree can leave first.
+    @param rules Hourly limit per token, for releases and for transfers.
+    @param venues The venues on this chain, which are checked before an exit.
     """
     gated.__init__()
     sealing.__init__(snapshots)
@@ -164,7 +159,7 @@ def __init__(
 @external
 def bind(breaker: address):
     """
-    @notice Name the Breaker of this chain: by the deployer, once, and never again.
+    @notice Set this chain's Breaker. Only the deployer, once.
     """
     gated._bind(breaker)
 
@@ -173,7 +168,7 @@ def bind(breaker: address):
 @view
 def breaker() -> address:
     """
-    @notice The Breaker that can hold releases back, or the zero address.
+    @notice The Breaker that can stop releases, or the zero address.
     """
     return gated.breaker
 
@@ -182,7 +177,7 @@ def breaker() -> address:
 @view
 def account_of(owner: address, index: uint256) -> bytes32:
     """
-    @notice The id of an owner's account, the same on every chain of the network.
+    @notice The id of an owner's account, which is the same on every chain of the network.
     """
     return self._account(owner, index)
 
@@ -191,7 +186,7 @@ def account_of(owner: address, index: uint256) -> bytes32:
 @view
 def balance_of(account: bytes32, token: address) -> uint256:
     """
-    @notice Tokens an account holds here.
+    @notice An account's balance in this vault.
     """
     return self.balances[account][token]
 
@@ -200,7 +195,7 @@ def balance_of(account: bytes32, token: address) -> uint256:
 @view
 def delays() -> (uint64, uint64):
     """
-    @notice Seconds a big decision waits, and seconds an exit waits.
+    @notice The queue delay and the exit delay, in seconds.
     """
     return BIG_DELAY, EXIT_DELAY
 
@@ -208,7 +203,7 @@ def delays() -> (uint64, uint64):
 @external
 def register(index: uint256):
     """
-    @notice Tell the keepers who owns an account, without a deposit.
+    @notice Publish the owner of an account without making a deposit.
     """
     log AccountOwner(account=self._account(msg.sender, index), owner=msg.sender)
 
@@ -217,8 +212,8 @@ def register(index: uint256):
 @nonreentrant
 def deposit(index: uint256, token: address, amount: uint256):
     """
-    @notice Put approved tokens into an account of the caller.
-    @param index Which of the caller's accounts.
+    @notice Deposit approved tokens into one of the caller's accounts.
+    @param index Index of the caller's account.
     """
     account: bytes32 = self._account(msg.sender, index)
     if self.balances[account][token] == 0:
@@ -230,7 +225,7 @@ def deposit(index: uint256, token: address, amount: uint256):
 @nonreentrant
 def deposit_for(account: bytes32, token: address, amount: uint256):
     """
-    @notice Put approved tokens of the caller into any account.
+    @notice Deposit the caller's approved tokens into any account.
     """
     self._deposit(account, token, amount)
 
@@ -238,8 +233,8 @@ def deposit_for(account: bytes32, token: address, amount: uint256):
 @external
 def request_withdraw(index: uint256, token: address, amount: uint256, to: address):
     """
-    @notice Ask the keepers to release tokens; a later request for the token replaces this one.
-    @param to Who is to be paid: nobody else ever is.
+    @notice Ask the keepers to release tokens. A later request for the token replaces this one.
+    @param to The only address that the release can pay.
     """
     assert amount != 0, "vault: nothing requested"
     assert to != empty(address) and to != self, "vault: bad receiver"
@@ -254,7 +249,7 @@ def request_withdraw(index: uint256, token: address, amount: uint256, to: addres
 @external
 def cancel_withdraw(index: uint256, token: address):
     """
-    @notice Take the open request for a token back.
+    @notice Cancel the open withdrawal request for a token.
     """
     account: bytes32 = self._account(msg.sender, index)
     assert self.requests[account][token] != empty(bytes32), "vault: no such request"
@@ -277,8 +272,8 @@ def release(
     expiry: uint64,
 ):
     """
-    @notice Serve a requested withdrawal by certificate. Anyone may bring it.
-    @param expiry Last second in which the decision has an effect.
+    @notice Pay a requested withdrawal by a sealed decision. Anyone may submit it.
+    @param expiry Last second in which the decision is valid.
     """
     assert convert(block.timestamp, uint64) <= expiry, "vault: decision expired"
     assert (
@@ -292,7 +287,7 @@ def release(
     self.requests[account][token] = empty(bytes32)
     self._interrupt_exit(account)
     log LeafUsed(leaf=leaf)
-    log Given(
+    log proofs.Given(
         leaf=leaf,
         account=account,
         epoch=seal.epoch,
@@ -334,7 +329,7 @@ def transfer(
     expiry: uint64,
 ):
     """
-    @notice Move tokens from a losing account to a winning one by certificate.
+    @notice Move tokens between accounts by a sealed decision, to settle profits and losses.
     @param source The account that pays.
     @param to The account that is paid.
     """
@@ -350,7 +345,7 @@ def transfer(
     self.spent[id] = True
     self._interrupt_exit(source)
     log LeafUsed(leaf=leaf)
-    log Given(
+    log proofs.Given(
         leaf=leaf, account=to, epoch=seal.epoch, source=source, token=token, amount=amount
     )
     self._debit(source, token, amount)
@@ -375,10 +370,10 @@ def transfer(
 @nonreentrant
 def finish(leaf: bytes32):
     """
-    @notice Complete a big decision that waited and was not stopped: with a first call after half of
-        the delay, and a second one after the rest.
-    @dev Nobody could stop it while the chain stood still. The rest runs from the first call on, so
-        whoever would has that much time.
+    @notice Complete a queued decision in two calls: the first after half of the delay, the second
+        after the other half.
+    @dev The second half starts with the first call, because members cannot stop a decision while
+        the chain is halted.
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
@@ -399,7 +394,7 @@ def finish(leaf: bytes32):
 @external
 def stop(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], leaf: bytes32):
     """
-    @notice Stop a big decision in its delay by a sealed attestation, and put the balance back.
+    @notice Cancel a queued decision by a sealed attestation and restore the balance.
     @dev The attestation's event hash is keccak(abi.encode(keccak("Stop(bytes32 leaf)"), leaf)).
     """
     pending: Pending = self.queued[leaf]
@@ -410,6 +405,7 @@ def stop(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], leaf: by
     )
     assert proofs._included(attested, seal.root, proof), "vault: not in the root"
     log LeafUsed(leaf=attested)
+    proofs._log_use(attested, seal.epoch)
     self._put_back(leaf, pending)
 
 
@@ -424,11 +420,12 @@ def challenge(
     at: uint256,
 ):
     """
-    @notice Stop a big decision in its delay by this chain's own history. Anyone may.
-    @param leaf The decision that waits, proven under the seal's root.
-    @param header The snapshot header that is sealed under the same root.
-    @param cut The blocks the header was made of, 88 bytes each.
-    @param at Place in the cut of the block that is of this chain, and is not its block.
+    @notice Cancel a queued decision whose snapshot contradicts this chain's history. Anyone may
+        call.
+    @param leaf The queued decision, proven under the seal's root.
+    @param header The snapshot header under the same root.
+    @param cut The blocks that the snapshot was derived from, 88 bytes each.
+    @param at Index in the cut of the entry with the wrong hash for this chain.
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
@@ -437,14 +434,16 @@ def challenge(
     shown: bytes32 = headers._leaf(sealing.NETWORK, seal, header)
     assert proofs._included(shown, seal.root, header_proof), "vault: header not in the root"
     assert headers._contradicted(header, cut, at), "vault: the header is right"
+    if seal.s != 0:  # the key signed a false header, so the members should replace it
+        proofs._log_use(shown, seal.epoch)
     self._put_back(leaf, pending)
 
 
 @external
 def take_back(index: uint256, leaf: bytes32):
     """
-    @notice Put a big release that waits back into the caller's account: its token may refuse the
-        receiver. A transfer stays, because it is a debt.
+    @notice Cancel one of the caller's queued releases, for example because the token blocks the
+        receiver. A queued transfer settles a debt and cannot be cancelled.
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
@@ -456,8 +455,8 @@ def take_back(index: uint256, leaf: bytes32):
 @external
 def start_exit(index: uint256):
     """
-    @notice Begin to leave without any keeper; any decision about the account interrupts it.
-    @dev It may be used for as long as it took to wait, then it is to be begun anew.
+    @notice Start a withdrawal that needs no keeper. A release or outgoing transfer cancels it.
+    @dev After the delay, the exit stays usable for the same time again and then expires.
     """
     account: bytes32 = self._account(msg.sender, index)
     ready: uint64 = convert(block.timestamp, uint64) + EXIT_DELAY
@@ -469,7 +468,7 @@ def start_exit(index: uint256):
 @external
 def cancel_exit(index: uint256):
     """
-    @notice Stay after all: keepers grant no credit to an account that is on its way out.
+    @notice Cancel an exit. Keepers grant no credit to an account that is exiting.
     """
     account: bytes32 = self._account(msg.sender, index)
     assert self.exit_at[account] != 0, "vault: no exit under way"
@@ -488,11 +487,11 @@ def challenge_exit(
     expiry: uint64,
 ):
     """
-    @notice Stop an exit: keepers seal a credit for this very vault, numbered by the second from which
-        the exit works, when its account owes something on any chain.
-    @param place This chain.
-    @param venue This vault: it grants no credit, so the leaf is good for nothing else.
-    @param nonce What `exit_at` says.
+    @notice Stop the exit of an account that owes something on any chain. For this, keepers seal a
+        Credit leaf that names this vault and has the exit's ready time as its nonce.
+    @param place This chain's id.
+    @param venue This vault. It grants no credit, so the leaf has no other use.
+    @param nonce The value of `exit_at`.
     """
     assert self.exit_at[account] != 0, "vault: no exit under way"
     assert limit != 0, "vault: empty credit"
@@ -508,6 +507,7 @@ def challenge_exit(
         )
     )
     assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
+    proofs._log_use(leaf, seal.epoch)
     self._interrupt_exit(account)
 
 
@@ -515,7 +515,8 @@ def challenge_exit(
 @nonreentrant
 def exit(index: uint256, token: address, to: address):
     """
-    @notice After the delay, take what lay of one token in an account no venue here is engaged with.
+    @notice After the delay, withdraw one token. The account must have no position, order or credit
+        at this chain's venues.
     """
     assert to != empty(address) and to != self, "vault: bad receiver"
     account: bytes32 = self._account(msg.sender, index)
@@ -526,7 +527,7 @@ def exit(index: uint256, token: address, to: address):
     for venue: address in VENUES:
         assert not staticcall IVenue(venue).engaged(account), "vault: account is engaged"
     held: uint256 = self.balances[account][token]
-    amount: uint256 = held - min(held, self._came(account, token, ready))
+    amount: uint256 = held - min(held, self._credited_since(account, token, ready))
     assert amount != 0, "vault: nothing to take"
     self._debit(account, token, amount)
     gated._count(self._scope(token), False, amount)
@@ -536,10 +537,10 @@ def exit(index: uint256, token: address, to: address):
 @external
 def hand_over(successor: address):
     """
-    @notice Vote as a member of the committee for the vault that takes over; the zero address: none.
+    @notice Vote, as a committee member, for a successor vault. The zero address votes for none.
     """
     if successor != empty(address):
-        # of the same network, so every account has the same id there
+        # In a vault of the same network, every account has the same id.
         assert successor != self and (
             staticcall IVault(successor).account_of(self, 0) == self._account(self, 0)
         ), "vault: no vault of this network"
@@ -550,14 +551,14 @@ def hand_over(successor: address):
 @nonreentrant
 def move(account: bytes32, token: address):
     """
-    @notice Move an account's whole balance to the same account in the successor. Anyone may, for any
-        account: the house, insurance and pools have nobody else.
+    @notice Move an account's whole balance to the same account in the successor. Anyone may call,
+        because the liquidity pool, the insurance fund and the reward pools have no owner.
     """
     successor: address = succession._open()
     amount: uint256 = self.balances[account][token]
     assert amount != 0, "vault: nothing to move"
     self._debit(account, token, amount)
-    if self._is_guard(successor):  # which counts it as come in: limits must not grow wider by that
+    if self._is_guard(successor):  # it reports an inflow, which must not widen the outflow limit
         gated._count(self._scope(token), False, amount)
     assert extcall IERC20(token).approve(successor, amount, default_return_value=True), "vault: token refused"
     extcall IVault(successor).deposit_for(account, token, amount)
@@ -566,19 +567,10 @@ def move(account: bytes32, token: address):
 @internal
 @view
 def _is_guard(who: address) -> bool:
-    # whether this vault's breaker counts what another one reports
+    # Whether this vault's breaker counts the flows that another vault reports.
     if gated.breaker == empty(address):
         return False
-    told: bool = False
-    answer: Bytes[32] = b""
-    told, answer = raw_call(
-        gated.breaker,
-        abi_encode(who, method_id=method_id("guards(address)")),
-        max_outsize=32,
-        is_static_call=True,
-        revert_on_failure=False,
-    )
-    return told and len(answer) == 32 and convert(answer, uint256) != 0
+    return staticcall IBreaker(gated.breaker).guards(who)
 
 
 @internal
@@ -607,14 +599,14 @@ def _place_leaf(type_hash: bytes32, epoch: uint32, fields: Bytes[192]) -> bytes3
 @internal
 @pure
 def _scope(token: address) -> bytes32:
-    # what a breaker calls a token of this chain
+    # The breaker's scope for a token of this chain.
     return convert(convert(token, uint256), bytes32)
 
 
 @internal
 @view
-def _leaked(token: address, most: uint256) -> uint256:
-    # both sums as they are now
+def _drained(token: address, most: uint256) -> uint256:
+    # Both buckets, drained up to now.
     word: uint256 = self.flows[token]
     leak: uint256 = most * min(block.timestamp - (word & (2**48 - 1)), WINDOW) // WINDOW
     gone: uint256 = word >> OUT
@@ -626,11 +618,11 @@ def _leaked(token: address, most: uint256) -> uint256:
 
 @internal
 def _passes(token: address, amount: uint256, sum: uint256) -> bool:
-    # whether a decision may be done at once; then it counts
+    # Whether the amount fits into a bucket. If so, it is added.
     most: uint256 = self.big[token]
     if most == 0:
         return True
-    word: uint256 = self._leaked(token, most)
+    word: uint256 = self._drained(token, most)
     if amount > most or ((word >> sum) & SUM) + amount > most:
         return False
     self.flows[token] = word + (amount << sum)
@@ -638,18 +630,18 @@ def _passes(token: address, amount: uint256, sum: uint256) -> bool:
 
 
 @internal
-def _make_room(token: address, amount: uint256):
-    # what comes in lets as much out: nobody uses the sum up for others by going in and out
+def _offset_releases(token: address, amount: uint256):
+    # A deposit drains the release bucket, so depositing and withdrawing cannot fill it for others.
     most: uint256 = self.big[token]
     if most != 0 and self.flows[token] >> OUT != 0:
-        word: uint256 = self._leaked(token, most)
+        word: uint256 = self._drained(token, most)
         self.flows[token] = word - (min(word >> OUT, amount) << OUT)
 
 
 @internal
 @view
-def _came(account: bytes32, token: address, ready: uint64) -> uint256:
-    # what was credited since the exit that works from `ready` on began
+def _credited_since(account: bytes32, token: address, ready: uint64) -> uint256:
+    # The amount credited since the start of the exit that is ready at `ready`.
     word: uint256 = self.late[account][token]
     return word >> 64 if word & (2**64 - 1) == convert(ready, uint256) else 0
 
@@ -688,7 +680,7 @@ def _credit(account: bytes32, token: address, amount: uint256):
     self.balances[account][token] = balance
     ready: uint64 = self.exit_at[account]
     if ready != 0:
-        came: uint256 = self._came(account, token, ready) + amount
+        came: uint256 = self._credited_since(account, token, ready) + amount
         assert came < 2**192, "vault: number too large"
         self.late[account][token] = (came << 64) | convert(ready, uint256)
     log Balance(account=account, token=token, amount=balance)
@@ -712,7 +704,7 @@ def _deposit(account: bytes32, token: address, amount: uint256):
     came: uint256 = staticcall IERC20(token).balanceOf(self) - before
     assert came == amount, "vault: token takes a fee"
     gated._count(self._scope(token), True, amount)
-    self._make_room(token, amount)
+    self._offset_releases(token, amount)
     self._credit(account, token, amount)
 
 

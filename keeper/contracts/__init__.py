@@ -108,21 +108,6 @@ def decode_result(name: str, function: str, data: bytes) -> tuple[Any, ...]:
     return tuple(decode(types, data))
 
 
-def lacking(name: str, code: bytes) -> tuple[str, ...]:
-    """Return the functions of this release's contract that deployed code does not have.
-
-    A contract that this release does not know lacks nothing.
-    """
-    try:
-        abi = artifact(name).abi
-    except FileNotFoundError:
-        return ()
-    functions = [entry["name"] for entry in abi if entry["type"] == "function"]
-    return tuple(
-        function for function in functions if _function(name, function)[0].lstrip(b"\0") not in code
-    )
-
-
 @cache
 def topic(name: str, event: str) -> bytes:
     """Return the first topic of an event."""

@@ -3,8 +3,8 @@
 """
 @title awarding
 @license Apache-2.0
-@notice The award as keepers seal it, and its leaf.
-@dev A module of Awards, which executes awards, and of Bonds, which locks what they put at stake.
+@notice The Award struct that keepers seal, and the hash of its leaf.
+@dev A module of Awards, which executes awards, and of Bonds, which locks the winner's stake.
 """
 
 struct Award:
@@ -13,15 +13,15 @@ struct Award:
     venue: address
     market: bytes32
     max_size: uint256
-    price: uint256  # µUSD, due by rank 0
+    price: uint256  # µUSD that the winner (rank 0) pays
     ranks: DynArray[address, MAX_RANKS]
-    start: uint64  # seconds by the target chain's clock, as the three below
+    start: uint64  # unix time on the target chain; the next two fields are durations
     exclusive: uint64
     step: uint64
     open_at: uint64
-    last: uint64  # last second in which anybody may execute
+    last: uint64  # last second in which the award can be executed
     lock: uint256  # wei of rank 0's bond at stake
-    bonus_ppm: uint256  # share of what is closed that the account pays, as the size was chosen for
+    bonus_ppm: uint256  # share of the closed notional that the account pays; it determined the size
 
 MAX_RANKS: constant(uint256) = 4
 AWARD_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,uint256 lock,uint256 bonusPpm)")
@@ -30,7 +30,7 @@ AWARD_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,ui
 @internal
 @pure
 def _leaf(network: bytes32, epoch: uint32, place: uint64, awards: address, award: Award) -> bytes32:
-    # the ranks are hashed as their 32-byte words: the encoded list without offset and length
+    # The ranks are hashed as 32-byte words: the ABI encoding without offset and length.
     words: Bytes[192] = abi_encode(award.ranks)
     return keccak256(
         keccak256(

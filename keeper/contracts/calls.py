@@ -1,4 +1,4 @@
-"""Decisions and plan steps as calldata for the reference contracts.
+"""Encode decisions and plan steps as calls of the reference contracts.
 
     Credit      Perps.apply_credit      Award        Awards.execute on its chain, Bonds.lock on hub
     Release     Vault.release           Attestation  Awards.void
@@ -8,8 +8,8 @@
     Revocation       Committee.revoke
     Stop        Vault.stop              Stay         Vault.challenge_exit
 
-A decision's fields are the call's arguments after seal and proof, in order. Anyone may bring one;
-only an award looks at who does. The layout of `Award` is that of contracts/awarding.vy.
+A decision's fields are the call's arguments after the seal and the proof, in order. Anyone may
+submit a decision; only an award checks the sender. `Award` is laid out as in contracts/awarding.vy.
 """
 
 from collections.abc import Sequence
@@ -37,6 +37,8 @@ SEAL = "(uint32,uint64,bytes32,uint256,uint256,uint256)"
 PROOF = "bytes32[]"
 FINALITY = "(uint32,uint64,bytes32,uint64,bytes32,uint64,bytes32,uint256)"
 VOTES = "(bytes32,bytes32)[]"
+NEEDS_VOTES = "seal: needs votes"
+"""Revert reason of a decision that is only accepted under a root that members voted for."""
 SealTuple = tuple[int, int, bytes, int, int, int]
 """(epoch, view, root, rx, ry, s) of contracts/proofs.vy."""
 Value = int | bytes | str | tuple[bytes, ...]
@@ -95,7 +97,7 @@ def bring(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> 
     """Return the call that brings a decision to its contract; an award needs `execute` instead.
 
     Raises:
-        KeyError: the kind is not one of this room's.
+        KeyError: the kind has no call in the reference contracts.
     """
     name, types = _BRING[decision.kind]
     one = decision.kind == COMMITTEE_CHANGE.name  # it takes its fields as a struct

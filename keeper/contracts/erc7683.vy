@@ -3,8 +3,8 @@
 """
 @title erc7683
 @license Apache-2.0
-@notice The structs of ERC-7683 with the bounds this settler puts on them.
-@dev A module. Field names and order are those of the ERC, so the ABI types are too.
+@notice The structs of ERC-7683, with this settler's size limits.
+@dev A module. Field names and order follow the ERC, so the ABI types match it.
 """
 
 struct GaslessCrossChainOrder:

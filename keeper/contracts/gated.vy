@@ -3,10 +3,10 @@
 """
 @title gated
 @license Apache-2.0
-@notice Holds an action back where the chain's Breaker says so, and tells it what flows.
-@dev A module. The deployer names the breaker once, or never: without one nothing is held back.
-    Every action is one call: `let_out` grades, limits and counts what is paid, `require_room` asks
-    early about what is paid later, `count` only tells, and whatever happens there is ignored.
+@notice Checks actions with the chain's circuit breaker and reports token flows to it.
+@dev A module. The deployer can bind a breaker once; without one, nothing is restricted.
+    `_let_out` checks, rate-limits and counts a payment. `_require_room` checks a payment that is
+    made later. `_count` only reports an amount, which the Breaker contract never rejects.
 """
 
 event Bound:
@@ -15,7 +15,6 @@ event Bound:
 INCREASE: constant(uint8) = 1
 WITHDRAW: constant(uint8) = 2
 LIQUIDATE: constant(uint8) = 4
-COUNT_GAS: constant(uint256) = 60_000  # several times what counting takes
 
 deployer: address  # may bind the breaker once; empty afterwards
 breaker: address
@@ -38,7 +37,7 @@ def _bind(breaker: address):
 @internal
 @view
 def _require_open(scope: bytes32, action: uint8):
-    # the breaker answers with the strictest of the scope and everywhere, or reverts
+    # Reverts if the action is stopped for this scope or globally.
     at: address = self.breaker
     if at != empty(address):
         raw_call(
@@ -69,12 +68,10 @@ def _let_out(asset: bytes32, amount: uint256):
 
 @internal
 def _count(asset: bytes32, inbound: bool, amount: uint256):
-    # much is left to do by the caller, so nobody can starve this call alone of gas
+    # A failure reverts the caller: an uncounted deposit would make later releases revert.
     at: address = self.breaker
     if at != empty(address):
-        told: bool = raw_call(
+        raw_call(
             at,
             abi_encode(asset, inbound, amount, method_id=method_id("count(bytes32,bool,uint256)")),
-            gas=COUNT_GAS,
-            revert_on_failure=False,
         )

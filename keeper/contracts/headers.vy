@@ -3,9 +3,9 @@
 """
 @title headers
 @license Apache-2.0
-@notice Was a sealed snapshot built on a block that this chain never had?
-@dev A module. A snapshot header is a leaf under the decision root, and its `cut` is the hash of the
-    blocks it was made of, 88 bytes a chain in chain order:
+@notice Checks whether a sealed snapshot was built on a block that this chain does not contain.
+@dev A module. A snapshot header is a leaf under the decision root. Its `cut` is the hash of the
+    blocks that the snapshot was derived from, 88 bytes per chain, in chain order:
 
     chain 8 │ number 8 │ block hash 32 │ account root 32 │ timestamp 8
 """
@@ -47,7 +47,7 @@ def _leaf(network: bytes32, seal: proofs.Seal, header: Header) -> bytes32:
 @internal
 @view
 def _contradicted(header: Header, cut: Bytes[MAX_CUT], at: uint256) -> bool:
-    # whether block `at` of the header's cut is of this chain, and is not its block
+    # Whether entry `at` of the cut names this chain and a hash that differs from the real block's.
     assert keccak256(cut) == header.cut, "headers: another cut"
     assert REF * (at + 1) <= len(cut), "headers: no such block"
     chain_id: uint256 = convert(slice(cut, REF * at, 8), uint256)

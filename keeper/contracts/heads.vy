@@ -3,11 +3,11 @@
 """
 @title heads
 @license Apache-2.0
-@notice Who signed a head that this chain's own history contradicts?
-@dev A module. An observation is signed as EIP-712 without chain id and contract; its heads are
-    leaves Head(chain, number, hash) under `heads_root`, so one head can be shown alone.
-    The EIP-2935 contract tells a chain's own blocks, also where BLOCKHASH is that of another chain;
-    BLOCKHASH is asked only where there is no such contract, as on a local chain.
+@notice Recovers the signer of a chain head that this chain's own history contradicts.
+@dev A module. An observation is signed with EIP-712, without chain id and verifying contract. Its
+    heads are leaves Head(chain, number, hash) under `heads_root`, so one head can be proven alone.
+    Block hashes come from the EIP-2935 history contract, which is also correct on rollups where
+    BLOCKHASH refers to the parent chain. BLOCKHASH is used only if that contract does not exist.
 """
 from keeper.contracts import proofs
 
@@ -63,7 +63,7 @@ def _block_hash(number: uint64) -> bytes32:
     known, answer = raw_call(
         HISTORY, abi_encode(n), max_outsize=32, is_static_call=True, revert_on_failure=False
     )
-    assert known, "heads: not in the history"  # still to come, or too old
+    assert known, "heads: not in the history"  # the block is in the future or too old
     return convert(answer, bytes32)
 
 
@@ -77,7 +77,7 @@ def _contradicted(
     hash: bytes32,
     proof: DynArray[bytes32, proofs.MAX_PROOF],
 ) -> address:
-    # the signer of an observation with a head of this chain that is not this chain's block
+    # Returns the signer of an observation that contains a wrong hash for a block of this chain.
     leaf: bytes32 = keccak256(
         keccak256(abi_encode(HEAD_TYPE, convert(chain.id, uint64), number, hash))
     )

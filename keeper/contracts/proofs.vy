@@ -3,17 +3,27 @@
 """
 @title proofs
 @license Apache-2.0
-@notice The seal of a decision root, and OpenZeppelin-compatible Merkle proofs under it.
-@dev A module that other contracts import; it is never deployed alone.
+@notice The Seal struct, OpenZeppelin-compatible Merkle proofs, and the event that logs a seal's use.
+@dev A module.
 """
+
+# Logged when a decision takes effect. Keepers detect a stolen group key by a leaf that they never
+# agreed on. The fields other than `leaf` and `epoch` are zero unless a margin account gains.
+event Given:
+    leaf: indexed(bytes32)
+    account: indexed(bytes32)
+    epoch: uint32
+    source: bytes32
+    token: address
+    amount: uint256
 
 struct Seal:
     epoch: uint32
     view: uint64
     root: bytes32
     rx: uint256
-    ry: uint256  # even y of the nonce point, a hint that the verifier checks
-    s: uint256  # 0: the root was accepted earlier and is looked up
+    ry: uint256  # even y coordinate of the nonce point; the verifier checks it
+    s: uint256  # 0: look the root up among those that Snapshots stored on the members' votes
 
 MAX_PROOF: constant(uint256) = 20  # a million leaves under one root
 
@@ -28,3 +38,15 @@ def _included(leaf: bytes32, root: bytes32, proof: DynArray[bytes32, MAX_PROOF])
         else:
             node = keccak256(concat(sibling, node))
     return node == root
+
+
+@internal
+def _log_use(leaf: bytes32, epoch: uint32):
+    log Given(
+        leaf=leaf,
+        account=empty(bytes32),
+        epoch=epoch,
+        source=empty(bytes32),
+        token=empty(address),
+        amount=0,
+    )

@@ -3,9 +3,9 @@
 """
 @title sealing
 @license Apache-2.0
-@notice Is a root sealed? Asked by every contract that consumes leaves.
-@dev A module. A seal goes straight to the committee, which saves a call; a seal with s = 0 asks
-    Snapshots for the root it keeps.
+@notice Verifies the seal of a decision root, for every contract that executes decisions.
+@dev A module. A signature is checked by Committee directly, which saves one call. A seal with
+    s = 0 refers to a root that Snapshots has stored on the members' votes.
 """
 from keeper.contracts import ICommittee
 from keeper.contracts import ISnapshots

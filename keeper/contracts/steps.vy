@@ -3,10 +3,10 @@
 """
 @title steps
 @license Apache-2.0
-@notice Limits are loosened a little at a time: announced, after a delay, before it expires.
-@dev A module. What tightens needs none of it; that a wish is a loosening is for the user to say.
+@notice Timelock for loosening a limit: announce it, wait, and apply it before it expires.
+@dev A module. Tightening needs no timelock. The calling contract decides which changes loosen.
 
-    announce(change) ---- DELAY ----> may be taken once ---- EXPIRY ----> forgotten
+    announce(change) ---- DELAY ----> can be applied once ---- EXPIRY ----> expired
 """
 
 event Announced:
@@ -54,6 +54,6 @@ def _take(change: bytes32):
 @internal
 @view
 def _small(old: uint256, new: uint256) -> bool:
-    # whether two values lie at most a step apart
+    # Whether the new value is at most one step away from the old one.
     apart: uint256 = max(old, new) - min(old, new)
     return apart * PPM <= old * STEP_PPM

@@ -3,15 +3,15 @@
 """
 @title succession
 @license Apache-2.0
-@notice Votes of the committee name the contract that takes over; after a delay it is final.
+@notice Lets the committee's members elect a successor contract, which becomes final after a delay.
 @dev
-    hand_over by a quorum of members ─▶ Successor(who, ready) ─┬─ another one is named ─▶ begins anew
-                                                               └─ `ready` has passed ─▶ for good
-                                             first balance that moves ─▶ Succeeded(who)
+    hand_over by a quorum ─▶ Successor(address, ready) ─┬─ another is elected ─▶ the delay restarts
+                                                        └─ `ready` has passed ─▶ final
+                                     the first balance is moved ─▶ Succeeded(address)
 
-    A module. Members vote with their operators' own accounts: no seal is enough, so a stolen group
-    key names nobody. Votes count within one epoch and until a successor is named. `Succeeded` tells
-    keepers from which block on the successor's events count, too.
+    A module. Members vote from their operator accounts, so a stolen group key cannot elect a
+    successor. Votes count within one epoch and until a successor is elected. Keepers index the
+    successor's events from the block of `Succeeded` on.
 """
 from keeper.contracts import sealing
 
@@ -24,16 +24,16 @@ interface IElectorate:
 
 event Successor:
     successor: indexed(address)
-    ready: uint64  # time from which balances may be moved there; 0: it was named and is no more
+    ready: uint64  # time from which balances can be moved there; 0: the election was withdrawn
 
 event Succeeded:
-    successor: indexed(address)  # from here on balances are there, too
+    successor: indexed(address)  # from this block on, the successor holds balances too
 
 DELAY: immutable(uint64)  # seconds
 
-heir: address
+elected: address
 ready: uint64
-named: uint256  # so many successors were named: votes for one of before count no more
+named: uint256  # number of elections so far; votes of an earlier election no longer count
 votes: HashMap[bytes32, uint256]
 voted: HashMap[bytes32, HashMap[address, bool]]
 begun: bool
@@ -48,15 +48,15 @@ def __init__(delay: uint64):
 @view
 def successor() -> (address, uint64, uint64):
     """
-    @notice Who takes over, from which time on, and how many seconds a successor waits.
+    @notice The successor, the time from which balances can move there, and the delay in seconds.
     """
-    return self.heir, self.ready, DELAY
+    return self.elected, self.ready, DELAY
 
 
 @internal
 def _vote(successor: address):
     assert self.ready == 0 or block.timestamp < convert(self.ready, uint256), "succession: it is final"
-    assert successor != self.heir, "succession: named already"
+    assert successor != self.elected, "succession: named already"
     committee: IElectorate = IElectorate(sealing.COMMITTEE.address)
     epoch: uint32 = staticcall committee.current()
     assert staticcall committee.is_member(epoch, msg.sender), "succession: not a member"
@@ -67,10 +67,10 @@ def _vote(successor: address):
     self.votes[ballot] = votes
     if votes < staticcall committee.quorum(epoch):
         return
-    if self.heir != empty(address):
-        log Successor(successor=self.heir, ready=0)
+    if self.elected != empty(address):
+        log Successor(successor=self.elected, ready=0)
     self.named += 1
-    self.heir = successor
+    self.elected = successor
     self.ready = 0
     if successor != empty(address):
         self.ready = convert(block.timestamp, uint64) + DELAY
@@ -83,5 +83,5 @@ def _open() -> address:
     assert block.timestamp >= convert(self.ready, uint256), "succession: still waiting"
     if not self.begun:
         self.begun = True
-        log Succeeded(successor=self.heir)
-    return self.heir
+        log Succeeded(successor=self.elected)
+    return self.elected

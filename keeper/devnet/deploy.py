@@ -168,6 +168,7 @@ async def deploy_chain(
     sequencer: bytes = bytes(20),
     fill_fee: int = FILL_FEE,
     hourly: int = HOURLY,
+    min_bond: int = MIN_BOND_WEI,
 ) -> ChainSpec:
     """Deploy one chain's contracts and return its part of the descriptor.
 
@@ -187,6 +188,7 @@ async def deploy_chain(
         sequencer: a rollup's uptime feed.
         fill_fee: µUSD that an order pays to whoever fills it.
         hourly: µUSD of a token that the vault lets out in an hour without waiting.
+        min_bond: the smallest bond that the hub accepts, in wei.
     """
     next_nonce = await wallet.nonce()
     batch = _Batch(wallet.address, next_nonce if begun is None else begun.nonce)
@@ -202,15 +204,13 @@ async def deploy_chain(
             "Bonds",
             snapshots,
             wallet.address,
-            MIN_BOND_WEI,
+            min_bond,
             UNBONDING_S,
             JAIL_S,
             LOCK_LIFE_S,
             REPORTER_PPM,
         )
     awards = contracts["Awards"] = batch.create("Awards", snapshots, bonds)
-    if hub:
-        batch.call("Bonds", bonds, "bind", awards)
     if given is None:
         tokens = [
             Token(symbol(text), batch.create("DevToken", f"Devnet {text}", text, 6), 6)
@@ -264,6 +264,8 @@ async def deploy_chain(
     batch.call("Vault", contracts["Vault"], "bind", breaker)
     _limit(batch, breaker, contracts["Vault"], parameters, list(zip(tokens, prices, strict=True)))
     contracts["Intents"] = batch.create("Intents", snapshots, ESCAPE_S)
+    for name in ("Escrow", "Intents"):
+        batch.call(name, contracts[name], "bind", contracts["Vault"])
     sent = await wallet.send(*batch.sends[next_nonce - batch.first :])
     read = [Feed(market, at) for market, at in feeds.items()] if given is None else given.feeds
     return ChainSpec(

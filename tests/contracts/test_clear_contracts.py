@@ -175,7 +175,7 @@ class Net:
             fields, sigs = voted(sealed.seal[2], view=self.world.view)
             self.send(bring_by_votes(decision, (*fields, sigs), proof))
             return
-        if not self.world.call("Committee", "group_key", EPOCH).value:
+        if decision.kind == "Penalty" or not self.world.call("Committee", "group_key", EPOCH).value:
             sealed = keep_root(self.world, sealed)
         self.send(bring(decision, sealed.seal, proof))
 
@@ -330,7 +330,7 @@ def test_an_account_pays_the_bonus_that_its_size_was_chosen_for(
         assert (after + 100 >= rules.target_health_ppm) is not venues_own
 
 
-def test_fallback_slashes_the_silent_winner(opened: Net) -> None:
+def test_a_fallback_counts_against_the_silent_winner(opened: Net) -> None:
     with opened.world.env.anchor():
         net = copy(opened)
         keepers = sicken(net)
@@ -343,10 +343,7 @@ def test_fallback_slashes_the_silent_winner(opened: Net) -> None:
         net.view()
         assert [(m.keeper, m.count) for m in net.competition.missed] == [(keepers[0], 1)]
         stakes = bonds(net.network.chain(net.chain), net.table)
-        lock = award.fields[12]
-        assert isinstance(lock, int)
-        assert stakes[keepers[0]].amount == 100 * ETHER - lock
-        assert not any(d.kind == "Penalty" for d in net.snapshot.decisions)
+        assert stakes[keepers[0]].amount == 100 * ETHER, "only a penalty with votes takes a bond"
 
 
 def test_healed_task_is_voided_by_attestation(opened: Net) -> None:

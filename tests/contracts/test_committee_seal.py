@@ -290,11 +290,11 @@ def test_the_old_committee_names_the_next_after_a_timelock(hall: Hall) -> None:
         hall.world.call("Committee", "activate", members(7))
 
 
-def test_an_old_key_cannot_outlive_the_grace(hall: Hall) -> None:
+def test_an_old_key_cannot_outlive_four_grace_periods(hall: Hall) -> None:
     hall.propose(hall.change(old_expiry=2**64 - 1))
     hall.world.mine(TIMELOCK)
     hall.world.call("Committee", "activate", members(7))
-    assert hall.world.call("Committee", "expiry", 1).value == hall.world.now + GRACE
+    assert hall.world.call("Committee", "expiry", 1).value == hall.world.now + 4 * GRACE
 
 
 def test_an_old_committee_cannot_change_the_next(hall: Hall) -> None:
@@ -341,10 +341,16 @@ def test_bad_changes_are_refused(hall: Hall) -> None:
 
 
 def test_a_stolen_group_key_changes_no_committee(hall: Hall) -> None:
-    """There is no call that takes a seal, and a seal is no vote."""
+    """No call that takes a seal installs members, and a seal is not a vote."""
     abi = artifact("Committee").abi
     taking = [one["name"] for one in abi if any("rx" in str(i) for i in one.get("inputs", ()))]
-    assert sorted(taking) == ["take", "verify_bip340", "verify_bip340_bytes", "verify_seal"]
+    assert sorted(taking) == [
+        "retire",
+        "take",
+        "verify_bip340",
+        "verify_bip340_bytes",
+        "verify_seal",
+    ]
     change = hall.change()
     finality, _, proof = hall.under_votes(hall.change_leaf(change))
     call = ("Committee", "propose_change_by_votes")

@@ -35,7 +35,9 @@ from tests.support.contracts import (
     fund,
     give_credit,
     keep_root,
+    lose_keepers,
     members,
+    penalise,
     seal_award,
     seat,
     set_price,
@@ -227,8 +229,8 @@ def test_heal_then_sicken(arena: World) -> None:
     assert stake(arena, "keeper 0")[0] == 2 * ETHER
     again, sealed, leaf = award(arena, task=keccak(b"sick again"))
     arena.mine(3)
-    execute(arena, sealed, leaf, again, sender="keeper 1")
-    assert stake(arena, "keeper 0")[0] == 2 * ETHER - again["lock"]
+    done = execute(arena, sealed, leaf, again, sender="keeper 1")
+    assert [one["amount"] for one in arena.events(done, "Awards", "NoShow")] == [again["lock"]]
 
 
 def test_a_reorg_of_the_target_chain(arena: World) -> None:
@@ -275,7 +277,9 @@ def test_bidding_high_and_not_showing(arena: World) -> None:
             10 * USD
         )
     arena.mine(3)
-    execute(arena, sealed, leaf, fields, sender="keeper 1")
+    done = execute(arena, sealed, leaf, fields, sender="keeper 1")
+    (missed,) = arena.events(done, "Awards", "NoShow")
+    penalise(arena, amount=missed["amount"], beneficiary=arena.actor("keeper 1"))
     assert stake(arena, "keeper 0")[0] == ETHER
     assert arena.call("Bonds", "claimable", arena.actor("keeper 1")).value == ETHER // 2
 
@@ -290,7 +294,7 @@ def test_selective_non_reveal_costs_its_penalty(arena: World) -> None:
         "expiry": arena.now + 99,
     }
     leaf = leaves.PENALTY.leaf(*arena.place("Bonds"), **fields)
-    sealed = arena.seal(leaf)
+    sealed = keep_root(arena, arena.seal(leaf))
     call = ("Bonds", "penalise", sealed.seal, sealed.proof(leaf))
     with arena.reverts("bonds: not in the root"):
         arena.call(*call, *{**fields, "keeper": arena.actor("keeper 1")}.values())
@@ -359,7 +363,8 @@ def test_a_seal_of_an_expired_epoch(arena: World) -> None:
 
 
 def test_the_whole_network_is_down(arena: World) -> None:
-    # no certificate, no committee: an ordinary account liquidates after `public_after` blocks
+    # no certificate, no committee: an ordinary account liquidates after `public_after` seconds
+    lose_keepers(arena)
     rotate(arena)
     account, purse = account_id(arena.actor("trader")), account_id(arena.actor("passer-by"))
     arena.call("Perps", "flag", account, sender="passer-by")

@@ -18,10 +18,14 @@ from tests.support.contracts import (
     close,
     execute,
     give_credit,
+    penalise,
     seal_award,
     set_price,
     trade,
 )
+
+MEMBER_FEE = 2 * USD
+"""A fifth of the fee that the trader paid to open its position."""
 
 
 @pytest.fixture
@@ -72,7 +76,7 @@ def test_the_winner_pays_the_price_out_of_its_bonus(sick: World) -> None:
     assert split.value == 50 * USD
     assert [realised(sick, f"share {i}") for i in range(4)] == [
         30 * USD,
-        7_500_000,
+        7_500_000 + MEMBER_FEE,
         7_500_000,
         5 * USD,
     ]
@@ -84,7 +88,7 @@ def test_the_split_loses_nothing_to_rounding(sick: World) -> None:
     fields, sealed, leaf = award(sick, price=7)
     execute(sick, sealed, leaf, fields, sender="keeper 0")
     sick.call("Perps", "distribute")
-    assert [realised(sick, f"share {i}") for i in range(4)] == [5, 1, 1, 0]
+    assert [realised(sick, f"share {i}") for i in range(4)] == [5, 1 + MEMBER_FEE, 1, 0]
 
 
 @pytest.mark.parametrize(
@@ -93,7 +97,7 @@ def test_the_split_loses_nothing_to_rounding(sick: World) -> None:
         ("keeper 0", -1, "awards: too early"),
         ("keeper 0", 0, None),
         ("keeper 0", 2, None),
-        ("keeper 0", 3, "awards: not your turn"),
+        ("keeper 0", 3, None),
         ("keeper 1", 2, "awards: not your turn"),
         ("keeper 1", 3, None),
         ("keeper 2", 4, "awards: not your turn"),
@@ -114,19 +118,21 @@ def test_who_may_act_in_which_block(sick: World, who: str, blocks: int, reason: 
             execute(sick, sealed, leaf, fields, sender=who)
         return
     done = execute(sick, sealed, leaf, fields, sender=who)
-    missed = blocks >= 3
+    missed = who != "keeper 0"
     assert len(sick.events(done, "Awards", "NoShow")) == missed
-    # only the winner in time owes the price
+    # only the winner owes the price
     assert realised(sick, who) == (450 if missed else 400) * USD
 
 
-def test_a_fallback_slashes_the_winner_and_splits_to_the_wei(sick: World) -> None:
+def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(sick: World) -> None:
     lock = ETHER // 10 + 1
     fields, sealed, leaf = award(sick, lock=lock)
     sick.mine(3)
     done = execute(sick, sealed, leaf, fields, sender="keeper 1")
     (event,) = sick.events(done, "Awards", "NoShow")
     assert event["amount"] == lock
+    assert bond(sick, "keeper 0")[0] == 2 * ETHER, "a sealed award alone takes no bond"
+    penalise(sick, amount=lock, beneficiary=sick.actor("keeper 1"))
     assert bond(sick, "keeper 0")[:2] == (2 * ETHER - lock, 0)
     assert bond(sick, "keeper 1")[0] == 2 * ETHER
     assert sick.call("Bonds", "claimable", sick.actor("keeper 1")).value == lock // 2
@@ -136,13 +142,12 @@ def test_a_fallback_slashes_the_winner_and_splits_to_the_wei(sick: World) -> Non
     assert sick.env.get_balance("0x" + sick.actor("payee").hex()) - before == lock // 2
 
 
-def test_a_late_winner_gets_no_part_of_its_own_slash(sick: World) -> None:
+def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(sick: World) -> None:
     fields, sealed, leaf = award(sick)
-    sick.mine(9)
-    execute(sick, sealed, leaf, fields, sender="keeper 0")
-    assert bond(sick, "keeper 0")[0] == 2 * ETHER - fields["lock"]
-    assert sick.call("Bonds", "claimable", sick.actor("keeper 0")).value == 0
-    assert sick.call("Bonds", "insurance").value == fields["lock"]
+    sick.mine(1, 20)
+    done = execute(sick, sealed, leaf, fields, sender="keeper 0")
+    assert [one["rank"] for one in sick.events(done, "Awards", "Executed")] == [0]
+    assert sick.events(done, "Awards", "NoShow") == []
 
 
 def test_one_execution_per_task(sick: World) -> None:

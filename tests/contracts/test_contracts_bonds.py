@@ -17,6 +17,7 @@ from tests.support.contracts import (
     award_tuple,
     compact,
     hexed,
+    penalise,
     seal_award,
     typed_digest,
     vote_digest,
@@ -67,21 +68,6 @@ def lock(world: World, **changes: Any) -> Receipt:
     return world.call(
         *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
     )
-
-
-def penalise(world: World, **changes: Any) -> Receipt:
-    fields: dict[str, Any] = {
-        "task": keccak(b"task"),
-        "keeper": world.actor("keeper 0"),
-        "amount": ETHER // 2,
-        "beneficiary": world.actor("executor"),
-        "nonce": 1,
-        "expiry": world.now + 99,
-        **changes,
-    }
-    leaf = leaves.PENALTY.leaf(*world.place("Bonds"), **fields)
-    sealed = world.seal(leaf)
-    return world.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
 def test_a_keeper_joins_with_its_worker_key_and_another_admin(world: World) -> None:
@@ -226,7 +212,7 @@ def test_leaving_does_not_save_an_equivocator(bonds: World) -> None:
 
 
 def observe(world: World, number: int, hashed: bytes) -> tuple[Any, ...]:
-    """Return (observation, signature, number, hash, proof) of keeper 0's signed head."""
+    """Return (observation, signature, number, hash, proof) of member 0's signed head."""
     name = "Head(uint64 chain,uint64 number,bytes32 hash)"
     types = ("uint64", "uint64", "bytes32")
     rows = [
@@ -241,7 +227,7 @@ def observe(world: World, number: int, hashed: bytes) -> tuple[Any, ...]:
         "bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)"
     )
     signed = typed_digest(abi_hash(kinds, (type_hash(type_string), *observation)))
-    sig = compact(world.key("keeper 0"), signed)
+    sig = compact(world.key("operator 0"), signed)
     return observation, sig, number, hashed, merkle_proof(rows, 0)
 
 
@@ -251,7 +237,7 @@ def remember(world: World, hashes: dict[int, bytes]) -> None:
     world.env.evm.patch.prev_hashes = past
 
 
-def test_a_signed_head_the_chain_contradicts_takes_the_bond(bonds: World) -> None:
+def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: World) -> None:
     number = bonds.block - 3
     remember(bonds, {number: keccak(b"true")})
     right = observe(bonds, number, keccak(b"true"))
@@ -262,10 +248,13 @@ def test_a_signed_head_the_chain_contradicts_takes_the_bond(bonds: World) -> Non
         bonds.call("Bonds", "slash_head", *false[:4], (), sender="reporter")
     with bonds.reverts("empty revert"):  # it is no past block
         bonds.call("Bonds", "slash_head", *observe(bonds, bonds.block, NONE), sender="reporter")
-    bonds.actor("reporter")
-    bonds.call("Bonds", "slash_head", *false, sender="reporter")
-    assert stake(bonds)[0] == 0
-    assert stake(bonds)[4] == 4
+    member = bonds.actor("operator 0")
+    bonds.call("Bonds", "join", bonds.actor("admin"), b"", sender=member, value=ETHER)
+    done = bonds.call("Bonds", "slash_head", *false, sender="reporter")
+    assert [one["head"] for one in bonds.events(done, "Committee", "FalseHead")] == [false[3]]
+    assert bonds.call("Bonds", "stake", member).value[0] == ETHER, "it may be a finality failure"
+    penalise(bonds, task=false[3], keeper=member, amount=ETHER)
+    assert bonds.call("Bonds", "stake", member).value[0] == 0
 
 
 HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
@@ -286,8 +275,8 @@ def test_older_heads_are_judged_by_the_history_contract(bonds: World) -> None:
     with bonds.reverts("heads: history too short"):
         bonds.call("Bonds", "slash_head", *false, sender="reporter")
     bonds.env.set_code(HISTORY, code)
-    bonds.call("Bonds", "slash_head", *false, sender="reporter")
-    assert stake(bonds)[4] == 4
+    done = bonds.call("Bonds", "slash_head", *false, sender="reporter")
+    assert len(bonds.events(done, "Committee", "FalseHead")) == 1
 
 
 def test_a_head_shown_with_another_observation_names_nobody(bonds: World) -> None:
@@ -295,7 +284,7 @@ def test_a_head_shown_with_another_observation_names_nobody(bonds: World) -> Non
     remember(bonds, {number: keccak(b"true")})
     observation, sig, *rest = observe(bonds, number, keccak(b"false"))
     forged = (*observation[:2], 10, *observation[3:])
-    with pytest.raises(Exception, match=r"unknown keeper|bad signature"):
+    with pytest.raises(Exception, match=r"not a member|bad signature"):
         bonds.call("Bonds", "slash_head", forged, sig, *rest)
 
 
@@ -341,14 +330,9 @@ def test_a_penalty_that_expired_has_no_effect(bonds: World) -> None:
     assert stake(bonds)[0] == 2 * ETHER - ETHER // 2
 
 
-def test_no_show_is_only_for_awards(bonds: World) -> None:
-    call = ("Bonds", "no_show", keccak(b"t"), bonds.actor("keeper 0"), 1, bonds.actor("thief"))
-    for sender in ("thief", "deployer", "admin 0"):
-        with bonds.reverts("bonds: only awards"):
-            bonds.call(*call, sender=sender)
-    for sender in ("thief", "deployer"):
-        with bonds.reverts("bonds: not the deployer"):
-            bonds.call("Bonds", "bind", bonds.actor("thief"), sender=sender)
+def test_a_keeper_gets_no_part_of_its_own_penalty(bonds: World) -> None:
+    penalise(bonds, beneficiary=bonds.actor("keeper 0"))
+    assert bonds.call("Bonds", "insurance").value == ETHER // 2
 
 
 def test_locks_never_exceed_the_bond_and_keep_it_in(bonds: World) -> None:

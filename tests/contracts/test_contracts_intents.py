@@ -25,6 +25,8 @@ ORDER = (
     "bytes32 recipient,bytes32 vault,uint64 destinationChain,bytes32 destinationSettler)"
 )
 ESCAPE = 7 * 86_400
+GAS = 2_000_000
+"""A token that burns its gas leaves a 64th of this, which is enough to record the debt."""
 HOSTILE = Path(__file__).parent / "hostile"
 Chains = tuple[World, World]
 
@@ -98,7 +100,7 @@ def attest(chains: Chains, name: str, *words: bytes, **place: Any) -> tuple[Any,
 
 def claim(chains: Chains, order_id: bytes, data: bytes, payee: bytes, **place: Any) -> None:
     proof = attest(chains, "Filled", order_id, keccak(data), word(payee), **place)
-    chains[0].call("Intents", "claim", *proof, order_id, payee)
+    chains[0].call("Intents", "claim", *proof, order_id, payee, gas=GAS)
 
 
 def held(chain: World, who: str) -> int:
@@ -306,7 +308,7 @@ def test_a_token_that_refuses_its_receiver_stops_no_settlement(chains: Chains, h
             claim(chains, order_id, data, filler)
     assert origin.call("Intents", "owed", filler, picky).value == 200
     with origin.reverts("intents: token refused"):
-        origin.call("Intents", "collect", filler, picky)
+        origin.call("Intents", "collect", filler, picky, gas=GAS)
     origin.call("PickyToken", "refuse", bytes(20), how)
     origin.call("Intents", "collect", filler, picky)
     assert origin.call("PickyToken", "balanceOf", filler).value == 200

@@ -45,6 +45,7 @@ from tests.support.contracts import (
     build_world,
     compact,
     hexed,
+    keep_root,
     seat,
     tell_again,
     vote_digest,
@@ -157,6 +158,8 @@ class Chain(RuleBasedStateMachine):
     ) -> None:
         """Seal a decision, put bringing it into the bag, and perhaps bring it at once."""
         sealed = self.seal(leaf)
+        if function == "penalise":
+            sealed = keep_root(self.world, sealed)
         self.bag.append(lambda: self._bring(name, function, sealed, leaf, fields))
         if now:
             self.bag[-1]()

@@ -17,6 +17,7 @@ from tests.support.contracts import (
     award_tuple,
     build_world,
     fund,
+    keep_root,
     make_seal,
 )
 
@@ -87,7 +88,7 @@ def test_a_penalty_leaf_is_consumed(world: World) -> None:
         "expiry": world.now + 99,
     }
     leaf = leaves.PENALTY.leaf(*world.place("Bonds"), **fields)
-    sealed = world.seal(leaf)
+    sealed = keep_root(world, world.seal(leaf))
     used = world.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
     assert world.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
 

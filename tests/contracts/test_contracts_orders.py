@@ -96,8 +96,7 @@ def test_what_cannot_be_carried_out_ends_and_pays_whoever_ended_it() -> None:
     give_credit(world, "trader", 300 * USD)
     order(world, "trader", E8)
     world.mine()
-    set_price(world, "ETH", 2_000)
-    set_price(world, "ETH", 1_500)
+    set_price(world, "ETH", 3_000)
     with world.reverts("perps: above the credit"):
         fill(world, "trader")
     assert realised(world, "trader") == -FEE == -realised(world, "filler")

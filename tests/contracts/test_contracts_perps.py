@@ -10,6 +10,7 @@ from eth.exceptions import Revert
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div
 from keeper.contracts import leaves
+from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
 from tests.support.contracts import (
     BTC_USD,
     E8,
@@ -22,6 +23,7 @@ from tests.support.contracts import (
     close,
     fill,
     give_credit,
+    lose_keepers,
     perps_args,
     perps_markets,
     set_price,
@@ -171,7 +173,8 @@ def test_credit_expires_and_lower_nonces_are_refused(world: World) -> None:
 
 
 def test_credit_is_lowered_by_the_owner_alone(world: World) -> None:
-    give_credit(world, "trader", 2_000 * USD)
+    expiry = world.now + 3_600
+    give_credit(world, "trader", 2_000 * USD, expiry=expiry)
     increase(world, "trader", E8)
     with world.reverts("perps: credit is in use"):
         world.call("Perps", "lower_credit", 0, 200 * USD, sender="trader")
@@ -179,7 +182,7 @@ def test_credit_is_lowered_by_the_owner_alone(world: World) -> None:
         world.call("Perps", "lower_credit", 0, 2_000 * USD, sender="trader")
     lowered = world.call("Perps", "lower_credit", 0, 201 * USD, sender="trader")
     (event,) = world.events(lowered, "Perps", "CreditSet")
-    assert (event["limit"], event["nonce"], event["expiry"]) == (201 * USD, 1, NEVER)
+    assert (event["limit"], event["nonce"], event["expiry"]) == (201 * USD, 1, expiry)
 
 
 def test_limit_prices_hold_on_both_sides(world: World) -> None:
@@ -220,12 +223,13 @@ def test_profit_and_loss_go_against_the_house(world: World) -> None:
     funding = ceil_div(10 * E8 * index, 10**12)
     part = ceil_div((20_000 * USD + funding) * 4, 10)
     assert realised(world, "trader") == 4 * 2_100 * USD - part - 10 * USD - 4_200_000
-    assert realised(world, "trader") + realised(world, "house") == 0
+    assert sum(realised(world, who) for who in ("trader", "house", "share 1")) == 0
+    assert realised(world, "share 1") == (10 * USD + 4_200_000) * MEMBER_FEE_PERCENT // 100
     assert position(world, "trader") == (6 * E8, part - 20_000 * USD - funding, index)
     set_price(world, "ETH", 1_900)
     reduce(world, "trader", 6 * E8)
     assert position(world, "trader") == (0, 0, 0)
-    assert realised(world, "trader") + realised(world, "house") == 0
+    assert sum(realised(world, who) for who in ("trader", "house", "share 1")) == 0
     assert not world.call("Perps", "credit", account_id(world.actor("trader"))).value[3]
 
 
@@ -263,6 +267,8 @@ def sicken(world: World) -> bytes:
     """Open ten ETH within a credit of 2,500 and let the price fall to 1,800."""
     give_credit(world, "trader", 2_500 * USD)
     increase(world, "trader", 10 * E8)
+    lose_keepers(world)
+    world.mine()
     set_price(world, "ETH", 1_800)
     return account_id(world.actor("trader"))
 
@@ -285,9 +291,9 @@ def test_anyone_liquidates_after_public_after_with_no_certificate(world: World) 
     world.mine(1)
     assert public(world, account).value == 450 * USD
     assert realised(world, "passer-by") == 450 * USD
-    funding = 417  # of twenty seconds
+    funding = 438  # of 21 seconds
     assert realised(world, "trader") == -(2_000 + 450 + 10) * USD - funding
-    total = sum(realised(world, who) for who in ("trader", "house", "passer-by"))
+    total = sum(realised(world, who) for who in ("trader", "house", "passer-by", "share 1"))
     assert total == 0
     with world.reverts("perps: within its credit"):
         public(world, account)
@@ -399,7 +405,7 @@ def test_random_trading_equals_python_to_the_bit_and_sums_to_zero(world: World, 
     rng = random.Random(seed)
     people = ["alice", "bob", "carol"]
     books = {who: Reference() for who in people}
-    totals = dict.fromkeys([*people, "house"], 0)
+    totals = dict.fromkeys([*people, "house", "share 1"], 0)
     index = skew = 0
     price, last = 2_000 * E8, world.now
     for who in people:
@@ -422,7 +428,9 @@ def test_random_trading_equals_python_to_the_bit_and_sums_to_zero(world: World, 
             got = book.increase(size, price, index)
             increase(world, who, size)
         totals[who] += got
-        totals["house"] -= got
+        fee = ceil_div(ceil_div(abs(size) * price, UNIT) * FEE, 10**6)
+        totals["share 1"] += fee * MEMBER_FEE_PERCENT // 100
+        totals["house"] -= got + fee * MEMBER_FEE_PERCENT // 100
         assert position(world, who) == (book.size, book.quote, book.at)
         for name, total in totals.items():
             assert realised(world, name) == total

@@ -16,7 +16,7 @@ NAMES = sorted(
     if path.stem[0].isupper() and not path.stem.startswith("Dev")
 )
 WAYS = ("is_delegate_call", "selfdestruct", "create_minimal_proxy_to", "create_copy_of", "create_")
-ONCE = {"Bonds": "bind", "Committee": "genesis", "Perps": "bind", "Vault": "bind"}
+ONCE = {"Committee": "genesis"} | dict.fromkeys(("Escrow", "Intents", "Perps", "Vault"), "bind")
 """The deployer's only calls; each works once."""
 
 
@@ -53,8 +53,9 @@ def test_the_deployer_keeps_no_right() -> None:
     assert rights == ONCE
     for name in ONCE:
         source = (FOLDER / f"{name}.vy").read_text()
-        if "initializes: gated" in source:
-            source = (FOLDER / "gated.vy").read_text()
+        for module in ("gated", "seal_limit"):
+            if f"initializes: {module}" in source:
+                source = (FOLDER / f"{module}.vy").read_text()
         assert source.count("self.deployer = empty(address)") == 1
         assert source.count("== self.deployer") == 1
 

@@ -1,6 +1,6 @@
 """Whoever is given a power, or money of everybody, is told in an event."""
 
-from tests.support.contracts import BREAKER_STEPS, ETHER, World
+from tests.support.contracts import BREAKER_STEPS, World
 
 
 def test_who_is_bound_governs_and_is_swept_to_is_told(world: World) -> None:
@@ -16,9 +16,3 @@ def test_who_is_bound_governs_and_is_swept_to_is_told(world: World) -> None:
     accepted = world.call("Breaker", "accept", sender="next")
     (told,) = world.events(accepted, "Breaker", "Governed")
     assert bytes.fromhex(told["governor"][2:]) == next_one
-    day = 86_400
-    rules = (ETHER, 14 * day, day, 7 * day, 100_000)
-    world.deploy("Bonds", world.at["Snapshots"], world.actor("insurance"), *rules)
-    bound = world.call("Bonds", "bind", world.at["Awards"], sender="deployer")
-    (told,) = world.events(bound, "Bonds", "Bound")
-    assert bytes.fromhex(told["awards"][2:]) == world.at["Awards"]

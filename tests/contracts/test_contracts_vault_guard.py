@@ -263,13 +263,10 @@ def test_a_vault_without_a_breaker_knows_no_limits(world: World) -> None:
     take_out(world, 100 * USD)
 
 
-def test_a_breaker_that_burns_all_gas_keeps_nobody_in_or_out(world: World) -> None:
-    world.deploy_source("GreedyBreaker", HOSTILE / "GreedyBreaker.vy")
-    world.call("Vault", "bind", world.at["GreedyBreaker"], sender="deployer")
-    fund(world, "trader", 100 * USD)
+def test_a_deposit_that_the_breaker_fails_to_count_reverts(world: World) -> None:
+    world.call("Vault", "bind", world.at["DevToken"], sender="deployer")  # it has no `count`
     with pytest.raises(Reverted):
-        take_out(world, 1)
-    leave(world, "trader")
+        fund(world, "trader", 100 * USD)
     assert balance(world, "trader") == 0
 
 

@@ -16,16 +16,17 @@ import pytest
 import trio
 
 from keeper.common.units import ChainId
-from keeper.contracts import encode_call, lacking
+from keeper.contracts import encode_call
 from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.vault import balances
+from keeper.contracts.releases import release_of
 from keeper.devnet.chains import Anvil, free_port
 from keeper.devnet.results import read_chain
 from keeper.settings import network
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from tests.support.anvil import chain_of
-from tests.support.shared import shared_path
+from tests.support.shared import FORMAT_1
 from tests.support.waiting import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
@@ -38,7 +39,7 @@ Left = dict[tuple[ChainId, bytes, bytes], int]
 
 def unpacked(folder: Path) -> Path:
     """Return a copy of the stored home, its ports filled in but for those of the chains."""
-    data = shared_path("compat/data")
+    data = FORMAT_1
     home = folder / "home"
     shutil.copytree(data / "home1", home)
     shutil.copy(data / "password", folder / "password")
@@ -115,7 +116,7 @@ async def test_owners_take_everything_out_of_a_network_of_the_first_release(
         before = await left_in(spec, chains)
         vault = "0x" + spec.chain(spec.hub).vault.hex()
         code = await chains[spec.hub].rpc.call("eth_getCode", [vault, "latest"])
-        assert {"hand_over", "move"} <= set(lacking("Vault", bytes.fromhex(code[2:])))
+        assert release_of("Vault", bytes.fromhex(code[2:])) == 1
         owners = {}
         for at in range(FIRST_TRADER, FIRST_TRADER + TRADERS):
             secret = chains[spec.hub].key(at)

@@ -122,8 +122,6 @@ async def test_a_silent_winner_pays_half_to_who_stepped_in(anvil_binary: Path) -
         assert isinstance(ranks, tuple)
         start, exclusive, lock = ints(*award.fields[7:9], award.fields[12])
         await net.wait_for(VENUE, start + exclusive)
-        with pytest.raises(LocalError, match="reverted"):
-            await net.execute(award, ranks[0])  # too late
         await net.execute(award, ranks[1])
         await net.view()
         penalty = net.only("Penalty")
@@ -155,6 +153,9 @@ async def test_with_all_keepers_gone_an_ordinary_account_liquidates(anvil_binary
         take = BatchCall(perps, encode_call("Perps", "liquidate_public", alice, ETH, SIZE, purse))
         with pytest.raises(LocalError, match="reverted"):  # within its credit
             await net.send(VENUE, passer_by, flag)
+        await net.set_price(FALLEN)
+        house = house_account(net.network, VENUE)
+        await net.wait_for(VENUE, (await net.ask(VENUE, "Perps", "credit", house))[2] + 1)
         await net.set_price(FALLEN)
         await net.send(VENUE, passer_by, flag)
         public = await net.time(VENUE) + net.parameters.liquidation.public_after_blocks

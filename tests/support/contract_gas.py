@@ -40,7 +40,9 @@ from tests.support.contracts import (
     fund,
     give_credit,
     intrinsic,
+    lose_keepers,
     members,
+    penalise,
     set_price,
     tell_again,
     trade,
@@ -104,6 +106,8 @@ def awarded(world: World, task: bytes, **changes: Any) -> tuple[dict[str, Any], 
 def public_liquidation() -> int:
     """Return the gas of the same liquidation without any certificate."""
     world = prepared()
+    lose_keepers(world)
+    world.mine(21)
     account, purse = account_id(world.actor("trader")), account_id(world.actor("keeper 0"))
     call = ("Perps", "liquidate_public", account, ETH_USD, 5 * E8, purse)
     return world.call(*call, sender="keeper 0").gas
@@ -133,7 +137,7 @@ def winner_by_votes(operators: int) -> int:
 
 
 def fallback() -> int:
-    """Return the gas of rank 1's transaction, which slashes rank 0 on the way."""
+    """Return the gas of rank 1's transaction, which logs rank 0's no-show."""
     world = prepared()
     fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
     world.mine(3)
@@ -147,7 +151,7 @@ def execution_rows() -> Iterator[Row]:
         gas, overhead = winner(operators)
         yield Row(f"Awards.execute: winner, n = {operators}", gas)
         yield Row(f"winner's overhead, n = {operators}", overhead, 60_000)
-    yield Row("Awards.execute: fallback, slashing the winner", fallback())
+    yield Row("Awards.execute: fallback", fallback())
     for operators, quorum in ((4, 3), (7, 5), (16, 11), (31, 21)):
         name = f"the winner by {quorum}-of-{operators} ECDSA instead of a seal"
         yield Row(name, winner_by_votes(operators))
@@ -262,8 +266,9 @@ def bring(world: World, name: str, function: str, leaf: bytes, fields: dict[str,
 
 
 def bond_rows() -> Iterator[Row]:
-    """Yield what bonds cost."""
+    """Yield what bonds cost, after one earlier penalty."""
     world = prepared()
+    penalise(world, task=keccak(b"second"), amount=ETHER // 10, beneficiary=world.actor("keeper 1"))
     admin = world.actor("new admin")
     joined = world.call("Bonds", "join", admin, bytes(32), sender="new keeper", value=2 * ETHER)
     yield Row("Bonds.join", joined.gas)
@@ -285,6 +290,7 @@ def bond_rows() -> Iterator[Row]:
         *("Bonds", "slash_conflict", EPOCH, config, view, *pair), sender="reporter"
     )
     yield Row("Bonds.slash_conflict", slashed.gas, 60_000)
+    yield Row("Bonds.penalise: root already stored", penalise(world, amount=ETHER // 10).gas)
     claimed = world.call("Bonds", "claim", world.actor("keeper 1"), sender="keeper 1")
     yield Row("Bonds.claim", claimed.gas)
     keeper = world.actor("keeper 3")

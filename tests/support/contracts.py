@@ -113,11 +113,13 @@ def typed_digest(struct_hash: bytes, network: bytes = NETWORK) -> bytes:
     return keccak(b"\x19\x01" + domain + struct_hash)
 
 
-def vote_digest(epoch: int, config: bytes, kind: int, view: int, digest: bytes) -> bytes:
+def vote_digest(
+    epoch: int, config: bytes, kind: int, view: int, digest: bytes, network: bytes = NETWORK
+) -> bytes:
     """Return what a keeper signs as a vote."""
     kinds = ("bytes32", "uint32", "bytes32", "uint8", "uint64", "bytes32")
     name = type_hash("Vote(uint32 epoch,bytes32 config,uint8 kind,uint64 view,bytes32 digest)")
-    return typed_digest(abi_hash(kinds, (name, epoch, config, kind, view, digest)))
+    return typed_digest(abi_hash(kinds, (name, epoch, config, kind, view, digest)), network)
 
 
 def voted(
@@ -331,10 +333,11 @@ class World:
 
 def keep_root(world: World, sealed: Sealed, operators: int = 3) -> Sealed:
     """Have the chain keep a root by votes; return the seal that names it."""
-    _, view, root, *_ = sealed.seal
-    fields, sigs = voted(root, view=view, signers=range(operators))
+    epoch, view, root, *_ = sealed.seal
+    config = world.call("Committee", "config", epoch).value
+    fields, sigs = voted(root, epoch=epoch, view=view, config=config, signers=range(operators))
     world.call("Snapshots", "ensure_votes", *fields, sigs)
-    return Sealed((EPOCH, view, root, 0, 0, 0), sealed.leaves)
+    return Sealed((epoch, view, root, 0, 0, 0), sealed.leaves)
 
 
 def seat(world: World, key: PrivateKey, lives: int, call: Callable[..., Any] | None = None) -> None:
@@ -423,6 +426,29 @@ def back_house(
     return world.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields)
 
 
+def lose_keepers(world: World) -> None:
+    """Let the pool's credit end now: public liquidation opens `public_after` seconds later."""
+    house = world.call("Perps", "house").value
+    limit, nonce, _, _ = world.call("Perps", "credit", house).value
+    back_house(world, limit, nonce + 1, expiry=world.now)
+
+
+def penalise(world: World, *, votes: bool = True, **changes: Any) -> Receipt:
+    """Apply a penalty to keeper 0, under a root that members voted for or under a bare seal."""
+    fields: dict[str, Any] = {
+        "task": keccak(b"task"),
+        "keeper": world.actor("keeper 0"),
+        "amount": ETHER // 2,
+        "beneficiary": world.actor("executor"),
+        "nonce": 1,
+        "expiry": world.now + 99,
+        **changes,
+    }
+    leaf = leaves.PENALTY.leaf(*world.place("Bonds"), **fields)
+    sealed = keep_root(world, world.seal(leaf)) if votes else world.seal(leaf)
+    return world.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
+
+
 def build_world(exact: bool = False, operators: int = MEMBERS, fill_fee: int = 0) -> World:
     """Deploy a whole hub chain: committee, snapshots, bonds, awards, perps, vault, token, feeds."""
     world = World(exact=exact)
@@ -441,7 +467,6 @@ def build_world(exact: bool = False, operators: int = MEMBERS, fill_fee: int = 0
         *("Bonds", world.at["Snapshots"], insurance, ETHER, 14 * day, day, 7 * day, 100_000)
     )
     world.deploy("Awards", world.at["Snapshots"], world.at["Bonds"])
-    world.call("Bonds", "bind", world.at["Awards"], sender="deployer")
     world.deploy("Escrow", world.at["Snapshots"], ESCAPE)
     deploy_perps(world, fill_fee)
     world.deploy("DevToken", "Dollar", "USDC", 6)

@@ -46,8 +46,9 @@ from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
 from p2p.frost.suite import Identifier
-from p2p.types import Committee, Member, SignedObservation
+from p2p.types import Committee, Member, SignedObservation, block_digest
 from tests.support.anvil import chain_of
+from tests.support.contracts import compact, vote_digest
 from tests.support.frost import deal, seeded
 from tests.support.waiting import fail_after
 
@@ -371,8 +372,23 @@ class TwoChains:
 
     async def bring(self, decision: Decision) -> MinedCall:
         """Bring a decision as a keeper would."""
-        call = bring(*self.sealed[decision.leaf])
+        decision, seal, proof = self.sealed[decision.leaf]
+        if decision.kind == "Penalty":
+            seal = await self._store_root(decision.chain, seal)
+        call = bring(decision, seal, proof)
         return await self._call(call, self.keepers[0].secret)
+
+    async def _store_root(self, chain: ChainId, seal: SealTuple) -> SealTuple:
+        """Store a sealed root by all members' votes, and return the seal that refers to it."""
+        epoch, view, root, *_ = seal
+        block = (view - 1, bytes(32), self.tick, bytes(32))
+        config, digest = self.committee.config, block_digest(*block, root)
+        signed = vote_digest(epoch, config, 3, view, digest, self.network.id)
+        votes = [compact(one.secret, signed) for one in self.keepers]
+        fields = (epoch, view, root, *block, 2 ** len(votes) - 1, votes)
+        data = encode_call("Snapshots", "ensure_votes", *fields)
+        await self._call(Call(chain, self.contract(chain, "Snapshots"), data), self.deployer)
+        return (epoch, view, root, 0, 0, 0)
 
     async def execute(self, award: Decision, keeper: bytes) -> MinedCall:
         """Send the one transaction of a keeper that runs an award."""

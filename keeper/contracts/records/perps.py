@@ -27,6 +27,9 @@ from keeper.settings.network import ChainSpec
 VENUES_HELD, PIECES_HELD = 64, 1024
 """Venues whose credit is kept read, and pieces of each one's records."""
 
+MEMBER_FEE_PERCENT = 20
+"""Share of each trading fee that Perps.vy credits to the committee's pool, from version 3 on."""
+
 POSITION = type_hash("Position(bytes32,bytes32,int256,int256,int256)")
 CREDIT_REQUESTED = type_hash("CreditRequested(bytes32,uint256,uint64)")
 CREDIT_SET = type_hash("CreditSet(bytes32,uint256,uint64,uint64)")

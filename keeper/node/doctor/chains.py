@@ -6,6 +6,7 @@ best endpoint  ─▶ code, bond, balances, nonces, breaker          what a node
 """
 
 import math
+import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -20,11 +21,13 @@ from keeper.chain.endpoint_url import shown
 from keeper.chain.evm import codec
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.units import ChainId
-from keeper.contracts import decode_result, encode_call, lacking
+from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
+from keeper.contracts.releases import release_of
 from keeper.guard.wiring import lanes_of
 from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
 from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.releases import AMSTERDAM_FIELD, check_releases
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -116,21 +119,6 @@ def contracts(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
             "copy network.json again, or mend the endpoint: it may serve another network",
         )
     return fine(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
-
-
-def older(chain: ChainId, codes: Mapping[str, bytes]) -> Finding | None:
-    """Tell what contracts that an older release deployed cannot do; they are never changed."""
-    found = {name: lacking(name, code) for name, code in sorted(codes.items()) if code}
-    said = [
-        f"{name} has no {', '.join(functions)}" for name, functions in found.items() if functions
-    ]
-    if not said:
-        return None
-    return odd(
-        f"chain_{chain}_release",
-        f"contracts of an older release: {'; '.join(said)}",
-        "see docs/reference/contracts.md, what is still open",
-    )
 
 
 def breakers(chain: ChainId, levels: Mapping[Action, int], paused: bool) -> Finding:
@@ -392,6 +380,19 @@ async def _read(call: Call, at: bytes, name: str, function: str, *args: object) 
     return decode_result(name, function, bytes.fromhex(raw[2:]))
 
 
+async def _newest_vault(call: Call, at: bytes, code: bytes) -> bytes:
+    """Return the code of the last vault in the line of successors whose delay has passed."""
+    seen = {at}
+    while (release_of("Vault", code) or 0) >= 2:  # version 1 cannot have a successor
+        successor, ready, _ = await _read(call, at, "Vault", "successor")
+        at = bytes.fromhex(successor[2:])
+        if not 0 < ready <= time.time() or at in seen:
+            break
+        seen.add(at)
+        code = bytes.fromhex((await call("eth_getCode", successor, "latest"))[2:])
+    return code
+
+
 async def _contents(
     spec: NetworkSpec,
     chain: ChainSpec,
@@ -407,8 +408,11 @@ async def _contents(
     }
     sizes = {name: len(code) for name, code in codes.items()}
     found = [contracts(chain.id, sizes)] if chain.contracts else []
-    before = older(chain.id, codes)
-    found += [before] if before is not None else []
+    if chain.contract("Vault") is not None and sizes["Vault"]:
+        codes["Vault"] = await _newest_vault(call, chain.vault, codes["Vault"])
+    if codes:
+        head = await call("eth_getBlockByNumber", "latest", False)
+        found += check_releases(chain.id, codes, AMSTERDAM_FIELD in head)
     at = chain.contract("Breaker")
     if at is not None and sizes["Breaker"]:
         levels = {}

@@ -6,6 +6,8 @@ from keeper.common.units import ChainId
 from keeper.contracts.releases import defects, describe, release_of
 from keeper.node.doctor.finding import Finding, odd
 
+AMSTERDAM_FIELD = "blockAccessListHash"
+"""A header field that the Amsterdam fork adds (EIP-7928)."""
 _PAGE = "docs/how-to/upgrade-contracts.md"
 _AMSTERDAM_SAFE = 3
 """The first vault version that reports deposits to the breaker without a gas limit."""

@@ -1,8 +1,8 @@
-"""What makes a chain believe a decision of this network.
+"""Choose the proof that a contract needs for a decision.
 
-about committees ──────────────────────────────▶ the votes of a view that decided it
-its epoch's key is revoked there ─▶ keep a root ─▶ a seal that names the kept root
-else ──────────────────────────────────────────▶ the group's seal
+committee change or revocation ────────────────────▶ the finality votes of the deciding view
+the key is revoked, or "seal: needs votes" ────────▶ store the root by votes, then refer to it
+otherwise ─────────────────────────────────────────▶ the seal
 """
 
 from collections.abc import Mapping
@@ -66,12 +66,12 @@ class Authorizations:
         shut = self._shut(chain)
         if not shut or (view is not None and view.archived.header.epoch not in shut):
             return view
-        return self._voted(leaf, from_view)
+        return self.voted(leaf, from_view)
 
     def of(self, decision: Decision) -> SealedView | None:
         """Return what is to be shown with a decision, or None while it is not here."""
         if needs_votes(self._network, decision):
-            return self._voted(decision.leaf)
+            return self.voted(decision.leaf)
         return self.deciding(decision.chain, decision.leaf)
 
     async def prepare(self, decision: Decision, view: SealedView, deadline: int) -> None:
@@ -89,7 +89,8 @@ class Authorizations:
         intent = SETTLE.intent(key, Call(chain, snapshots, data), deadline, "keep a root by votes")
         await self._executor.submit(intent, settled=False)
 
-    def _voted(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
+    def voted(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
+        """Return a view that decided a leaf, with its finality votes; None if there is none."""
         return voted_view(self._network.id, self._archive, self._votes, leaf, from_view)
 
     def _shut(self, chain: ChainId) -> frozenset[int]:

@@ -1,10 +1,8 @@
-"""Reports false heads: whoever signed a final block that its chain never had is accused there.
+"""Report members that signed a final block which its chain does not contain.
 
-    observations of a final view ─▶ another hash than our final block
-        ├─▶ of the hub         Bonds.slash_head
-        └─▶ of another chain   Committee.accuse_head
-
-One report a member and epoch is enough; every honest keeper makes it, and the first one counts.
+The evidence goes to `Committee.accuse_head` on that chain, and the penalty rule decides the charge.
+The hub is no exception: `Bonds.slash_head` of older contracts slashes at once, even when the chain
+itself broke finality. One report per member and epoch is enough.
 """
 
 from collections.abc import Mapping, Sequence
@@ -66,14 +64,11 @@ class HeadWatch:
 
     async def _report(self, found: FalseHead) -> None:
         chain = found.head.chain
-        name, function = ("Committee", "accuse_head")
-        if chain == self._network.hub:
-            name, function = ("Bonds", "slash_head")
-        contract = self._network.chain(chain).contract(name)
+        contract = self._network.chain(chain).contract("Committee")
         newest = self._watchers[chain].index.newest
         if contract is None or newest is None:
             return
-        data = encode_call(name, function, *found.arguments())
+        data = encode_call("Committee", "accuse_head", *found.arguments())
         deadline = self._watchers[chain].time + REPORT.life_s
         why = f"member {found.signed.signer} signed a false head {found.head.number}"
         key = keccak(b"head" + deadline.to_bytes(8, "big") + data)

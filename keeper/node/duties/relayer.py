@@ -27,6 +27,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
+from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.port import Call
 from keeper.node.duties.authorization import Authorizations, call_of, named
 from keeper.settings.network import NetworkSpec
@@ -35,7 +36,7 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SETTLE
-from keeper.transactions.request import Intent
+from keeper.transactions.request import Intent, TaskOutcome
 
 log = structlog.get_logger(__name__)
 
@@ -147,10 +148,12 @@ class DecisionRelayer:
 
     async def _carry(self, item: _Item, view: SealedView) -> None:
         try:
-            intent = self._bringing(item.decision, view)
             try:
-                await self._warrants.prepare(item.decision, view, intent.deadline)
-                outcome = await self._executor.submit(intent, settled=False)
+                intent, outcome = await self._submit(item.decision, view)
+                if NEEDS_VOTES in outcome.detail:
+                    voted = self._warrants.voted(item.decision.leaf)
+                    if voted is not None:
+                        intent, outcome = await self._submit(item.decision, voted)
             finally:
                 self._slots.release_on_behalf_of(item.decision.leaf)
             if outcome.transaction:  # mined: it may wait for finality beside many others
@@ -161,6 +164,11 @@ class DecisionRelayer:
             log.warning("bring_failed", kind=item.decision.kind, error=str(fault))
         finally:
             item.busy = False
+
+    async def _submit(self, decision: Decision, view: SealedView) -> tuple[Intent, TaskOutcome]:
+        intent = self._bringing(decision, view)
+        await self._warrants.prepare(decision, view, intent.deadline)
+        return intent, await self._executor.submit(intent, settled=False)
 
     def _bringing(self, decision: Decision, view: SealedView) -> Intent:
         call = call_of(self._network, decision, view)

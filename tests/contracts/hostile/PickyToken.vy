@@ -24,8 +24,7 @@ def transfer(to: address, amount: uint256) -> bool:
     if to == self.refused:
         assert self.how != 0
         if self.how == 2:
-            for at: uint256 in range(100_000):
-                self.balanceOf[self] = at
+            raise UNREACHABLE  # consumes all gas
         return False
     self.balanceOf[msg.sender] -= amount
     self.balanceOf[to] += amount

@@ -3,6 +3,7 @@
 import json
 import socket
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
 from keeper.contracts.records.bonds import BondStatus
+from keeper.contracts.releases import sample_code
 from keeper.margin.breaker import Action
 from keeper.node.doctor import chains, machine
 from keeper.node.doctor import home as homes
@@ -26,6 +28,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import QUICK
 from tests.support.light_client import execution_block
+from tests.support.released_contracts import released_code
 from tests.support.shared import shared_path
 
 A = ChainId(31501)
@@ -46,7 +49,6 @@ def gas(balance: int, live: bool = True) -> Finding:
     return chains.gas(A, "urgent", bytes(20), balance, 10, live)
 
 
-TAKE_BACK = encode_call("Vault", "take_back", 0, bytes(32))[:4]
 JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("keccak", FINE, lambda: machine.keccak("tiny-keccak")),
     ("keccak", ODD, lambda: machine.keccak("pycryptodome")),
@@ -72,7 +74,6 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("agreement", BAD, lambda: together(9, 9, hashes=["0xaa", "0xbb"])),
     ("contracts", FINE, lambda: chains.contracts(A, {"Vault": 9})),
     ("contracts", BAD, lambda: chains.contracts(A, {"Vault": 9, "Perps": 0})),
-    ("release", ODD, lambda: chains.older(A, {"Vault": code_of("Vault").replace(TAKE_BACK, b"")})),
     ("breaker", FINE, lambda: chains.breakers(A, {Action.OPEN: 0}, paused=False)),
     ("breaker", ODD, lambda: chains.breakers(A, {Action.OPEN: 2}, paused=False)),
     ("breaker", ODD, lambda: chains.breakers(A, {}, paused=True)),
@@ -312,11 +313,6 @@ def test_a_node_that_waits_for_its_restart_is_told(folder: Path) -> None:
 # --- chains ---------------------------------------------------------------------------------------
 
 
-def code_of(name: str) -> bytes:
-    """Return code that has every function of a contract."""
-    return artifact(name).bytecode
-
-
 class Endpoint:
     """One endpoint's answers; a test changes them."""
 
@@ -327,14 +323,16 @@ class Endpoint:
             "eth_getProof": {},
             "eth_getLogs": [],
             "eth_config": {"next": None},
-            "eth_getCode": "0x"
-            + b"".join(code_of(name) for name, _ in spec.chains[0].contracts).hex(),
             "eth_gasPrice": "0xa",
             "eth_getBalance": hex(10**18),
             "eth_getTransactionCount": "0x5",
         }
+        self.codes = {
+            at: sample_code(artifact(name).bytecode) for name, at in spec.chains[0].contracts
+        }
         word = lambda *values: "0x" + b"".join(v.to_bytes(32, "big") for v in values).hex()  # noqa: E731  a table of one-liners
         self.calls = {
+            encode_call("Vault", "successor"): word(0, 0, 0),
             encode_call("Bonds", "stake", mine.address)[:4]: word(10**19, 0, 0, 0, 1),
             encode_call("Bonds", "parameters")[:4]: word(10**18, 1, 1, 1, 1),
             encode_call("Breaker", "level", bytes(32), 0)[:4]: word(0),
@@ -344,6 +342,8 @@ class Endpoint:
     def answer(self, method: str, params: Sequence[Any]) -> Any:
         if method == "eth_call":
             return self.calls[bytes.fromhex(params[0]["data"][2:10])]
+        if method == "eth_getCode" and method not in self.answers:
+            return "0x" + self.codes[bytes.fromhex(params[0][2:])].hex()
         found = self.answers[method]
         if isinstance(found, Exception):
             raise found
@@ -377,13 +377,45 @@ async def test_a_sound_chain_passes(folder: Path, spec: NetworkSpec) -> None:
     assert grades == fine | {"_agreement": ODD}  # one endpoint alone
 
 
-def test_what_contracts_of_an_older_release_cannot_do_is_said() -> None:
-    old = code_of("Vault").replace(TAKE_BACK, b"")
-    found = chains.older(A, {"Vault": old, "Perps": code_of("Perps"), "Elsewhere": b"\1"})
-    assert found is not None
-    assert "Vault has no take_back" in found.says
-    assert "Perps" not in found.says
-    assert chains.older(A, {"Vault": code_of("Vault")}) is None
+@pytest.fixture
+def with_vault(spec):
+    (chain,) = spec.chains
+    more = (("Committee", b"\x71" * 20), ("Vault", b"\x72" * 20))
+    return replace(spec, chains=(replace(chain, contracts=(*chain.contracts, *more)),))
+
+
+@pytest.mark.parametrize("version", [1, 2])
+async def test_released_contracts_are_reported_with_their_defects(folder, with_vault, version):
+    spec = with_vault
+
+    def released(endpoint: Endpoint) -> None:
+        for name, at in spec.chains[0].contracts:
+            endpoint.codes[at] = released_code(name, version)
+
+    found = await examined(folder, spec, released)
+    assert "must not hold real money" in found[f"chain_{A}_release"].says
+    assert ("its own committee" in found[f"chain_{A}_release"].says) == (version == 1)
+    assert ("keeper vault new" in found[f"chain_{A}_amsterdam"].remedy) == (version == 2)
+    assert f"chain_{A}_code" not in found
+
+
+async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
+    spec = with_vault
+
+    def migrated(endpoint: Endpoint) -> None:
+        vault, successor = spec.chains[0].vault, b"\x99" * 20
+        endpoint.codes[successor] = endpoint.codes[vault]
+        endpoint.codes[vault] = released_code("Vault", 2)
+        answer = successor.rjust(32, b"\0") + (5).to_bytes(32, "big") * 2
+        endpoint.calls[encode_call("Vault", "successor")] = "0x" + answer.hex()
+
+    assert f"chain_{A}_amsterdam" not in await examined(folder, spec, migrated)
+
+
+async def test_unknown_code_is_reported(folder, with_vault):
+    spec = with_vault
+    found = await examined(folder, spec, lambda one: one.codes.update({spec.chains[0].vault: b"1"}))
+    assert "Vault belongs to no known release" in found[f"chain_{A}_code"].says
 
 
 BLOCK = execution_block(32, bytes(32), 100)

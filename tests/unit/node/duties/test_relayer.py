@@ -12,7 +12,7 @@ import trio
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.contracts.calls import bring
+from keeper.contracts.calls import NEEDS_VOTES, bring
 from keeper.node.duties import authorization as warrants
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.relayer import AT_ONCE, DecisionRelayer
@@ -168,3 +168,33 @@ async def test_a_restarted_carrier_goes_on_without_a_search(autojump_clock: obje
         await again.run()
     assert archive.reads == {7: 1}
     assert len(chain.begun) == 3
+
+
+@pytest.mark.parametrize(("reason", "sent"), [(NEEDS_VOTES, 3), ("vault: decision used", 1)])
+async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
+    autojump_clock, monkeypatch, reason, sent
+):
+    archive, (snapshot,) = world(1, 1)
+    archive.add_seal(1, (1, 2, 3), 0)
+    votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
+    voted = SealedView(SPEC.id, archive.get(1), votes)
+    monkeypatch.setattr(warrants, "voted_view", lambda *_: voted)
+    contracts = (("Vault", VAULT), ("Snapshots", b"\x44" * 20))
+    spec = replace(SPEC, chains=(replace(SPEC.chains[0], contracts=contracts),))
+    intents = []
+
+    async def submit(intent, *, settled=True):
+        intents.append(intent)
+        return TaskOutcome(intent.key, Status.REFUSED, detail=reason)
+
+    chain = SimpleNamespace(submit=submit)
+    words = Authorizations(spec, archive, MemoryLog(), {}, chain)
+    relayer = DecisionRelayer(spec, words, chain, 0, 1, Metrics(), trio.current_time)
+    relayer.on_final(snapshot)
+    with trio.move_on_after(0.5):
+        await relayer.run()
+    assert [one.to for one in intents] == [VAULT, b"\x44" * 20, VAULT][:sent]
+    (decision,) = snapshot.decisions
+    stored = voted.certify(decision.leaf)
+    assert stored.seal[5] == 0
+    assert (intents[-1].data == bring(decision, stored.seal, stored.proof).data) == (sent == 3)
