@@ -10,9 +10,12 @@ from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import Annotated, Any
 
+import trio
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over
 from keeper.cli.common.onchain import ask, read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, address_of, print_json, print_rows
 from keeper.common.errors import ConfigError
@@ -24,6 +27,8 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.cooldown import Cooldown, rest_of
 from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.request import SenderRole
 
 app = typer.Typer(no_args_is_help=True, help="Bonds on the hub chain.")
 
@@ -33,7 +38,7 @@ BOND = "100"
 """What a devnet's keepers put at stake."""
 
 
-def wei_of(text: str) -> int:
+def wei_of(text: str, option: str = "--amount") -> int:
     """Return an amount of coin in wei.
 
     Raises:
@@ -44,7 +49,7 @@ def wei_of(text: str) -> int:
     except InvalidOperation:
         wei = Decimal(0)
     if not wei.is_finite() or wei <= 0 or wei != wei.to_integral_value():
-        raise ConfigError(f"{text!r} is no amount of coin", where="--amount", remedy="like 2.5")
+        raise ConfigError(f"{text!r} is no amount of coin", where=option, remedy="like 2.5")
     return int(wei)
 
 
@@ -130,6 +135,32 @@ def join_bond(home: Path, admin: str, amount: str) -> str:
     owner, value = address_of(admin, "--admin"), wei_of(amount)
     bonds = _Bonds(home)
     return bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
+
+
+def fund_senders(home: Path, amount: str) -> None:
+    """Top up the settlement and housekeeping accounts on every chain from the operator's account.
+
+    An account that holds at least half of the amount is skipped, so a repeat sends nothing.
+    """
+    wanted, bonds = wei_of(amount, "--gas"), _Bonds(home)
+    operator = bonds.keys.operator
+    accounts = [
+        lane_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
+    ]
+
+    async def balances(port: EvmChain) -> list[int]:
+        asked = [[to_checksum_address(account), "latest"] for account in accounts]
+        return [int(await port.endpoints.call("eth_getBalance", one), 16) for one in asked]
+
+    for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
+        held = trio.run(over, bonds.settings.endpoints[chain], chain, balances)
+        sends = [
+            BatchCall(account, value=wanted - balance, gas=GAS)
+            for account, balance in zip(accounts, held, strict=True)
+            if 2 * balance < wanted
+        ]
+        if sends:
+            send(bonds.settings, chain, operator, sends)
 
 
 def has_bond(home: Path) -> bool:

@@ -22,6 +22,7 @@ from eth_utils.address import to_checksum_address
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.common.errors import ConfigError, LocalError
 from keeper.node.epoch import committee_files
+from keeper.node.epoch.ceremony import hello_number
 from keeper.node.epoch.committee_files import Card, CeremonyPlan
 from keeper.settings import config, keys, network
 from keeper.settings.network import RULE_SETS
@@ -33,7 +34,7 @@ from p2p.frost.secret import Secret
 from p2p.frost.transcript import CeremonyTerms, Recovery
 from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork
-from p2p.transport.multiaddrs import endpoint
+from p2p.transport.multiaddrs import endpoint, is_loopback, wildcard_for
 
 app = typer.Typer(no_args_is_help=True, help="Make and look after the committee's shared key.")
 
@@ -119,9 +120,12 @@ def accept(
     settings, opened, plan = _agreed(home, plan_file, config_hash)
     files = committee_files.Files(settings.keys, plan.epoch)
     files.check_free()
-    outcome = _run(plan, opened, settings.p2p.listen, CeremonyTiming(join_s=wait, linger_s=linger))
+    outcome = _run(plan, opened, settings, CeremonyTiming(join_s=wait, linger_s=linger))
     work = keyfile.QUICK if quick_keys else keyfile.SAFE
     files.save(outcome.share, outcome.recovery, settings.password().encode(), work)
+    others = [card.dial_address for card in plan.cards if card.peer_id != opened.peer_id]
+    files.addresses.touch(mode=0o600)
+    files.addresses.write_text("\n".join(others) + "\n")
     _print_made("The committee has a key", plan, files, outcome.share, as_json)
 
 
@@ -156,7 +160,7 @@ def reshare(
     if share is None and plan.seat_of(opened) in terms.dealers:
         raise ConfigError("this home has no share to deal", where="--dealers")
     timing = CeremonyTiming(join_s=wait, linger_s=linger)
-    outcome = _run(plan, opened, settings.p2p.listen, timing, terms, share)
+    outcome = _run(plan, opened, settings, timing, terms, share)
     work = keyfile.QUICK if quick_keys else keyfile.SAFE
     for path in files.replace(outcome.share, outcome.recovery, password, work):
         console(err=True).print(f"retired: {path}")
@@ -200,18 +204,22 @@ def _agreed(
 def _run(
     plan: CeremonyPlan,
     opened: keys.Keys,
-    listen: str,
+    settings: config.Config,
     timing: CeremonyTiming,
     terms: CeremonyTerms | None = None,
     share: KeyShare | None = None,
 ) -> Completed:
     """Run a ceremony to its end. Raises LocalError that names the culprits."""
+    listen, announced = settings.p2p.listen, plan.cards[plan.seat_of(opened)].listen
+    if is_loopback(listen) and not is_loopback(announced):
+        listen = wildcard_for(announced, endpoint(listen)[1])  # the card says where others dial
     ceremony = Ceremony(
         terms or plan.terms(),
         Secret(opened.identity),
         random_bytes=os.urandom,
         timing=timing,
         share=share,
+        hello_number=hello_number(network.load(settings.network_file), plan.committee),
     )
     outcome = trio.run(_take_part, ceremony, plan, plan.seat_of(opened), opened.identity, listen)
     if isinstance(outcome, Failed):

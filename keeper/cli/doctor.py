@@ -16,7 +16,7 @@ from keeper.cli.status import fetch
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.reasons import Reason
-from keeper.node.doctor import chains, home, machine, signer
+from keeper.node.doctor import chains, home, machine, peers, signer
 from keeper.node.doctor.chains import ASK_S, ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, bad, fine, fit, odd
 from keeper.settings.config import Config, rungs_text
@@ -82,6 +82,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     yield home.policies(settings)
     status = _status(settings)
     yield from home.ports(settings, status is not None)
+    yield from peers.loopback(settings)
     if status is not None:
         yield from running(status)
         yield from waiting(status, settings)
@@ -90,6 +91,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     yield from trio.run(signer.signs, settings.signer)
     if not settings.alone:
         yield home.bootstrap(settings)
+        yield from peers.dial_back(settings, status)
     if spec is not None:
         seen = trio.run(_chains, settings, spec, mine, status is not None)
         yield from seen.found

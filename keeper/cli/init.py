@@ -12,6 +12,7 @@ from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
+from keeper.settings import config
 from keeper.settings import home as home_folder
 from keeper.settings.config import password_given
 from keeper.transactions.key_derivation import lane_address
@@ -20,6 +21,14 @@ from p2p.frost.keyfile import QUICK, SAFE
 from p2p.identity import peer_id_text
 
 app = typer.Typer()
+
+Address = Annotated[
+    str,
+    typer.Option(
+        help="Public DNS name or IP address of this machine or its router, with an optional "
+        ":PORT. Without it, only keepers on this machine can connect."
+    ),
+]
 
 NOWHERE = Path()
 """The network of a keeper that works alone."""
@@ -76,6 +85,7 @@ def init(
     ] = False,
     mode: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
+    address: Address = "",
     http_port: Annotated[int, typer.Option(help="Port of health and status.")] = 9640,
     bootstrap: Annotated[
         list[str] | None, typer.Option(help="Address of a keeper to start from; repeat for more.")
@@ -112,6 +122,7 @@ def init(
         _password(password_file),
         mode=mode,
         p2p_port=None if alone else p2p_port,
+        address=address,
         http_port=http_port,
         bootstrap=tuple(bootstrap or ()),
         password_file=password_file,
@@ -124,6 +135,11 @@ def init(
     }
     if not alone:
         value["peer"] = peer_id_text(made.peer_id)
+        p2p = config.load(home.expanduser()).p2p
+        announced = p2p.announce[0] if p2p.announce else p2p.listen
+        value["bootstrap"] = f"{announced}/p2p/{value['peer']}"
+        if not address and not as_json:
+            typer.echo("Without --address, keepers on other machines cannot connect.", err=True)
         value["lanes"] = {
             lane.value: to_checksum_address(lane_address(made.operator, lane))
             for lane in SenderRole

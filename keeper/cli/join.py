@@ -1,7 +1,8 @@
-"""`keeper join`: one more keeper joins a local devnet, or a lone one joins a network.
+"""`keeper join`: add a keeper to a network or to a local devnet.
 
-keeper join DEVNET                       a new home inside it, funded, bonded, running
-keeper join network.json --home HOME     the same keys and database, from now on in a network
+keeper join network.json --home HOME --bond 2 --admin 0x…     post the bond and run
+keeper join network.json --home HOME                          enrol a standalone home; send nothing
+keeper join DEVNET                                            a new home, funded, bonded and running
 """
 
 from pathlib import Path
@@ -12,9 +13,9 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
-from keeper.cli.bond import BOND, has_bond, join_bond
+from keeper.cli.bond import BOND, fund_senders, has_bond, join_bond, wei_of
 from keeper.cli.common.output import console, print_rows
-from keeper.cli.init import parse_endpoints
+from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.run import run
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
@@ -22,8 +23,8 @@ from keeper.devnet import control
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.devnet.launch import KEEPER_FUNDS_WEI, LANE_FUNDS_WEI, PASSWORD
 from keeper.devnet.litecoind import CHAIN
+from keeper.settings import config, network
 from keeper.settings import home as home_folder
-from keeper.settings import network
 from keeper.settings.keys import Keys, load
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import lane_address
@@ -38,41 +39,68 @@ FUNDER = 1
 
 @app.command()
 def join(
+    context: typer.Context,
     folder: Annotated[
         Path,
         typer.Argument(help="Directory of a devnet started with --keep, or a network.json."),
     ],
     name: Annotated[str, typer.Option(help="Name of the new home inside it.")] = "joiner",
     lone: Annotated[
-        Path | None, typer.Option("--home", help="Home of a keeper that works alone until now.")
+        Path | None, typer.Option("--home", help="Home of the keeper that joins a network.")
     ] = None,
     rpc: Annotated[
         list[str] | None, typer.Option(help="CHAIN=URL of a chain that the home does not name.")
     ] = None,
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
+    address: Address = "",
     bootstrap: Annotated[
         list[str] | None, typer.Option(help="Address of a keeper to start from; repeat for more.")
     ] = None,
+    bond: Annotated[
+        str, typer.Option(help="Bond in the hub's native token, like 2.5: post it, then run.")
+    ] = "",
+    admin: Annotated[
+        str, typer.Option(help="With --bond: the only address that may leave and withdraw.")
+    ] = "",
+    gas: Annotated[
+        str,
+        typer.Option(help="With --bond: amount to move to each other sending account, like 0.05."),
+    ] = "",
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
 ) -> None:
-    """Make keys, put a bond at stake, sync and verify the certified state, and follow it.
+    """Post a bond and run the keeper, in a network (--home) or in a local devnet.
 
-    A seat in the committee comes with the next epoch; until then the node follows every certified
-    view, checks every seal, and serves snapshots and proofs. Stop it with Ctrl-C.
+    The keeper bids as soon as its bond is final. It gets a seat in the committee with a later
+    epoch. Stop it with Ctrl-C. The command can be repeated: it posts the bond only once.
 
-    With --home, a keeper that worked alone becomes one of the network, and nothing is sent.
+    With --home and without --bond, a standalone home is enrolled in the network and nothing is
+    sent.
     """
+    if bool(bond) != bool(admin) or (gas and not bond) or (bond and lone is None):
+        raise ConfigError(
+            "--bond, --admin and --home are needed together, and --gas needs all three",
+            remedy="keeper join network.json --home HOME --bond 2 --admin ADDRESS",
+        )
     if lone is not None:
         home = lone.expanduser().resolve()
         descriptor = folder / "network.json" if folder.is_dir() else folder
-        chains = parse_endpoints(rpc or [])
-        home_folder.enrol(
-            home, descriptor, chains, p2p_port=p2p_port, bootstrap=tuple(bootstrap or ())
-        )
-        print_rows(
-            "This keeper is in a network now",
-            [("home", home), ("next", f"keeper bond join --home {home}"), ("then", "keeper run")],
-        )
+        if not bond or not config.load(home).network_file.exists():
+            chains, known = parse_endpoints(rpc or []), tuple(bootstrap or ())
+            home_folder.enrol(
+                home, descriptor, chains, p2p_port=p2p_port, bootstrap=known, address=address
+            )
+        elif rpc or bootstrap or address:
+            raise ConfigError(
+                "--rpc, --bootstrap and --address apply only to a standalone home",
+                where=str(home / "keeper.toml"),
+                remedy="change these settings in the file",
+            )
+        if bond:
+            _post_bond(home, descriptor, bond, admin, gas)
+            run(home=home, log_level=log_level)
+            return
+        step = f"keeper join {folder} --home {home} --bond AMOUNT --admin ADDRESS"
+        print_rows("This keeper is in a network now", [("home", home), ("next", step)])
         return
     if not folder.is_dir():
         raise ConfigError(
@@ -83,7 +111,8 @@ def join(
     running = control.read(folder)
     home = folder / name
     if not (home / "keeper.toml").exists():
-        _make(running, home)
+        given = getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
+        _make(running, home, p2p_port if given else free_port())
     if not has_bond(home):  # an earlier try may have been stopped before it had one
         keys = load(home / "keys", PASSWORD)
         trio.run(_fund, running, keys)
@@ -92,7 +121,25 @@ def join(
     run(home=home, log_level=log_level, quick_keys=True)
 
 
-def _make(running: control.Control, home: Path) -> None:
+def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
+    """Post the bond unless there is one, and fund the other sending accounts."""
+    own = config.load(home).network_file
+    if network.load(own).id != network.load(descriptor).id:
+        raise ConfigError(
+            f"this home belongs to another network than {descriptor}",
+            where=str(own),
+            remedy="make a home for that network: keeper init --network",
+        )
+    if gas:
+        wei_of(gas, "--gas")  # refuse a mistake before anything is sent
+    if not has_bond(home):
+        join_bond(home, admin, bond)
+        typer.echo(f"The bond of {bond} is posted. Only {admin} can withdraw it.", err=True)
+    if gas:
+        fund_senders(home, gas)
+
+
+def _make(running: control.Control, home: Path, p2p_port: int) -> None:
     home_folder.make(
         home,
         running.folder / "network.json",
@@ -100,7 +147,7 @@ def _make(running: control.Control, home: Path) -> None:
         | ({CHAIN: running.coins} if running.coins else {}),
         PASSWORD,
         mode="live",
-        p2p_port=free_port(),
+        p2p_port=p2p_port,
         http_port=free_port(),
         bootstrap=(running.keepers[0]["address"],),
         password_file=running.folder / "password",

@@ -3,7 +3,7 @@
     new       a commented file with your chains
     verify    what would not work there, before anything is paid; after `deploy`, its contracts too
     deploy    the contracts on every chain, and the descriptor for keepers and traders
-    found     the key that the first committee generated, on every chain
+    found     check the first ceremony's signed record, and register its key on every chain
 
 A deployment that was interrupted goes on where it stopped: repeat the command.
 """
@@ -23,6 +23,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
 from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND
 from keeper.chain.port import Call
+from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.cli.status import fetch
@@ -38,7 +39,6 @@ from keeper.devnet.deploy import (
     NewMarket,
     account_id,
     deploy_chain,
-    install_committee,
 )
 from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
@@ -282,36 +282,39 @@ async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
 def found(
     path: File,
     key: Key,
+    record: Annotated[
+        Path | None, typer.Option(help="keys/recovery-1.bin of any member: the ceremony's record.")
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Register without asking.")] = False,
     http: Annotated[
-        str, typer.Option(help="A committee member's HTTP address.")
+        str, typer.Option(help="Without --record: a member's HTTP address, whose key is trusted.")
     ] = "127.0.0.1:9640",
 ) -> None:
-    """Register the first committee's key on every chain, once all its members have generated it."""
+    """Check the first key ceremony, show its members, and register their key on every chain.
+
+    This works once for each chain. Repeat an interrupted command to finish it.
+    """
     host, _, port = http.removeprefix("http://").rstrip("/").rpartition(":")
     if not port.isdecimal():
         raise ConfigError(f"{http!r} is no address", where="--http", remedy="like 127.0.0.1:9640")
     plan, spec = network_plan.read(path), descriptor.load(_descriptor(path))
-    made = fetch(host, int(port)).get("generated")
-    if not made:
-        raise LocalError("that keeper has generated no key yet", where=http, remedy="keeper status")
+    if record is not None:
+        first = first_committee.of_record(plan, spec, record)
+    else:
+        made = fetch(host, int(port)).get("generated")
+        if not made:
+            raise LocalError(
+                "that keeper has generated no key yet", where=http, remedy="keeper status"
+            )
+        first = first_committee.of_status(plan, spec, made)
+        typer.echo("The key comes from one keeper. Use --record to verify it.", err=True)
+    print_rows("First committee", first.rows())
+    if record is not None and not yes:
+        typer.confirm("Register this committee? It cannot be undone.", abort=True)
     secret = read_secret(key)
-    members = [bytes.fromhex(member[2:]) for member in made["members"]]
-
-    async def install() -> None:
-        for chain in plan.chains:
-
-            async def work(port: EvmChain, one: ChainPlan = chain) -> None:
-                wallet = BatchSender(port.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
-                await install_committee(
-                    {one.id: wallet},
-                    [spec.chain(one.id)],
-                    epoch=made["epoch"],
-                    group_key=int(made["group_key"], 16),
-                    config=bytes.fromhex(made["config"][2:]),
-                    members=members,
-                )
-
-            await over(chain.rpc, chain.id, work)
-            typer.echo(f"chain {chain.id}: registered", err=True)
-
-    trio.run(install)
+    for chain in plan.chains:
+        work = partial(
+            first_committee.register, spec=spec, first=first, secret=secret, wait_s=WAIT_S
+        )
+        trio.run(over, chain.rpc, chain.id, work)
+        typer.echo(f"chain {chain.id}: registered", err=True)

@@ -34,9 +34,11 @@ from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.network import NetworkDashboard
 from keeper.node.dashboard.overview import Overview
 from keeper.node.duties.slashing import Slasher
+from keeper.node.epoch.committee_files import card_addresses
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
 from keeper.node.monitoring.notifier import Notifier
+from keeper.node.monitoring.reachability import ReachabilityMonitor
 from keeper.node.startup import reach
 from keeper.policy_runtime.recorder import CompetitionRecorder
 from keeper.policy_runtime.venue.manager import VenueManager
@@ -144,11 +146,12 @@ class Node:
         self.p2p = Libp2pNetwork(
             keys.identity,
             config.p2p.listen,
-            config.p2p.bootstrap,
+            (*config.p2p.bootstrap, *card_addresses(config.keys)),
             metrics=self.metrics,
             book=StoredScores(self.store),
             announce=config.p2p.announce,
         )
+        self.reachability = ReachabilityMonitor(self.p2p, config.p2p.announce)
         self.executor = Executor(
             TransactionLedger(self.store),
             contracts,
@@ -198,6 +201,7 @@ class Node:
             self.light_clients,
             self.floor.status,
             lambda: self.equivocations,
+            lambda: self.reachability.result,
         )
         funds = account_of(keys, SenderRole.SETTLEMENT)
         self.guard = guard_of(config, contracts, self.executor, funds, self.metrics)
@@ -288,6 +292,7 @@ class Node:
                 task_status.started()
                 log.info("node_started", address=self.keys.address.hex(), http=server.port)
                 nursery.start_soon(self._admit)
+                nursery.start_soon(self.reachability.run)
                 nursery.start_soon(self.owners.run)
                 await self._until_indexed(self.watchers)  # an epoch is registered on every chain
                 await self.epochs.run()

@@ -32,6 +32,7 @@ def make(
     password_file: Path | None = None,
     work: Work = SAFE,
     operator: bytes | None = None,
+    address: str = "",
 ) -> Keys:
     """Write configuration, descriptor and sealed keys into an empty or new directory.
 
@@ -47,6 +48,7 @@ def make(
         password_file: the file that has the password, if one does.
         work: how hard the key files are to open.
         operator: an operator key that exists already; None makes a new one.
+        address: where other keepers reach this one; empty for loopback only.
 
     Raises:
         ConfigError: the home is not empty, the password is, or a value is impossible.
@@ -82,6 +84,7 @@ def make(
         bootstrap=bootstrap,
         http_port=http_port,
         endpoints=endpoints,
+        address=address,
     )
     home.mkdir(parents=True, exist_ok=True)
     made = keys.create(home / "keys", password, work, operator)
@@ -111,6 +114,7 @@ def _settings(
     bootstrap: tuple[str, ...],
     http_port: int,
     endpoints: dict[ChainId, tuple[str, ...]],
+    address: str,
 ) -> str:
     """Return a `keeper.toml` that a node can read.
 
@@ -125,6 +129,7 @@ def _settings(
             bootstrap=bootstrap,
             http_port=http_port,
             endpoints=endpoints,
+            address=address,
         )
         config.read(home, tomllib.loads(text))
     except (msgspec.ValidationError, ValueError) as error:
@@ -143,6 +148,7 @@ def enrol(
     *,
     p2p_port: int,
     bootstrap: tuple[str, ...],
+    address: str = "",
 ) -> None:
     """Let the keeper of a home that worked alone be one of a network, with the same keys.
 
@@ -155,6 +161,7 @@ def enrol(
         endpoints: of chains that the home does not name yet.
         p2p_port: for other keepers.
         bootstrap: keepers to start from.
+        address: where other keepers reach this one; empty for loopback only.
 
     Raises:
         ConfigError: the home is in a network already, or a chain has no endpoint.
@@ -176,7 +183,7 @@ def enrol(
         )
     parts = [read_text(path).rstrip() + "\n"]
     if not listens:
-        parts.append(template.p2p_text(p2p_port, bootstrap))
+        parts.append(template.p2p_text(p2p_port, bootstrap, address))
     parts += [
         template.chain_text(chain, urls)
         for chain, urls in known.items()

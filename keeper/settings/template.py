@@ -15,6 +15,7 @@ import msgspec
 from keeper.common.units import ChainId
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, P2p, Section
+from p2p.transport.multiaddrs import is_loopback, public_address, wildcard_for
 
 WIDTH = 100
 NEW_HOMES = "closer"
@@ -77,6 +78,7 @@ def render(
     bootstrap: tuple[str, ...],
     http_port: int,
     endpoints: Mapping[ChainId, tuple[str, ...]],
+    address: str = "",
 ) -> str:
     """Return a commented `keeper.toml` of a new node; without a p2p port it works alone.
 
@@ -87,7 +89,7 @@ def render(
         Config(
             home=Path(),
             node=NodeSection(mode, password_file),
-            p2p=P2p() if p2p_port is None else _p2p(p2p_port, bootstrap),
+            p2p=P2p() if p2p_port is None else _p2p(p2p_port, bootstrap, address),
             http=Http(http_port),
             chains={chain: ChainSection(urls) for chain, urls in endpoints.items()},
             policies={"liquidation": NEW_HOMES},
@@ -95,13 +97,19 @@ def render(
     )
 
 
-def _p2p(port: int, bootstrap: tuple[str, ...]) -> P2p:
-    return P2p(f"/ip4/127.0.0.1/tcp/{port}", bootstrap)
+def _p2p(port: int, bootstrap: tuple[str, ...], address: str) -> P2p:
+    if not address:
+        return P2p(f"/ip4/127.0.0.1/tcp/{port}", bootstrap)
+    public = public_address(address, port)
+    listen = wildcard_for(public, port)
+    if is_loopback(public):
+        listen = listen.replace("0.0.0.0", "127.0.0.1").replace("::", "::1")  # noqa: S104 replaced
+    return P2p(listen, bootstrap, (public,))
 
 
-def p2p_text(port: int, bootstrap: tuple[str, ...]) -> str:
+def p2p_text(port: int, bootstrap: tuple[str, ...], address: str) -> str:
     """Return the section that makes a keeper one of a network."""
-    return section_text("p2p", _p2p(port, bootstrap))
+    return section_text("p2p", _p2p(port, bootstrap, address))
 
 
 def chain_text(chain: ChainId, urls: tuple[str, ...]) -> str:

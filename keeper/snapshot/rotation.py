@@ -296,7 +296,8 @@ def _missing(context: Context, committee: Committee) -> tuple[bytes, ...]:
     """Return whom to blame for a ceremony that took too long.
 
     Those that f + 1 members miss; if there are none, the newcomer missed most: the present members
-    did without it until now.
+    did without it until now. From rule set 2 on, a member that takes part in consensus is not
+    blamed if a newcomer is missing too: the fault may be the link between the two.
     """
     called = {member.address for member in committee.members}
     missed = Counter(
@@ -308,6 +309,9 @@ def _missing(context: Context, committee: Committee) -> tuple[bytes, ...]:
         if address in called
     )
     by_many = tuple(sorted(one for one, count in missed.items() if count > context.faults))
+    if context.rule_set >= 2 and set(by_many) - set(context.members):
+        voting = {observation.address for observation in context.observed}
+        return tuple(one for one in by_many if one not in voting)
     if by_many:
         return by_many
     newcomers = sorted(called - set(context.members), key=lambda one: (-missed[one], one))

@@ -23,10 +23,12 @@ from p2p import identity
 from p2p.frost import boxes
 from p2p.frost.aggregate import Signature
 from p2p.frost.dkg import Blame, Round1Package, combine
+from p2p.frost.group import Element
 from p2p.frost.keys import MAX_SIGNERS, GroupKey, KeyShare
 from p2p.frost.reshare import accept_reshare
 from p2p.frost.secret import Secret
 from p2p.frost.suite import SUITES, Identifier, Suite
+from p2p.frost.tweak import tweaked_key
 
 VERSION: Final = 1
 FIRST_TAG: Final = 48
@@ -326,6 +328,32 @@ class Recovery:
         me = identity.peer_id_of(host_seed.reveal())
         if me not in terms.hosts:
             raise ValueError("this host key took no part in the ceremony")
+        self.check()
+        return open_all(terms, terms.hosts.index(me), self.commits, self.deals, host_seed)
+
+    def public_key(self) -> Element:
+        """Check every signature and return the group's public key; no secret is needed.
+
+        Raises:
+            ValueError: the record is incomplete or forged.
+        """
+        self.check()
+        terms, suite = self.terms, self.terms.suite
+        if terms.old is not None:
+            return terms.old.verifying_key
+        pairs = zip(terms.identifiers, self.commits, strict=True)
+        key = suite.group.sum([unpack_package(suite, i, w.body).commitment[0] for i, w in pairs])
+        if not suite.even_y:
+            return key
+        return tweaked_key(suite, key, (suite.taptweak(suite.normal(key)),))
+
+    def check(self) -> None:
+        """Check that all members signed the terms and confirmed this transcript.
+
+        Raises:
+            ValueError: the record is incomplete or forged.
+        """
+        terms = self.terms
         words = (self.hellos, self.commits, self.deals, self.confirms)
         dealers = [terms.hosts[dealer] for dealer in terms.dealing]
         authors = (terms.hosts, dealers, dealers, terms.hosts)
@@ -342,7 +370,6 @@ class Recovery:
         seen = tuple(seen_by(terms, self.commits, self.deals))
         if any(unpack_confirm(terms, message.body) != seen for message in self.confirms):
             raise ValueError("the members did not confirm this transcript")
-        return open_all(terms, terms.hosts.index(me), self.commits, self.deals, host_seed)
 
 
 def open_all(

@@ -5,7 +5,9 @@
 Names are looked up at every dial: who moves keeps its name.
 """
 
+import re
 import socket
+from contextlib import suppress
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
 
 import trio
@@ -15,6 +17,7 @@ from p2p.identity import peer_id_from_text
 
 _NAMED = {"dns": socket.AF_UNSPEC, "dns4": socket.AF_INET, "dns6": socket.AF_INET6}
 _NUMBERED = {"ip4": IPv4Address, "ip6": IPv6Address}
+_HOST_PORT = re.compile(r"(?:\[(?P<six>[^\]/]+)\]|(?P<other>[\w.-]+))(?::(?P<port>\d+))?", re.ASCII)
 
 
 def endpoint(address: str) -> tuple[str, int]:
@@ -34,6 +37,43 @@ def endpoint(address: str) -> tuple[str, int]:
         "not a TCP multiaddr",
         where=address,
         remedy="write it like /ip4/127.0.0.1/tcp/4001 or /dns4/keeper.example/tcp/4001",
+    )
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether only this machine can reach a TCP multiaddr."""
+    host, _ = endpoint(address)
+    return host in ("localhost", "::1") or address.startswith("/ip4/127.")
+
+
+def wildcard_for(announced: str, port: int) -> str:
+    """Return the address to listen on so that an announced one works; IPv6 takes both families."""
+    everywhere = "/ip6/::" if announced.startswith(("/ip6/", "/dns6/")) else "/ip4/0.0.0.0"
+    return f"{everywhere}/tcp/{port}"
+
+
+def public_address(text: str, port: int) -> str:
+    """Return the multiaddr of HOST, HOST:PORT, [IPV6]:PORT or a multiaddr; `port` is the default.
+
+    Raises:
+        LocalError: the text has none of these forms, or names no particular host.
+    """
+    address = text.strip().partition("/p2p/")[0]
+    if not address.startswith("/"):
+        bare = address.count(":") > 1 and not address.startswith("[")
+        parts = _HOST_PORT.fullmatch(f"[{address}]" if bare else address)
+        if parts is not None:
+            host = parts["six"] or parts["other"]
+            kind = "ip6" if parts["six"] else "ip4" if host.replace(".", "").isdigit() else "dns"
+            address = f"/{kind}/{host}/tcp/{parts['port'] or port}"
+    with suppress(LocalError):
+        host, number = endpoint(address)
+        if number and host not in ("0.0.0.0", "::"):  # noqa: S104 compared, not bound
+            return address
+    raise LocalError(
+        f"{text!r} is not an address that other keepers can dial",
+        where="--address",
+        remedy="give a DNS name or IP address with an optional port, like keeper.example:4001",
     )
 
 

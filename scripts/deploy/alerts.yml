@@ -160,6 +160,66 @@
      }
     },
     {
+     "alert": "KeeperSealGap",
+     "expr": "keeper_trouble{kind=\"seal_gap\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Sealing falls behind.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperUncertified",
+     "expr": "keeper_trouble{kind=\"uncertified\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your bids come too late.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperBarred",
+     "expr": "keeper_trouble{kind=\"barred\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your keeper is barred.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperCeremony",
+     "expr": "keeper_trouble{kind=\"ceremony\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A key ceremony is stuck.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperAddress",
+     "expr": "keeper_trouble{kind=\"address\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Your address has changed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
      "alert": "KeeperBehind",
      "expr": "keeper_trouble{kind=\"behind\"} > 0",
      "for": "0s",
@@ -240,6 +300,18 @@
      },
      "annotations": {
       "summary": "The disk fills up.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperEndpoint",
+     "expr": "keeper_trouble{kind=\"endpoint\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "An RPC endpoint fails.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from eth_abi.abi import encode
@@ -20,7 +21,7 @@ from keeper.devnet.deploy import Delays
 from keeper.settings.parameters.devnet import ROTATION
 from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.rotation import CommitteeRule, Rotation, is_closed, of_book
+from keeper.snapshot.rotation import CommitteeRule, Rotation, _missing, is_closed, of_book
 from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
@@ -289,6 +290,22 @@ def test_a_called_keeper_that_is_missing_is_barred(hall: Hall) -> None:
     hall.tick += ROTATION.settle_ticks
     hall.settle_down()
     assert hall.rotation.called == (), "not called again for a while"
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "absent", "barred"),
+    [(1, "de", "de"), (2, "de", "e"), (2, "d", "d"), (2, "ce", "ce")],
+)
+def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent, barred) -> None:
+    """Members a to d sit, c does not vote, and e is the newcomer."""
+    named = NextKey(b"config", 0, tuple(name.encode() for name in absent))
+    body = SimpleNamespace(next_key=named)
+    observed = [SimpleNamespace(address=name, body=body) for name in (b"a", b"b", b"d")]
+    sitting = (b"a", b"b", b"c", b"d")
+    context = SimpleNamespace(rule_set=rule_set, members=sitting, observed=observed, faults=1)
+    called = [SimpleNamespace(address=name) for name in (*sitting, b"e")]
+    found = _missing(context, SimpleNamespace(members=called, config=b"config"))
+    assert b"".join(found).decode() == barred
 
 
 def test_announced_rules_begin_with_an_epoch_of_those_whose_release_has_them(hall: Hall) -> None:

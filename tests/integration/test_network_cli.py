@@ -1,6 +1,7 @@
 """`keeper network`: one file, real chains, and what cannot work there is named first."""
 
 import json
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,11 +13,16 @@ from typer.testing import CliRunner
 from keeper.cli import network as verbs
 from keeper.cli.main import app
 from keeper.common.units import symbol
-from keeper.contracts import deploy_data
+from keeper.contracts import deploy_data, encode_call
+from keeper.contracts.records.committee import committee_of
 from keeper.devnet.chains import Anvil
+from keeper.node.epoch.ceremony import terms_of
 from keeper.settings import network
 from keeper.transactions.batch_sender import BatchCall, BatchSender
+from p2p.identity import peer_id_text
+from p2p.types import Member
 from tests.support.anvil import chain_of
+from tests.support.frost_ceremony import Ceremonies
 
 pytestmark = pytest.mark.anvil
 
@@ -48,6 +54,38 @@ GENERATED = {
     "config": "0x" + "0c" * 32,
     "members": [f"0x{number:040x}" for number in range(1, 5)],
 }
+
+
+async def found_by_record(hub, spec, found, monkeypatch):
+    """The record is refused until it is whole and all its members are bonded."""
+    net, path = Ceremonies(3, 4), Path(found[1]).with_name("recovery-1.bin")
+    wallets = [BatchSender(hub.rpc, hub.chain, hub.key(6 + seat)) for seat in range(4)]
+    operators = [BatchSender.account(hub.key(6 + seat)) for seat in range(4)]
+    committee = committee_of(spec, 1, tuple(map(Member, operators, net.terms.hosts)), spec.rule_set)
+    path.write_bytes(Ceremonies(3, 4).run().recovery().encode())
+    words = (*found, "--record", str(path), "--yes")
+    assert "not of epoch 1 of" in await invoke(*words, code=1)
+    net.terms = terms_of(committee)
+    net.members = [net._member(seat) for seat in range(4)]
+    record = net.run().recovery()
+    path.write_bytes(replace(record, confirms=record.confirms[::-1]).encode())
+    assert "is missing" in await invoke(*words, code=1)
+    path.write_bytes(record.encode())
+    for wallet, peer in zip(wallets, net.terms.hosts, strict=True):
+        assert f"{peer_id_text(peer)} has no active bond" in await invoke(*words, code=1)
+        data = encode_call("Bonds", "join", b"\1" * 20, peer)
+        await wallet.send(BatchCall(spec.chain(spec.hub).contract("Bonds"), data, 10**20))
+    await invoke(*words[:-1], code=1)  # it asks, and gets no answer
+    said = await invoke(*words)
+    key = net.shares()[0].group.x_only.hex()
+    assert key in "".join(said.split())
+    assert f"chain {VENUE}: registered" in said
+    made = {"group_key": "0x" + key, "config": "0x" + committee.config.hex()}
+    made["members"] = ["0x" + operator.hex() for operator in operators]
+    monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": made})
+    assert f"chain {VENUE}: registered" in await invoke(*found)
+    made["group_key"] = GENERATED["group_key"]
+    assert "already has the first key" in await invoke(*found, code=1)
 
 
 async def test_a_network_is_made_of_one_file(
@@ -82,7 +120,9 @@ async def test_a_network_is_made_of_one_file(
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": GENERATED})
-        assert f"chain {VENUE}: registered" in await invoke("found", str(file), "--key", str(key))
+        said = await invoke("found", str(file), "--key", str(key), code=1)
+        assert "members without an active bond" in said
+        await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
         other = json.loads((tmp_path / "mine.json").read_text())
         contracts: dict[str, Any] = other["chains"][0]["contracts"]
         contracts["Vault"], contracts["Awards"] = contracts["Awards"], contracts["Vault"]

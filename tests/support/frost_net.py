@@ -36,18 +36,18 @@ class Recovery:
 class UnboundedSigner(SealSigner):
     """Control: every batch of nonces reopens every idle view, and each of them asks again."""
 
-    def _stock(self, member, nonces):
+    def _stock(self, member: int, nonces: messages.Nonces) -> list[signer.Effect]:
         effects = super()._stock(member, nonces)
         for view, state in sorted(self._views.items()):
             if state.coordinator and not state.coordinator.waiting:
                 effects += self._open(view, state)
         return effects
 
-    def _request_nonces(self):
+    def _request_nonces(self) -> list[signer.Effect]:
         self._nonce_requests.clear()
         return super()._request_nonces()
 
-    def _retry_due(self):
+    def _retry_due(self) -> list[signer.Effect]:
         self._retries = RateLimiter(1e9, 1e9)
         return super()._retry_due()
 

@@ -108,7 +108,9 @@ class Shop:
         ]
         self.work = Mock(spec=MemberWork)
         self.work.risk, self.work.hedger = SimpleNamespace(tick=None, report=None), None
-        self.work.trader = SimpleNamespace(seat=SimpleNamespace(host=SimpleNamespace(faults={})))
+        self.work.trader = SimpleNamespace(
+            seat=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
+        )
         self.parts = cast(
             NodeComponents,
             SimpleNamespace(
@@ -127,7 +129,11 @@ class Shop:
         self.epochs = cast(
             Any,
             SimpleNamespace(
-                phase="member", work=self.work, committee=self.committee, shown=self.shown
+                phase="member",
+                work=self.work,
+                committee=self.committee,
+                shown=self.shown,
+                waits=list,
             ),
         )
         self.status = NetworkStatus(
@@ -184,7 +190,9 @@ class Shop:
         self.log.write(
             (Certificate(1, Kind.FINALIZE, header.view, digest, 0b1111, (bytes(64),) * 4),)
         )
-        self.work.state = SimpleNamespace(view=header.view, final_at=self.now, sealed_at=self.now)
+        self.work.state = SimpleNamespace(
+            view=header.view, sealed_view=header.view, final_at=self.now, sealed_at=self.now
+        )
 
     def look(self, seconds: float = 3.0) -> None:
         """Let time pass, and the owner's node look."""

@@ -13,6 +13,7 @@ from keeper.node.components import NodeComponents
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
+from keeper.node.monitoring.reachability import UNCHECKED, Reachability
 from keeper.snapshot.competition.cooldown import Cooldown, rest_of
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
@@ -31,6 +32,7 @@ class NetworkStatus:
         light_clients: what proves the finality of a chain, where it is proven.
         desks: what the keeper's own funds are doing.
         equivocations: how many were proven here.
+        reachability: the result of the latest dial-back.
     """
 
     def __init__(
@@ -41,13 +43,15 @@ class NetworkStatus:
         light_clients: Mapping[ChainId, LightClientService],
         desks: Callable[[], Any],
         equivocations: Callable[[], int],
+        reachability: Callable[[], Reachability] = lambda: UNCHECKED,
     ) -> None:
+        self.reachability = reachability
         self._parts, self._p2p, self._epochs = parts, p2p, epochs
         self._light_clients, self.desks, self._proven = light_clients, desks, equivocations
 
     def health(self) -> status.Health:
         """Return whether this node does its work, and why not."""
-        linked = sum(row.connected and row.role.value == "committee" for row in self._p2p.peers())
+        linked = sum(row.reachable and row.role.value == "committee" for row in self._p2p.peers())
         work = self._epochs.work
         needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
         held_back = outdated(self._parts.network, self._epochs)
@@ -68,7 +72,8 @@ class NetworkStatus:
             "outdated": ending(self._parts.network, self._epochs),
             "behind": rest.text if rest else "",
         }
-        return replace(health, notes=tuple((code, text) for code, text in notes.items() if text))
+        waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]
+        return replace(health, notes=(*(note for note in notes.items() if note[1]), *waits))
 
     def rest(self) -> Cooldown | None:
         """Return what holds this keeper back from competing now, or None."""
@@ -84,7 +89,7 @@ class NetworkStatus:
 
     def status(self) -> dict[str, Any]:
         """Return this keeper's part of /status."""
-        parts, epochs = self._parts, self._epochs
+        parts, epochs, reach = self._parts, self._epochs, self.reachability()
         finals, seals = parts.archive.counts()
         value: dict[str, Any] = {
             "address": parts.keys.address,
@@ -95,6 +100,11 @@ class NetworkStatus:
             "generated": epochs.generated,
             "missing": epochs.missing(),
             "next_committee": epochs.calling.status(),
+            "waits": [
+                {"code": wait.code, "text": wait.text, "until": wait.until}
+                for wait in epochs.waits()
+            ],
+            "reachability": {"state": reach.state.value, "text": reach.text},
             "finals": finals,
             "seals": seals,
             "lanes": {lane.value: account_of(parts.keys, lane) for lane in SenderRole},
@@ -125,6 +135,7 @@ def peer(row: PeerView) -> dict[str, Any]:
         "peer": peer_id_text(row.peer),
         "role": row.role.value,
         "connected": row.connected,
+        "relayed": row.relayed,
         "round_trip_ms": None if row.round_trip_s is None else row.round_trip_s * 1000,
         "lateness_ms": None if row.lateness_s is None else row.lateness_s * 1000,
         "score": row.score,

@@ -17,7 +17,7 @@ from keeper.node.components import NodeComponents
 from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import chain_name, count, dollars, short, title
+from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
 from keeper.node.dashboard.network_events import NetworkEvents
 from keeper.node.dashboard.venues import venue_rows
 from keeper.node.epoch.manager import EpochManager
@@ -126,10 +126,11 @@ class NetworkDashboard:
         committee = self.committee
         if committee is None:
             return "It follows its chains."
-        if not isinstance(self._epochs.work, MemberWork):
-            return f"It follows what {count(committee.size, 'keeper')} agree on, and checks it."
         others = committee.size - 1
-        return f"It agrees with {count(others, 'other')}." if others else "It decides alone."
+        does = f"It agrees with {count(others, 'other')}." if others else "It decides alone."
+        if not isinstance(self._epochs.work, MemberWork):
+            does = f"It follows what {count(committee.size, 'keeper')} agree on, and checks it."
+        return " ".join([does, *(sentence(wait.text) for wait in self._epochs.waits())])
 
     def parts(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the parts of the page that only a network has."""
@@ -234,7 +235,7 @@ def _hedged(work: object) -> list[dict[str, Any]]:
 def _member(seat: int, mine: bool, agrees: bool, row: PeerView | None) -> dict[str, Any]:
     """Return one keeper's line."""
     state, standing = Urgency.FINE, "agrees"
-    if not mine and (row is None or not row.connected):
+    if not mine and (row is None or not row.reachable):
         state, standing = Urgency.SOON, "silent"
     if row is not None and row.standing.value != "good":
         state, standing = Urgency.SOON, row.standing.value

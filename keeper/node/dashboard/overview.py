@@ -15,6 +15,7 @@ from dataclasses import asdict
 from typing import Any, Protocol
 from urllib.parse import parse_qs
 
+import structlog
 import trio
 
 from keeper import __version__
@@ -24,6 +25,7 @@ from keeper.node.dashboard.accounts import Accounts
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, sentence
 from keeper.node.monitoring.alert_tracker import (
+    GRAVE,
     AlertRaised,
     AlertResolved,
     AlertTracker,
@@ -35,6 +37,7 @@ from keeper.node.monitoring.notifier import Notifier
 from keeper.web.assets import page_file
 from keeper.web.server import Response, Route, Send, StreamingResponse
 
+log = structlog.get_logger(__name__)
 LOOK_S = 3.0
 """Between two looks: the page hears as often that its keeper lives."""
 ROWS = 8
@@ -156,6 +159,8 @@ class Overview:
         labels = change.trouble.kind, change.trouble.about
         if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
+            if change.trouble.means.state in GRAVE:
+                log.warning("alert", kind=labels[0], about=labels[1], why=change.trouble.why)
         else:
             self._gauge.remove(*labels)
         if self._messenger is not None:

@@ -30,11 +30,15 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "lanes":
                 yield from ((f"{lane} account", address) for lane, address in item.items())
             case "peers" if item:
-                linked = sum(one["connected"] for one in item)
+                linked = sum(one["connected"] or one.get("relayed", False) for one in item)
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"
             case "prices":
                 said = (f"{market} {dollars(price // PRICE)}" for market, price in item.items())
                 yield "prices", ", ".join(said)
+            case "waits":
+                pass  # the notes of the health report show them
+            case "reachability":
+                yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
             case "equity_uusd":
                 yield "equity", dollars(item)
             case _ if item not in (None, "", [], {}):

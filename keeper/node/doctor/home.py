@@ -183,14 +183,6 @@ def ports(settings: Config, running: bool) -> list[Finding]:
     except LocalError as error:
         return [_failed("p2p_port", error)]
     found = [port("p2p_port", host, number, running), served]
-    if host.startswith("127.") and any("/127." not in peer for peer in settings.p2p.bootstrap):
-        found.append(
-            odd(
-                "p2p_port",
-                f"listens on {host}, where other machines cannot reach it",
-                "set p2p.listen to /ip4/0.0.0.0/tcp/PORT or a public address",
-            )
-        )
     if host in ("0.0.0.0", "::") and not settings.p2p.announce:  # noqa: S104 - compared, not bound
         found.append(
             odd(

@@ -9,6 +9,7 @@ missed the end takes the record from any member: with its own identity key the r
 
 import math
 import os
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
@@ -20,7 +21,7 @@ import trio
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
-from keeper.contracts.records.committee import Epoch, registered_committee
+from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
 from keeper.node.epoch.committee_files import Files
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -73,11 +74,13 @@ def terms_of(committee: Committee) -> CeremonyTerms:
 class KeyCeremony:
     """One member's part in the ceremony of one committee."""
 
-    def __init__(self, committee: Committee, keys: Keys, network: Network) -> None:
+    def __init__(
+        self, committee: Committee, keys: Keys, network: Network, number: int | None = None
+    ) -> None:
         self.committee, self._network = committee, network
         self._peers = [member.peer_id for member in committee.members]
         self._machine = Ceremony(
-            terms_of(committee), Secret(keys.identity), random_bytes=os.urandom
+            terms_of(committee), Secret(keys.identity), random_bytes=os.urandom, hello_number=number
         )
         self._put, self._take = trio.open_memory_channel[tuple[int, SignedWord]](FRAMES)
         self.made: Made | None = None
@@ -136,7 +139,13 @@ def _now() -> Instant:
     return Instant(trio.current_time())
 
 
+def hello_number(spec: NetworkSpec, committee: Committee) -> int | None:
+    """Return the number for a new hello, or None under rule set 1, whose members use none."""
+    return time.time_ns() if rule_set_of(spec, committee) >= 2 else None
+
+
 async def make_key(
+    spec: NetworkSpec,
     committee: Committee,
     keys: Keys,
     network: Network,
@@ -147,6 +156,7 @@ async def make_key(
     """Run ceremonies until one ends well, or somebody hands over the record of one that did.
 
     Args:
+        spec: the network's descriptor.
         committee: whose key it is.
         keys: this member's.
         network: links the members.
@@ -175,7 +185,7 @@ async def make_key(
     async with trio.open_nursery() as racing:
         racing.start_soon(ask, racing.cancel_scope)
         while True:
-            ceremony = KeyCeremony(committee, keys, network)
+            ceremony = KeyCeremony(committee, keys, network, hello_number(spec, committee))
             began(ceremony)
             nursery.start_soon(attempt, ceremony)
             await ceremony.done.wait()
@@ -225,8 +235,15 @@ def keep_share(folder: Path, epoch: int, made: Made, password: str, work: Work =
         KeyFileError: a file cannot be written.
     """
     files, (share, recovery) = Files(folder, epoch), made
-    write = files.replace if any(path.exists() for path in files.paths) else files.save
-    write(share, recovery, password.encode(), work)
+    if not any(path.exists() for path in files.paths):
+        files.save(share, recovery, password.encode(), work)
+        return
+    retired = files.replace(share, recovery, password.encode(), work)
+    log.warning(
+        "key_files_retired",
+        files=[path.name for path in retired],
+        cause=f"they are incomplete, or of other members than the bonds select for epoch {epoch}",
+    )
 
 
 def record_of(folder: Path, question: bytes) -> bytes:

@@ -254,6 +254,11 @@ class Files:
         return self.folder / f"group-{self.epoch}.bin"
 
     @property
+    def addresses(self) -> Path:
+        """The members' addresses from their cards, one per line; the node dials them."""
+        return self.folder / f"addresses-{self.epoch}.txt"
+
+    @property
     def paths(self) -> tuple[Path, Path, Path]:
         """All three."""
         return self.share, self.record, self.group
@@ -329,6 +334,14 @@ class Files:
         return tuple(
             [path.rename(_free_name(self.folder / path.name)) for path in paths if path.exists()]
         )
+
+
+def card_addresses(folder: Path) -> tuple[str, ...]:
+    """Return the addresses from the cards of the newest key, if it was made from cards."""
+    held = list(Files.all(folder))
+    if not held or not held[-1].addresses.exists():
+        return ()
+    return tuple(read_text(held[-1].addresses).split())
 
 
 def _free_name(path: Path) -> Path:

@@ -7,6 +7,8 @@ archive: newest snapshot ─┬─ none, or left behind ─▶ the newest regist
 seated: MemberWork        not seated: FollowerWork        both end with the epoch
 """
 
+from contextlib import suppress
+
 import structlog
 import trio
 
@@ -14,12 +16,15 @@ from keeper.common.errors import ConfigError
 from keeper.contracts.records.committee import (
     FIRST_EPOCH,
     Epoch,
+    bonded,
     candidates,
     committee_of,
+    one_a_peer,
     rule_set_of,
 )
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
+from keeper.node.epoch import waits
 from keeper.node.epoch.ceremony import (
     KeyCeremony,
     Made,
@@ -30,6 +35,7 @@ from keeper.node.epoch.ceremony import (
     recovered,
     told,
 )
+from keeper.node.epoch.committee_files import Files
 from keeper.node.epoch.follower import FollowerWork
 from keeper.node.epoch.member import MemberWork, rules
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
@@ -41,6 +47,7 @@ from keeper.snapshot.rotation import is_closed
 from p2p.consensus.journal import Journal
 from p2p.frost.keyfile import Work
 from p2p.frost.keys import KeyShare
+from p2p.frost.transcript import Recovery
 from p2p.identity import peer_id_text
 from p2p.types import Committee, Member
 
@@ -86,6 +93,23 @@ class EpochManager:
         """Return the peers that the first ceremony waits for."""
         return [peer_id_text(peer) for peer in self._first.missing()] if self._first else []
 
+    def waits(self) -> list[waits.Wait]:
+        """Return everything that this keeper or its committee is waiting for."""
+        parts, tables = self.parts, self.registry.tables()
+        if parts.network.hub not in tables:
+            return []
+        links = {row.peer: row for row in parts.p2p.peers()}
+        if self.registry.newest() is None:
+            missing = self._first.missing() if self._first else ()
+            record = Files(self._config.keys, FIRST_EPOCH).record
+            count = len(bonded(parts.network, tables))
+            return [waits.founding(parts.network, self.phase, count, missing, links, record)]
+        if self.work is None or (newest := self.work.shown.newest) is None:
+            return []
+        setting = (self.work.session if isinstance(self.work, MemberWork) else self.work).setting
+        seat = waits.SeatWaits(setting, newest, tables, parts.keys.address)
+        return seat.all(self.calling.missing(), links)
+
     def member_peers(self) -> frozenset[bytes]:
         """Return whom to link with as a member: of the epoch at work, the newest, and the called.
 
@@ -93,8 +117,7 @@ class EpochManager:
         """
         newest = self.registry.newest()
         if newest is None:
-            chosen = candidates(self.parts.network, self.registry.tables()) or ()
-            return frozenset(member.peer_id for member in chosen)
+            return frozenset(member.peer_id for member in self._first_members() or ())
         committees = (self.committee, self.registry.newest_committee())
         seated = {
             m.peer_id
@@ -128,10 +151,26 @@ class EpochManager:
 
     # the first key
 
+    def _first_members(self) -> tuple[Member, ...] | None:
+        """Return the members of a first key that this home holds, or else the largest bonds.
+
+        A key that was made already, by `keeper committee accept` or by the nodes, stays in use as
+        long as all of its members are bonded, in whichever order they are seated.
+        """
+        network, tables = self.parts.network, self.registry.tables()
+        record = Files(self._config.keys, FIRST_EPOCH).record
+        with suppress(OSError, ValueError, KeyError):  # no usable record, or a member has no bond
+            terms = Recovery.decode(record.read_bytes()).terms
+            owners = {peer: key for key, (_, peer) in one_a_peer(bonded(network, tables)).items()}
+            members = tuple(Member(owners[host], host) for host in terms.hosts)
+            made = committee_of(network, FIRST_EPOCH, members, network.rule_set)
+            if made.config == terms.config and made.size >= network.committee_size:
+                return members
+        return candidates(network, tables)
+
     async def _first_key(self) -> None:
         """Take part in the first ceremony if we are a candidate; wait for the registration."""
-        network, tables = self.parts.network, self.registry.tables()
-        members = candidates(network, tables)
+        network, members = self.parts.network, self._first_members()
         self.phase = "waiting"
         if members is None or Member(self._keys.address, self._keys.peer_id) not in members:
             await trio.sleep(POLL_S)
@@ -151,7 +190,9 @@ class EpochManager:
         self.parts.p2p.allow(frozenset(member.peer_id for member in committee.members), bonded)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pump)
-            made = await make_key(committee, self._keys, self.parts.p2p, nursery, self._began)
+            made = await make_key(
+                self.parts.network, committee, self._keys, self.parts.p2p, nursery, self._began
+            )
             await self._keep(committee, made)
             self._show_key(committee, made[0])
             hub = self.parts.watchers[self.parts.network.hub]
@@ -177,6 +218,7 @@ class EpochManager:
             "epoch": committee.epoch,
             "group_key": "0x" + share.group.x_only.hex(),
             "config": "0x" + committee.config.hex(),
+            "record": str(Files(self._config.keys, committee.epoch).record),
             "members": ["0x" + member.address.hex() for member in committee.members],
         }
 

@@ -90,13 +90,17 @@ class NextCommitteeKeygen:
         """Take a frame of the ceremony's channel."""
         return ACCEPT if self._ceremony is None else self._ceremony.take(peer, frame)
 
+    def missing(self) -> tuple[bytes, ...]:
+        """Return the peers that the running ceremony waits for."""
+        return self._ceremony.missing() if self._ceremony else ()
+
     def named(self) -> NextKey | None:
         """Return what this keeper's observations say of the ceremony."""
         if self.called is None or not self._starts or not self._is_called(self.called):
             return None
         if self._key:
             return NextKey(self.called.config, self._key)
-        missing = self._culprits | frozenset(self._ceremony.missing() if self._ceremony else ())
+        missing = self._culprits | frozenset(self.missing())
         absent = [m.address for m in self.called.members if m.peer_id in missing]
         return NextKey(self.called.config, 0, tuple(sorted(absent)))
 
@@ -109,13 +113,12 @@ class NextCommitteeKeygen:
         """Return who is called and how far this keeper is, or None while nobody is."""
         if self.called is None:
             return None
-        missing = self._ceremony.missing() if self._ceremony else ()
         return {
             "epoch": self.called.epoch,
             "members": [member.address for member in self.called.members],
             "ceremony": self._starts,
             "key": f"0x{self._key:064x}" if self._key else None,
-            "missing": [peer_id_text(peer) for peer in missing],
+            "missing": [peer_id_text(peer) for peer in self.missing()],
         }
 
     async def run(self) -> None:
@@ -136,7 +139,7 @@ class NextCommitteeKeygen:
         if share is None:
             parts = self._parts
             made = await make_key(
-                committee, parts.keys, parts.p2p, nursery, self._began, self._failed
+                parts.network, committee, parts.keys, parts.p2p, nursery, self._began, self._failed
             )
             await trio.to_thread.run_sync(
                 keep_share, self._folder, committee.epoch, made, self._password(), self._work

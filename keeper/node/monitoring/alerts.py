@@ -61,6 +61,11 @@ KINDS = {
     ),
     "stuck": AlertKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
     "unsealed": AlertKind(Urgency.SOON, "Nothing is sealed.", "Views are sealed again"),
+    "seal_gap": AlertKind(Urgency.SOON, "Sealing falls behind.", "Sealing has caught up"),
+    "uncertified": AlertKind(Urgency.SOON, "Your bids come too late.", "Bids are certified again"),
+    "barred": AlertKind(Urgency.SOON, "Your keeper is barred.", "The bar has ended"),
+    "ceremony": AlertKind(Urgency.SOON, "A key ceremony is stuck.", "The key ceremony has ended"),
+    "address": AlertKind(Urgency.SOON, "Your address has changed.", "The address is right again"),
     "behind": AlertKind(Urgency.SOON, "Your keeper comes last.", "Your keeper competes again"),
     "outdated": AlertKind(
         Urgency.SOON, "A new release is needed.", "The release has the rules again"

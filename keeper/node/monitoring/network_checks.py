@@ -19,6 +19,7 @@ from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
 from keeper.node.monitoring.alerts import Alert, Remedy
+from keeper.node.monitoring.reachability import Reach
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.rotation import of_book
 from keeper.snapshot.state import SnapshotState
@@ -32,6 +33,10 @@ PHASES = {
 }
 CATCH_UP_S = 20.0
 """Who was away, or without enough others, catches up first: nothing else is wrong yet."""
+SEAL_GAP = 20
+"""Views between the newest final and the newest sealed one; a healthy committee has one or two."""
+MISSED_BIDS = 5
+"""Uncertified commitments among the last ten. Single ones happen on any busy machine."""
 FAULT_S = 60.0
 """How long a policy counts as failing after its last fault."""
 
@@ -74,20 +79,37 @@ class NetworkFaults:
             yield Alert("outdated", "", lacking)
         yield from self._stolen()
         yield from self._agreement(now)
+        yield from self._seat()
         yield from self._tripped()
         yield from self._policy(now)
 
     def _policy(self, now: float) -> Iterator[Alert]:
         work = self._epochs.work
-        faults = sum(work.trader.seat.host.faults.values()) if isinstance(work, MemberWork) else 0
+        if work is None:
+            return
+        missed = work.trader.recent.count(False)
+        if missed >= MISSED_BIDS:
+            why = f"{missed} of its last {len(work.trader.recent)} commitments were not certified"
+            step = Remedy("Check the machine's load and the round trips:", "keeper peers")
+            yield Alert("uncertified", "", why, (step,))
+        faults = sum(work.trader.seat.host.faults.values())
         known, last = self._faults
         self._faults = faults, now if faults > known else last  # each epoch counts from none
         if now - self._faults[1] < FAULT_S:
             step = Remedy("See what it does:", "keeper policy check")
             why = f"it failed {count(faults, 'time')} in this epoch"
-            if isinstance(work, MemberWork):
-                why += f"; the last: {work.trader.seat.host.last_fault}"
+            why += f"; the last: {work.trader.seat.host.last_fault}"
             yield Alert("policy", "", why[:400], (step,))
+
+    def _seat(self) -> Iterator[Alert]:
+        for wait in self._epochs.waits():
+            if wait.code == "barred" or (wait.code == "ceremony" and wait.unlinked):
+                step = Remedy("See which links are missing:", "keeper peers")
+                yield Alert(wait.code, "", wait.text[:400], (step,))
+        reach = self._status.reachability()
+        if reach.state is Reach.MOVED:
+            step = Remedy("Set p2p.announce in keeper.toml to the new address, or to a DNS name.")
+            yield Alert("address", "", reach.text, (step,))
 
     def _bond(self) -> Iterator[Alert]:
         network = self._parts.network
@@ -113,11 +135,12 @@ class NetworkFaults:
     def _agreement(self, now: float) -> Iterator[Alert]:
         phase, work, committee = self._epochs.phase, self._epochs.work, self._epochs.committee
         if work is None or committee is None:
-            yield Alert("starting", "", PHASES.get(phase, f"it is in phase {phase}"))
+            waits = "; ".join(wait.text for wait in self._epochs.waits())
+            yield Alert("starting", "", waits or PHASES.get(phase, f"it is in phase {phase}"))
             return
         peers = {row.peer: row for row in self._parts.p2p.peers()}
         others = [m for m in committee.members if m.address != self._parts.keys.address]
-        linked = [m for m in others if (row := peers.get(m.peer_id)) and row.connected]
+        linked = [m for m in others if (row := peers.get(m.peer_id)) and row.reachable]
         needed = committee.quorum - 1
         who = Remedy("Who is missing, and why:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:
@@ -133,6 +156,12 @@ class NetworkFaults:
         elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
             why = "no view was sealed " + _ago(now, work.state.sealed_at)
             yield Alert("unsealed", "", f"{why}, so chains learn nothing", (who,))
+        elif work.state.sealed_at and work.state.view - work.state.sealed_view > SEAL_GAP:
+            why = (
+                f"view {work.state.view:,} is final but the newest sealed view is"
+                f" {work.state.sealed_view:,}, so decisions reach the chains late"
+            )
+            yield Alert("seal_gap", "", why, (who,))
         for member in others:
             if member not in linked:
                 name = self._member(member.address)

@@ -264,7 +264,7 @@ def test_a_joiner_that_was_stopped_before_it_had_a_bond_gets_one(
 
     monkeypatch.setattr(join.control, "read", lambda _: None)
     monkeypatch.setattr(
-        join, "_make", lambda _, home: (home.mkdir(), (home / "keeper.toml").touch())
+        join, "_make", lambda _, home, port: (home.mkdir(), (home / "keeper.toml").touch())
     )
     monkeypatch.setattr(join, "has_bond", lambda _: bonded.pop(0))
     monkeypatch.setattr(join, "load", lambda *_: keys)

@@ -5,7 +5,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from keeper.node.api.status import STALE_VIEWS_S
-from keeper.node.monitoring.network_checks import CATCH_UP_S, FAULT_S
+from keeper.node.epoch.waits import Wait
+from keeper.node.monitoring.network_checks import CATCH_UP_S, FAULT_S, SEAL_GAP
+from keeper.node.monitoring.reachability import Reach, Reachability
 from keeper.snapshot.rotation import Rotation
 from tests.support.page import Shop
 
@@ -49,3 +51,25 @@ def test_a_policy_that_fails_is_told_in_every_epoch(tmp_path: Path) -> None:
 
     assert [told(faults) for faults in (0, 9, 9)] == [False, True, False]
     assert [told(faults) for faults in (1, 2, 2)] == [False, True, False], "a new one counts anew"
+
+
+def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -> None:
+    shop = Shop(tmp_path)
+    assert kinds(shop, 0) == set()
+    shop.now += CATCH_UP_S
+    state = shop.work.state
+    state.final_at = state.sealed_at = shop.now
+    state.view = state.sealed_view + SEAL_GAP
+    assert kinds(shop, 1) == set()
+    state.view += 1
+    assert kinds(shop, 1) == {"seal_gap"}
+
+
+def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) -> None:
+    shop = Shop(tmp_path)
+    shop.work.trader.recent = [False, True] * 5
+    shop.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
+    shop.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
+    found = {one.kind: one.why for one in shop.owner.troubles(shop.now)}
+    assert found.keys() == {"uncertified", "barred", "address"}
+    assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")

@@ -1,0 +1,176 @@
+"""Check a network's first committee against the bonds, and register its key."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import islice, product
+from pathlib import Path
+from typing import Any
+
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over
+from keeper.chain.port import Call
+from keeper.common.errors import ConfigError, LocalError
+from keeper.common.units import BlockNumber
+from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.bonds import PEER, BondStatus
+from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
+from keeper.devnet.deploy import install_committee
+from keeper.devnet.network_plan import NetworkPlan
+from keeper.node.epoch.ceremony import terms_of
+from keeper.settings.network import NetworkSpec
+from keeper.transactions.batch_sender import BatchSender
+from p2p.frost.transcript import Recovery
+from p2p.identity import peer_id_text
+from p2p.types import Committee, Member
+
+MAX_RECORD_BYTES = 1 << 20
+"""The record of a ceremony must fit into one answer between peers, which has this limit."""
+MAX_ASSIGNMENTS = 4096
+"""Any bond may claim any peer id, so this many assignments of operators to peers are tried."""
+
+Bonds = Mapping[bytes, tuple[int, bytes]]
+"""Operator address → (bond in wei, peer id)."""
+
+
+@dataclass(frozen=True, slots=True)
+class FirstCommittee:
+    """Bonded members and the x coordinate of their group key."""
+
+    committee: Committee
+    group_key: int
+    bonds: Bonds
+
+    def rows(self) -> Iterator[tuple[str, str]]:
+        """Yield what the founder compares with the operators before registering."""
+        yield "group key", f"0x{self.group_key:064x}"
+        yield "config", "0x" + self.committee.config.hex()
+        for seat, member in enumerate(self.committee.members):
+            bond = Decimal(self.bonds[member.address][0]) / 10**18
+            who = f"{to_checksum_address(member.address)} {peer_id_text(member.peer_id)}"
+            yield f"member {seat}", f"{who}, bond {bond:f}"
+
+
+def _bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
+    """Return the keepers whose bond is at stake at the hub's head."""
+    hub = spec.chain(spec.hub)
+    contract = hub.contract("Bonds") or b""
+
+    async def read(port: EvmChain) -> Bonds:
+        head = (await port.head()).ref
+        logs = await port.history([contract], BlockNumber(hub.start_block), head, [PEER])
+        keepers = sorted({log.topics[1][12:] for log in logs})
+        asked = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
+        calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in asked]
+        answers = zip(asked, await port.calls(calls, head), strict=True)
+        got = {one: decode_result("Bonds", one[0], answer.output)[0] for one, answer in answers}
+        return {
+            keeper: (got["stake", keeper][0], got["peer", keeper])
+            for keeper in keepers
+            if BondStatus(got["stake", keeper][-1]).stays
+        }
+
+    urls = next(chain.rpc for chain in plan.chains if chain.id == spec.hub)
+    return trio.run(over, urls, spec.hub, read)
+
+
+def of_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommittee:
+    """Return the committee of a ceremony's record, which all of its members signed.
+
+    Raises:
+        ConfigError: the record is damaged, of another network, or has a member without a bond.
+    """
+    remedy = f"ask a member for keys/recovery-{FIRST_EPOCH}.bin of its home"
+    try:
+        with path.open("rb") as file:
+            record = Recovery.decode(file.read(MAX_RECORD_BYTES))
+        group_key = int.from_bytes(record.public_key().raw[1:], "big")
+    except (OSError, ValueError) as error:
+        raise ConfigError(
+            f"not a valid ceremony record: {error}", where=str(path), remedy=remedy
+        ) from error
+    terms = record.terms
+    if (terms.network, terms.epoch) != (spec.id, FIRST_EPOCH):
+        raise ConfigError(
+            f"the record is of epoch {terms.epoch} of network 0x{terms.network.hex()}, "
+            f"not of epoch {FIRST_EPOCH} of 0x{spec.id.hex()}",
+            where=str(path),
+            remedy=remedy,
+        )
+    if len(terms.hosts) < spec.committee_size:
+        raise ConfigError(
+            f"the record has {len(terms.hosts)} members, and the plan needs {spec.committee_size}",
+            where=str(path),
+        )
+    bonds = _bonds(plan, spec)
+    claims = [[Member(k, host) for k in bonds if bonds[k][1] == host] for host in terms.hosts]
+    for host, claimants in zip(terms.hosts, claims, strict=True):
+        if not claimants:
+            raise ConfigError(
+                f"member {peer_id_text(host)} has no active bond",
+                where=str(path),
+                remedy="its operator must post one: keeper bond join",
+            )
+    for members in islice(product(*claims), MAX_ASSIGNMENTS):
+        committee = committee_of(spec, FIRST_EPOCH, members, spec.rule_set)
+        if terms_of(committee) == terms:
+            return FirstCommittee(committee, group_key, bonds)
+    raise ConfigError(
+        "the members signed other operator addresses or parameters than the network has",
+        where=str(path),
+        remedy="check that every member's network.json is the deployed descriptor",
+    )
+
+
+def of_status(plan: NetworkPlan, spec: NetworkSpec, made: Mapping[str, Any]) -> FirstCommittee:
+    """Return the committee that one keeper's status names; its key cannot be checked.
+
+    Raises:
+        ConfigError: the members are not bonded, or the config hash is not theirs.
+    """
+    bonds = _bonds(plan, spec)
+    addresses = [bytes.fromhex(member[2:]) for member in made["members"]]
+    if unbonded := [to_checksum_address(one) for one in addresses if one not in bonds]:
+        raise ConfigError(f"members without an active bond: {', '.join(unbonded)}", where="--http")
+    members = tuple(Member(address, bonds[address][1]) for address in addresses)
+    committee = committee_of(spec, FIRST_EPOCH, members, spec.rule_set)
+    if "0x" + committee.config.hex() != made["config"]:
+        raise ConfigError(
+            f"that keeper has config {made['config']}, and the bonds give"
+            f" 0x{committee.config.hex()}",
+            where="--http",
+            remedy="check that it is a keeper of this network",
+        )
+    return FirstCommittee(committee, int(made["group_key"], 16), bonds)
+
+
+async def register(
+    port: EvmChain, *, spec: NetworkSpec, first: FirstCommittee, secret: bytes, wait_s: float
+) -> None:
+    """Register the key on one chain, unless it is registered there already.
+
+    Raises:
+        LocalError: the chain has another first key.
+    """
+    chain, committee = spec.chain(port.id), first.committee
+    asked = encode_call("Committee", "group_key", FIRST_EPOCH)
+    raw = await port.call(chain.contract("Committee") or b"", asked, (await port.head()).ref)
+    held = int.from_bytes(raw, "big")
+    if held == first.group_key:
+        return
+    if held:
+        raise LocalError(
+            f"chain {port.id} already has the first key 0x{held:064x}",
+            remedy="give the record of that key, or deploy a new network",
+        )
+    await install_committee(
+        {port.id: BatchSender(port.endpoints.ranked()[0].rpc, port.id, secret, wait_s)},
+        [chain],
+        epoch=FIRST_EPOCH,
+        group_key=first.group_key,
+        config=committee.config,
+        members=[member.address for member in committee.members],
+    )

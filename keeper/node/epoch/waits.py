@@ -1,0 +1,150 @@
+"""What a keeper waits for while a network is founded or its committee changes, and until when."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+
+from eth_utils.address import to_checksum_address
+
+from keeper.common.units import ChainId
+from keeper.contracts.port import Records
+from keeper.contracts.records.committee import bonded, pending
+from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.rotation import Rotation, of_book
+from keeper.snapshot.seats import seat_price
+from p2p.identity import peer_id_text
+from p2p.port import PeerView
+
+Links = Mapping[bytes, PeerView]
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """One wait. `until` is its end in Unix seconds, or None if it depends on a person."""
+
+    code: str
+    what: str
+    until: int | None = None
+    unlinked: bool = False
+    """Whether a ceremony waits for a member to which there is no link."""
+
+    @property
+    def text(self) -> str:
+        """The wait as a clause, with its end."""
+        if self.until is None:
+            return self.what
+        return f"{self.what} until {datetime.fromtimestamp(self.until, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _ceremony(what: str, missing: Sequence[bytes], links: Links, until: int | None = None) -> Wait:
+    names = "; ".join(_link_text(peer, links) for peer in missing) or "its members"
+    unlinked = any(peer not in links or not links[peer].reachable for peer in missing)
+    return Wait("ceremony", f"{what} {names}", until, unlinked)
+
+
+def _link_text(peer: bytes, links: Links) -> str:
+    """Return a peer's id and the state of the link to it."""
+    row, name = links.get(peer), peer_id_text(peer)
+    if row is not None and row.reachable:
+        return f"{name} (linked)"
+    if row is None or not row.addresses:
+        return f"{name} (no address is known; set p2p.bootstrap to a running keeper)"
+    return f"{name} (no link: {', '.join(row.addresses)} does not answer, and no member relays)"
+
+
+def founding(
+    network: NetworkSpec,
+    phase: str,
+    bonds: int,
+    missing: Sequence[bytes],
+    links: Links,
+    record: Path,
+) -> Wait:
+    """Return the one thing that a network without a registered key waits for."""
+    if phase == "registering":
+        step = "keeper network found PLAN --key KEY --record FILE"
+        return Wait("registration", f"the key is made: send {record} to the founder for `{step}`")
+    if phase == "ceremony":
+        return _ceremony("the first key ceremony waits for", missing, links)
+    if bonds < network.committee_size:
+        return Wait("bonds", f"{bonds} of the first {network.committee_size} bonds are final")
+    return Wait("registration", "the largest bonds are making the first key without this keeper")
+
+
+class SeatWaits:
+    """Reads the waits of a committee change from a final snapshot and the chains' tables."""
+
+    def __init__(
+        self, setting: Setting, snapshot: Snapshot, tables: Mapping[ChainId, Records], me: bytes
+    ) -> None:
+        self._setting, self._tables, self._me = setting, tables, me
+        self._network, self._tick = setting.network, snapshot.header.tick
+        self._rules = snapshot.parameters(setting).rotation
+        self._rotation = of_book(snapshot.book)
+
+    def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:
+        """Return the waits; `missing` are the peers that a running ceremony waits for."""
+        state = self._rotation
+        if state is None:
+            return []
+        bars = [
+            Wait(
+                "barred" if address == self._me else "barred_keeper",
+                f"{self._name(address)} missed a key ceremony and is barred from the next one",
+                self._time(until),
+            )
+            for address, until in state.barred
+            if until > self._tick
+        ]
+        if state.called:
+            return [*bars, self._change(state, missing, links)]
+        return [*bars, *(() if any(bar.code == "barred" for bar in bars) else self._seat(state))]
+
+    def _name(self, address: bytes) -> str:
+        return "this keeper" if address == self._me else to_checksum_address(address)
+
+    def _time(self, tick: int) -> int:
+        return (self._network.genesis_time_ms + tick * self._network.tick_ms) // 1000
+
+    def _change(self, state: Rotation, missing: Sequence[bytes], links: Links) -> Wait:
+        seated = any(member.address == self._me for member in state.called)
+        who = f"the next committee, {'with' if seated else 'without'} this keeper,"
+        if not state.in_ceremony(self._tick) and not state.group_key:
+            return Wait("settling", f"{who} waits for its key ceremony", self._time(state.begins))
+        if not state.group_key:
+            ends = self._time(state.begins + self._rules.ceremony_ticks)
+            return _ceremony(f"{who} waits in its key ceremony for", missing, links, ends)
+        ready = []
+        for spec in [spec for spec in self._network.chains if not spec.ledger]:
+            change = pending(spec, self._tables[spec.id], state.epoch + 1)
+            if change is None or change.group_key != state.group_key:
+                return Wait("proposal", f"{who} waits for its key to be final on chain {spec.id}")
+            ready.append(change.ready_at)
+        if self._network.generation < SECONDS:
+            return Wait("timelock", f"{who} waits for its timelock, to block {max(ready):,}")
+        return Wait("timelock", f"{who} waits for its timelock", max(ready))
+
+    def _seat(self, state: Rotation) -> Iterator[Wait]:
+        members = self._setting.members
+        if self._me in members:
+            return
+        bonds = {
+            keeper: stake for keeper, (stake, _) in bonded(self._network, self._tables).items()
+        }
+        if self._me not in bonds:
+            yield Wait("bond", "this keeper has no final, active bond, so it does not bid")
+            return
+        sitting = [bonds[member] for member in members if member in bonds]
+        price = seat_price(sitting, self._setting.rule_set)
+        if len(sitting) >= max(self._rules.seats, self._network.committee_size):
+            price = max(price, min(sitting) + 1)
+        if bonds[self._me] < price:
+            needed, held = (Decimal(wei) / 10**18 for wei in (price, bonds[self._me]))
+            yield Wait("seat_price", f"a seat needs a bond of {needed:f}; this keeper has {held:f}")
+        elif self._tick < (earliest := state.since + self._rules.epoch_ticks):
+            yield Wait(
+                "epoch", "this keeper waits for a seat: the epoch lasts", self._time(earliest)
+            )

@@ -1,0 +1,109 @@
+"""Check with other keepers that this one can be dialled at the address that it announces."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+import structlog
+import trio
+
+from p2p.port import Network, Role
+from p2p.transport import dialback
+from p2p.transport.dialback import DialBack, plain_host
+from p2p.transport.host import Libp2pNetwork
+from p2p.transport.multiaddrs import endpoint, resolved
+
+log = structlog.get_logger(__name__)
+
+PEERS_ASKED = 3
+"""Two of them must agree before a new address is announced."""
+CHECK_S, RECHECK_S, FIRST_S = 300.0, 15.0, 2.0
+"""Time between checks: normally, while a member has no link, and until a peer has answered."""
+
+
+class Reach(StrEnum):
+    """The result of a dial-back."""
+
+    UNKNOWN = "unknown"
+    REACHABLE = "reachable"
+    MOVED = "moved"
+    UNREACHABLE = "unreachable"
+
+
+@dataclass(frozen=True, slots=True)
+class Reachability:
+    """A result and its explanation. `confirmed` is a new address that two peers reached."""
+
+    state: Reach
+    text: str
+    confirmed: str = ""
+
+
+UNCHECKED = Reachability(Reach.UNKNOWN, "no peer has dialled back yet")
+
+
+def judge(address: str, hosts: Sequence[str], answers: Sequence[DialBack]) -> Reachability:
+    """Compare the peers' answers with an announced address, which resolves to `hosts`."""
+    _, port = endpoint(address)
+    families = {":" in host for host in hosts} or {False, True}
+    usable = [one for one in answers if (":" in one.host) in families]
+    if not usable:
+        other = Reachability(Reach.UNKNOWN, f"no peer is connected in the IP family of {address}")
+        return other if answers else UNCHECKED
+    if any(one.reached and one.host in hosts for one in usable):
+        return Reachability(Reach.REACHABLE, f"a peer reached this keeper at {address}")
+    if reached := [one.host for one in usable if one.reached]:
+        host = max(reached, key=reached.count)
+        found = f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"
+        text = f"this keeper announces {address}, but peers reach it at {found}"
+        return Reachability(Reach.MOVED, text, found if reached.count(host) >= 2 else "")
+    return Reachability(
+        Reach.UNREACHABLE,
+        f"peers see this keeper at {usable[0].host} and cannot dial port {port} there, so it"
+        " depends on its own dials and on members that relay",
+    )
+
+
+async def check(network: Network, peers: Sequence[bytes], announced: Sequence[str]) -> Reachability:
+    """Ask peers to dial back, and return the best result of any announced address."""
+    results, answers = [], dict[int, list[DialBack]]()
+    for address in announced:
+        _, port = endpoint(address)
+        if port not in answers:
+            asked = [await dialback.ask(network, peer, port) for peer in peers[:PEERS_ASKED]]
+            answers[port] = [one for one in asked if one is not None]
+        hosts = [plain_host(endpoint(place)[0]) for place in await resolved(address)]
+        results.append(judge(address, hosts, answers[port]))
+    order = (Reach.REACHABLE, Reach.MOVED, Reach.UNREACHABLE, Reach.UNKNOWN)
+    return min(results, key=lambda one: order.index(one.state))
+
+
+class ReachabilityMonitor:
+    """Repeats the check in a running node, and announces a confirmed new address as well."""
+
+    def __init__(self, host: Libp2pNetwork, announced: tuple[str, ...]) -> None:
+        self._host, self._announced = host, announced
+        self.result = UNCHECKED
+
+    async def run(self) -> None:
+        """Check until cancelled; return at once if no address is announced."""
+        due = 0.0
+        while self._announced:
+            await trio.sleep(FIRST_S if not due else RECHECK_S)
+            keepers = [row for row in self._host.peers() if row.role is not Role.FOLLOWER]
+            linked = [row.peer for row in keepers if row.connected]
+            missing = any(row.role is Role.COMMITTEE and not row.connected for row in keepers)
+            unsettled = missing or self.result.state is not Reach.REACHABLE
+            if linked and (unsettled or trio.current_time() >= due):
+                due = trio.current_time() + CHECK_S
+                self._take(await check(self._host, linked, self._announced))
+
+    def _take(self, result: Reachability) -> None:
+        if result.state is not self.result.state:
+            log.info("reachability", state=result.state.value, detail=result.text)
+        self.result = result
+        addresses = (result.confirmed, *self._announced) if result.confirmed else self._announced
+        if (
+            result.confirmed or result.state is Reach.REACHABLE
+        ) and addresses != self._host.addresses:
+            self._host.announce(addresses)
