@@ -64,6 +64,18 @@
      }
     },
     {
+     "alert": "KeeperRule",
+     "expr": "keeper_trouble{kind=\"rule\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A decision rule fails.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
      "alert": "KeeperQuorum",
      "expr": "keeper_trouble{kind=\"quorum\"} > 0",
      "for": "0s",

@@ -51,6 +51,7 @@ KINDS = {
     "stolen": AlertKind(
         Urgency.ACT, "The group key is stolen.", "The group has another key", settle_s=3.0
     ),
+    "rule": AlertKind(Urgency.ACT, "A decision rule fails.", "Every decision rule works again"),
     "quorum": AlertKind(Urgency.ACT, "Too few keepers agree.", "Enough keepers agree again"),
     "chain": AlertKind(Urgency.ACT, "A chain is silent.", "The chain is read again", settle_s=3.0),
     "gas": AlertKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),

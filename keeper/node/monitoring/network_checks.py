@@ -79,6 +79,7 @@ class NetworkFaults:
             yield Alert("outdated", "", lacking)
         yield from self._stolen()
         yield from self._agreement(now)
+        yield from self._failed_rules()
         yield from self._seat()
         yield from self._tripped()
         yield from self._policy(now)
@@ -100,6 +101,12 @@ class NetworkFaults:
             why = f"it failed {count(faults, 'time')} in this epoch"
             why += f"; the last: {work.trader.seat.host.last_fault}"
             yield Alert("policy", "", why[:400], (step,))
+
+    def _failed_rules(self) -> Iterator[Alert]:
+        shown = self._epochs.shown
+        if shown is not None and shown.newest is not None and shown.newest.failures:
+            step = Remedy("Report this as a bug, with the output of:", "keeper status --json")
+            yield Alert("rule", "", "; ".join(shown.newest.failures)[:400], (step,))
 
     def _seat(self) -> Iterator[Alert]:
         for wait in self._epochs.waits():
