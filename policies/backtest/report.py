@@ -49,7 +49,7 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("tasks", "tasks opened", _count),
     ("lost", "lost to rivals", _count),
     ("void", "void: healed before execution", _count),
-    ("reverted", "reverted: the sale would have lost", _count),
+    ("reverted", "reverted: sale at a loss", _count),
     ("no_shows", "no-shows", _count),
     ("win_ppm", "awards won", share),
     ("volume", "volume closed", money),
