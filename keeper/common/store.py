@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
+from keeper.common import disk_reserve
 from keeper.common.errors import StoreBlockedError, StoreError
 
 _META = "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
@@ -54,6 +55,8 @@ class Store:
         self.path = str(path)
         self._lock = threading.RLock()
         self._read_only = read_only
+        self._folder = None if self.path in ("", ":memory:") or read_only else Path(path).parent
+        self._make_room()
         self._held = False
         self._standing: _Level | None = None
         """Level of the transaction that keeps others out until the next one, while there is one."""
@@ -79,6 +82,10 @@ class Store:
                 where=self.path,
                 remedy="restore it from a backup; without the vote log this keeper must not sign",
             )
+
+    def _make_room(self) -> None:
+        if self._folder is not None:
+            disk_reserve.make_room(self._folder)
 
     @contextmanager
     def _plainly(self) -> Iterator[None]:
@@ -178,6 +185,7 @@ class Store:
     @contextmanager
     def _transaction(self, level: _Level) -> Iterator[sqlite3.Connection]:
         with self._lock, self._plainly():
+            self._make_room()
             self._begin(level)
             try:
                 yield self._rows

@@ -19,6 +19,7 @@ from typing import Protocol
 import structlog
 import trio
 
+from keeper.common import disk_reserve
 from keeper.common.errors import ConfigError, StoreBlockedError
 from keeper.common.store import Store
 from keeper.node.api.status import Health
@@ -83,6 +84,8 @@ async def live(config: Config, make: Callable[[], SupervisedNode], name: str) ->
     """
     while True:
         found: StoreBlockedError | None = None
+        if config.node.mode == "live":
+            disk_reserve.fill(config.store_file.parent)
         try:
             await make().run()
         except* StoreBlockedError as group:

@@ -1,13 +1,11 @@
-"""Turns intents into effects on chains: refuses, rehearses, hands over to a lane, and waits.
+"""Execute intents at most once: check the mode, simulate, store, and wait for the outcome.
 
-    submit ─▶ mode? ─▶ simulate at the certified block ─▶ journal(planned) ─▶ lane (`worker.py`)
-    wait   ◀──────────────────────────────────────────── task closed, or mined if that is enough
-
-One task per lane, so an account's nonces have one owner.
+submit ─▶ mode ─▶ simulation, fees and nonce at once ─▶ ledger ─▶ sender (`worker.py`)
+wait   ◀───────────────────────────────────────────── task closed, or mined if that is enough
 """
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
 from typing import Self
@@ -15,8 +13,9 @@ from typing import Self
 import structlog
 import trio
 
-from keeper.chain.port import BlockRef, Call, Chain
-from keeper.common.errors import ConfigError
+from keeper.chain.port import BlockRef, Call, Chain, Fees, Simulation
+from keeper.chain.rate_limit import Priority, priority
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
@@ -24,9 +23,10 @@ from keeper.transactions.fees import Schedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, Planned, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, equip
-from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome, TaskState
+from keeper.transactions.preparation import Prepared
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
 from keeper.transactions.signer import Sender
-from keeper.transactions.worker import SenderTally, SenderWorker
+from keeper.transactions.worker import Hints, SenderTally, SenderWorker
 
 log = structlog.get_logger(__name__)
 
@@ -65,6 +65,7 @@ class Executor:
         coin_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self.mode, self._chains, self._coin_price = mode, chains, coin_price
+        self._urgent = schedules.get(SenderRole.URGENT, SCHEDULES[SenderRole.URGENT])
         self._equipment = equip(mode, keys)
         self._journal = GroupCommit(ledger, clock)
         tally = SenderTally(metrics or Metrics())
@@ -115,35 +116,89 @@ class Executor:
     # submitting ------------------------------------------------------------------------------
 
     async def submit(
-        self, intent: Intent, *, certified: BlockRef | None = None, settled: bool = True
+        self,
+        intent: Intent,
+        *,
+        certified: BlockRef | None = None,
+        settled: bool = True,
+        on_simulated: Callable[[Simulation, Fees], None] | None = None,
     ) -> TaskOutcome:
-        """Do it once, and return how it ended; the same intent again joins the first.
+        """Execute an intent once and return its outcome. Submitting it again joins the first task.
 
         Args:
             intent: what to do.
-            certified: the block the plan was made on; simulated there before anything is written.
-            settled: wait for a final block; False returns as soon as it is mined.
+            certified: the block on which the plan was made. The intent is then simulated there
+                first, and again at the head before it is signed.
+            settled: wait for a final block. False returns as soon as the transaction is mined or
+                has released its nonce; both can still change.
+            on_simulated: called with the first simulation and the current fees.
 
         Raises:
-            LocalError: another intent has this key, or the lane has no account.
-            RemoteFault: the chain cannot be asked before anything was written.
+            LocalError: another intent has this key, or the sender has no account.
+            RemoteFault: the chain could not be read. Nothing has been stored.
         """
+        return (await self._submit([intent], certified, settled, on_simulated))[0]
+
+    async def submit_together(
+        self, intents: Sequence[Intent], *, settled: bool = True
+    ) -> list[TaskOutcome]:
+        """Send dependent calls, such as an approval and a repayment, at once and in nonce order.
+
+        Only the first intent can be simulated, so each later one must have `Intent.gas`. If one is
+        refused or dropped before it is signed, the later ones are not sent.
+
+        Raises:
+            ValueError: the intents have different senders, or a later one has no gas limit.
+            LocalError, RemoteFault: as in `submit`.
+        """
+        if len({(each.chain, each.lane) for each in intents}) != 1:
+            raise ValueError("intents that are sent together need the same chain and sender")
+        if not all(each.gas > 0 for each in intents[1:]):
+            raise ValueError("every intent after the first needs a gas limit")
+        return await self._submit(intents, None, settled, None)
+
+    async def _submit(
+        self,
+        intents: Sequence[Intent],
+        certified: BlockRef | None,
+        settled: bool,
+        on_simulated: Callable[[Simulation, Fees], None] | None,
+    ) -> list[TaskOutcome]:
         if not self._equipment.accepts:
-            return TaskOutcome(intent.key, Status.REFUSED, Reason.MODE_OFF)
+            return [TaskOutcome(each.key, Status.REFUSED, Reason.MODE_OFF) for each in intents]
         if not self._equipment.rehearses:
-            return self._not_sent(intent, Status.RECORDED)
-        if await self._journal.task(intent.key) is None:
-            refusal = await self._rehearse(intent, certified)
-            if refusal is not None:
-                return refusal
+            return [self._not_sent(each, Status.RECORDED) for each in intents]
+        first, prepared = intents[0], None
+        lane = self._lanes.get((first.chain, first.lane))
+        stored = [await self._journal.task(each.key) for each in intents]
+        if stored[0] is None:
+            with priority(Priority.EXECUTOR):
+                if lane is not None and certified is None:
+                    prepared = await lane.preparer.one(first)
+                ran = await self._simulation(first, certified, prepared)
+                if on_simulated is not None:
+                    chain = self._chains[first.chain]
+                    on_simulated(ran, prepared.state.fees if prepared else await chain.fees())
+            if not ran.ok:
+                return [
+                    TaskOutcome(each.key, Status.REFUSED, Reason.REVERTED, detail=ran.reason)
+                    for each in intents
+                ]
         if not self._equipment.sends:
-            return self._not_sent(intent, Status.REHEARSED)
-        lane = self._lanes.get((intent.chain, intent.lane))
+            return [self._not_sent(each, Status.REHEARSED) for each in intents]
         if lane is None:
-            raise ConfigError(f"no account for lane {intent.lane.value} on chain {intent.chain}")
-        await self._journal.write(Planned(self._capped(intent)))
-        lane.wake.set()
-        return await self.wait(intent.key, settled=settled)
+            raise ConfigError(f"no account for lane {first.lane.value} on chain {first.chain}")
+        for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
+            if task is None or task.open:
+                schedule = self._urgent if each.urgent else lane.schedule
+                lane.hints[each.key] = (
+                    Hints(schedule, after=intents[index - 1].key, gas=each.gas)
+                    if index
+                    else Hints(schedule, prepared)
+                )
+        await self._journal.write(*(Planned(self._capped(each)) for each in intents))
+        lane.hurry()
+        return [await self.wait(each.key, settled=settled) for each in intents]
 
     def _capped(self, intent: Intent) -> Intent:
         """Return the intent with its cap in dollars as coin."""
@@ -172,12 +227,18 @@ class Executor:
         """Return the outcome of a task once it is closed, or mined if that is enough."""
 
         def ended(task: LedgerTask) -> bool:
-            return not task.open or (not settled and task.state is TaskState.MINED)
+            return not task.open or (not settled and task.outcome.status is not Status.RECORDED)
 
         return (await self._journal.until(key, ended)).outcome
 
-    async def _rehearse(self, intent: Intent, certified: BlockRef | None) -> TaskOutcome | None:
-        """Return why not, or None: simulated at the certified block, or at the newest."""
+    async def _simulation(
+        self, intent: Intent, certified: BlockRef | None, prepared: Prepared | None
+    ) -> Simulation:
+        """Return the prepared simulation, or simulate at the certified or the newest block."""
+        if prepared is not None:
+            if isinstance(prepared.simulation, RemoteFault):
+                raise prepared.simulation
+            return prepared.simulation
         call = Call(
             intent.to,
             intent.data,
@@ -185,7 +246,4 @@ class Executor:
             intent.value,
             b"" if self._equipment.sends else intent.code,
         )
-        ran = await self._chains[intent.chain].simulate(call, certified)
-        if ran.ok:
-            return None
-        return TaskOutcome(intent.key, Status.REFUSED, Reason.REVERTED, detail=ran.reason)
+        return await self._chains[intent.chain].simulate(call, certified)

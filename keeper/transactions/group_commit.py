@@ -17,6 +17,7 @@ from keeper.transactions.ledger import (
     ASKED_S,
     Change,
     LedgerTask,
+    NonceReleased,
     Planned,
     StateChange,
     TransactionLedger,
@@ -50,7 +51,7 @@ class GroupCommit:
             for changes, done, _ in batch:
                 done.set()
                 for change in changes:
-                    if isinstance(change, StateChange):
+                    if isinstance(change, StateChange | NonceReleased):
                         self._tell(change.key)
 
     def _commit(self, batch: Sequence[_Write]) -> None:

@@ -8,7 +8,8 @@
 
 A task owns at most one nonce; all transactions signed for it are its lineage (`tx_attempt`), and at
 most one of them can be mined. A change that no arrow allows raises, so a bug stops the keeper
-before it sends anything twice.
+before it sends anything twice. A task that has released its nonce has no `sender`, so that another
+task can use the nonce. It stays open, because its transaction may still be mined.
 
 A closed task is forgotten after two days, once its deadline is behind: the same intent again would
 then be dropped, not done. It stays while somebody asks for it, who goes on from what it did: a sale
@@ -77,7 +78,8 @@ _FORGETTABLE = """
     JOIN tx_task task ON task.key = old.key
     WHERE old.at < :before AND task.state IN ('final', 'dropped', 'superseded')
     AND NOT EXISTS (SELECT 1 FROM tx_event WHERE key = task.key AND at >= :before)
-    AND (task.nonce IS NULL OR EXISTS (
+    AND (task.nonce IS NULL
+        OR (task.sender IS NULL AND task.deadline BETWEEN :first_time AND :before) OR EXISTS (
         SELECT 1 FROM tx_task later WHERE later.chain = task.chain AND later.sender = task.sender
         AND later.nonce > task.nonce
         AND CASE WHEN task.deadline < :first_time
@@ -86,6 +88,7 @@ _FORGETTABLE = """
 _GWEI = "(CAST(fee AS INTEGER) + 999999999) / 1000000000"
 """Of a task's fee, rounded up."""
 
+_PENDING = (TaskState.SIGNED, TaskState.SENT)
 _ARROWS: dict[TaskState | None, frozenset[TaskState]] = {
     None: frozenset({TaskState.PLANNED}),
     TaskState.PLANNED: frozenset({TaskState.SIGNED, TaskState.DROPPED, TaskState.SUPERSEDED}),
@@ -144,7 +147,15 @@ class StateChange:
     receipt: Receipt | None = None
 
 
-Change = Planned | SignedTransaction | StateChange
+@dataclass(frozen=True, slots=True)
+class NonceReleased:
+    """A pending task would now revert for this reason, and offers its nonce to the next task."""
+
+    key: bytes
+    detail: str
+
+
+Change = Planned | SignedTransaction | StateChange | NonceReleased
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +175,11 @@ class LedgerTask:
     def open(self) -> bool:
         """Return whether something can still happen."""
         return self.state not in CLOSED
+
+    @property
+    def released(self) -> bool:
+        """Return whether it is unmined and has offered its nonce to other tasks."""
+        return self.sender is None and self.state in _PENDING
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +231,8 @@ class TransactionLedger:
                         self._sign(rows, change, at)
                     case StateChange():
                         self._move(rows, change, at)
+                    case NonceReleased():
+                        self._release(rows, change, at)
 
     def _plan(self, rows: sqlite3.Connection, intent: Intent, at: int) -> None:
         effect = intent.effect
@@ -267,7 +285,7 @@ class TransactionLedger:
         attempt = change.attempt
         updated = rows.execute(
             "UPDATE tx_task SET state = ?, sender = ?, nonce = ? WHERE key = ?"
-            " AND (nonce IS NULL OR (sender = ?2 AND nonce = ?3))",
+            " AND (nonce IS NULL OR (COALESCE(sender, ?2) = ?2 AND nonce = ?3))",
             (TaskState.SIGNED.value, change.sender, change.nonce, change.key),
         )
         if updated.rowcount != 1:
@@ -285,6 +303,11 @@ class TransactionLedger:
             f" max fee {attempt.offer.max_fee} at block {attempt.block}"
         )
         self._tell(rows, change.key, at, TaskState.SIGNED, text)
+
+    def _release(self, rows: sqlite3.Connection, change: NonceReleased, at: int) -> None:
+        detail = f"it would now revert, and its nonce is released: {change.detail}"
+        self._move(rows, StateChange(change.key, TaskState.SENT, Reason.REVERTED, detail), at)
+        rows.execute("UPDATE tx_task SET sender = NULL WHERE key = ?", (change.key,))
 
     def _move(self, rows: sqlite3.Connection, change: StateChange, at: int) -> None:
         self._check(rows, change.key, change.state)
@@ -419,7 +442,9 @@ class TransactionLedger:
         )
         outcome = TaskOutcome(
             intent.key,
-            _status(state, success, reason),
+            Status.SUPERSEDED
+            if state in _PENDING and (sender is None or reason)
+            else _status(state, success, reason),
             None if reason is None else Reason(str(reason)),
             transaction or b"",  # type: ignore[arg-type]
             block or 0,  # type: ignore[arg-type]

@@ -1,15 +1,15 @@
-"""What a lane does next about one transaction: a pure decision over what the chain shows.
+"""Decide the next step of one signed task from what the chain shows. This module is pure.
 
                           a receipt              that is final
     signed/sent ────────────────────────▶ mined ─┬────────────▶ final         of the action
         │  ▲ no receipt any more: reorg ──┘      └────────────▶ superseded    of the cancellation
         │  └─ unknown to all nodes: send the same bytes again
-        ├─ head of the line and stuck, or below the base fee: replace, same nonce, higher offer
-        ├─ past its deadline: cancel by a self-transfer of the same nonce, then keep outbidding it
-        └─ nonce used and final, by none of ours: superseded (the key is used elsewhere)
+        ├─ next in line and stuck, or below the base fee: replace it with a higher offer
+        ├─ held by a private relay and would now revert: release its nonce to the next task
+        ├─ past its deadline: cancel it with a self-transfer of the same nonce
+        └─ its nonce was used by another transaction in a final block: superseded
 
-A lane is one account on one chain; its nonces are given out in the order tasks are signed. Unknown
-is not failed: a task without a receipt is only ever closed by a final block.
+An unknown outcome is not a failure: a task without a receipt is closed only by a final block.
 """
 
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from keeper.chain.port import Fees, Receipt
 from keeper.common.reasons import Reason
 from keeper.transactions.fees import FeeOffer, Schedule, bump, first, least_bump, within
-from keeper.transactions.ledger import Attempt, LedgerTask, StateChange
+from keeper.transactions.ledger import Attempt, LedgerTask, NonceReleased, StateChange
 from keeper.transactions.request import TaskState, passed
 
 MAX_IN_FLIGHT = 16
@@ -40,6 +40,8 @@ class Facts:
         block_ms: time from block to block.
         accepted: whether the newest attempt was taken when it was sent last. Not every endpoint
             shows what waits: behind one address stand several nodes, and rollups have no pool.
+        would_revert: why it would now revert, if a private relay holds it; otherwise empty.
+        held: the nonces of the account's open tasks, except released ones.
     """
 
     head: int
@@ -52,6 +54,8 @@ class Facts:
     market: Fees
     block_ms: int
     accepted: bool = False
+    would_revert: str = ""
+    held: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +67,7 @@ class Wait:
 class WriteDown:
     """Write this into the ledger."""
 
-    change: StateChange
+    change: StateChange | NonceReleased
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +108,20 @@ def decide(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
         return WriteDown(StateChange(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
     if facts.nonce > task.nonce:
         return Wait()
+    if task.released:
+        return _released(task, task.nonce, facts, schedule)
+    if facts.would_revert:
+        return WriteDown(NonceReleased(task.intent.key, facts.would_revert))
     return _pending(task, facts, schedule)
+
+
+def _released(task: LedgerTask, nonce: int, facts: Facts, schedule: Schedule) -> Action:
+    """Cancel only if no task has taken the nonce, and it blocks later ones or has expired."""
+    blocks_others = any(other > nonce for other in facts.held)
+    expired = passed(task.intent.deadline, facts.head, facts.time)
+    if nonce not in facts.held and (blocks_others or expired):
+        return Cancel(bump(schedule, facts.market, task.attempts[-1].offer))
+    return Wait()
 
 
 def _mined(task: LedgerTask, receipt: Receipt, facts: Facts) -> Action:

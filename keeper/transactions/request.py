@@ -74,6 +74,9 @@ class Intent:
         cap_usd: dollars that stand for `fee_cap` where the coin's price is known; 0 for none.
         sender: who it is rehearsed as in a mode that opens no key.
         code: what is thought to stand at `to` in such a mode, where the chain has nothing yet.
+        gas: the gas limit of a call that depends on an earlier one of `submit_together`, and
+            therefore cannot be estimated.
+        urgent: offer the fees of the urgent sender, whichever account sends it.
     """
 
     key: bytes
@@ -89,6 +92,8 @@ class Intent:
     cap_usd: int = 0
     sender: bytes = bytes(20)
     code: bytes = b""
+    gas: int = 0
+    urgent: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.key) <= 64:

@@ -1,19 +1,23 @@
-"""One lane at work: its account's nonces have one owner, and every step is on disk first.
+"""One sender: an account on one chain, with the only code that assigns its nonces.
 
-    each new head ─▶ receipts ─▶ lanes.decide ─▶ journal, chain          what is signed goes on
-                  └▶ planned ─▶ simulate ─▶ journal(signed, raw) ─▶ broadcast ─▶ journal(sent)
+    planned task ─▶ preflight ─▶ sign ─▶ ledger ─▶ broadcast
+    signed task  ─▶ receipts and nonce (`observer.py`) ─▶ `lifecycle.decide` ─▶ ledger ─▶ broadcast
 
-A start and a round are the same code: what was open is looked up on the chain, never sent blindly.
+Every transaction is in the ledger before it is broadcast. A restart runs the same code as any other
+round: open tasks are looked up on the chain before anything is sent again.
 """
 
 import math
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import count
 
 import structlog
 import trio
 
-from keeper.chain.port import BlockRef, Call, Chain, Header, Level, Receipt, Simulation
+from keeper.chain.port import BlockRef, Call, Chain, Fees, Header, Simulation
+from keeper.chain.preflight import Preflight, RelayingChain
+from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -24,26 +28,33 @@ from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import (
     Attempt,
     LedgerTask,
+    NonceReleased,
     SignedTransaction,
     StateChange,
     TransactionLedger,
 )
-from keeper.transactions.request import Intent, SenderRole, TaskState, passed
+from keeper.transactions.observer import SenderObserver
+from keeper.transactions.preparation import Prepared, Preparer
+from keeper.transactions.request import Intent, SenderRole, Status, TaskState, passed
 from keeper.transactions.signer import Envelope, Sender
 
 log = structlog.get_logger(__name__)
 
-_SIMULATIONS = 16
-"""Rehearsals at once: as many as an endpoint has connections."""
-_LAG_S = 3
-"""By so much may lag behind the others who answers next under an endpoint's address."""
 _PLAIN_GAS = 21_000
-_MOST_GAS = 1 << 24
-"""Of one transaction, wherever EIP-7825 is in force; none of ours comes near."""
+_MAX_GAS = 1 << 24
+"""The gas limit of one transaction under EIP-7825."""
+_FRESH_S = 2.0
+"""A simulation that is older than this is repeated before signing."""
+_FOREIGN_BLOCKS = 2
+"""How long signing waits for a pending transaction that a command sent from the same account.
+Using the nonce after it instead would leave a gap for good if that transaction were dropped."""
+_MAX_POLL_S, _MAX_SETTLING_POLL_S = 2.0, 60.0
+"""Polling slows down while nothing changes: this far while a transaction is pending, and this far
+while all of them only wait for a slow chain's finality."""
 
 
 class SenderTally:
-    """What all lanes count."""
+    """The metrics of all senders."""
 
     def __init__(self, metrics: Metrics) -> None:
         self.closed = metrics.counter(
@@ -54,139 +65,149 @@ class SenderTally:
         )
 
 
-@dataclass(slots=True)
-class SenderWorker:
-    """One account on one chain.
+@dataclass(frozen=True, slots=True)
+class Hints:
+    """What the submitter knows about a task beyond the ledger. A restart loses it safely.
 
     Args:
-        chain: where it acts.
-        lane: which one it is.
-        signer: the account.
-        schedule: how eager it is.
-        ledger: where its tasks are read.
-        journal: where they are written.
-        tally: what is counted.
-        poll_s: how often to look when nothing wakes it.
+        schedule: its fee schedule.
+        prepared: the submitter's simulation, which is used once.
+        after: the key of the task that must be mined first. Without this hint the task is
+            simulated, and is dropped if it depends on a transaction that is not mined yet.
+        gas: the gas limit of a task with `after`.
     """
 
-    chain: Chain
-    lane: SenderRole
-    signer: Sender
     schedule: Schedule
-    ledger: TransactionLedger
-    journal: GroupCommit
-    tally: SenderTally
-    poll_s: float
-    wake: trio.Event = field(default_factory=trio.Event)
-    rounds: int = 0
-    busy: bool = True
-    """Whether something was open at the last look; if not, only `wake` brings the next."""
-    trouble: str = ""
-    first: Header | None = None
-    seen: tuple[BlockRef, BlockRef, Mapping[bytes, TaskState]] | None = None
-    accepted: set[bytes] = field(default_factory=set)
-    """Transactions that were taken when they were sent last, and are not mined."""
-    used: dict[bytes, Header] = field(default_factory=dict)
-    """Task → the head at which its nonce was first found used, by none of its transactions."""
+    prepared: Prepared | None = None
+    after: bytes = b""
+    gas: int = 0
+
+
+class SenderWorker:
+    """Signs, sends and tracks the transactions of one account on one chain.
+
+    An idle worker makes no RPC calls. `poll_s` is the shortest time between rounds that nothing
+    has woken.
+    """
+
+    def __init__(
+        self,
+        chain: Chain,
+        lane: SenderRole,
+        signer: Sender,
+        schedule: Schedule,
+        ledger: TransactionLedger,
+        journal: GroupCommit,
+        tally: SenderTally,
+        poll_s: float,
+    ) -> None:
+        self.chain, self.lane, self.signer, self.schedule = chain, lane, signer, schedule
+        self.ledger, self.journal, self.tally, self.poll_s = ledger, journal, tally, poll_s
+        self.preparer = Preparer(chain, signer.address)
+        self.hints: dict[bytes, Hints] = {}
+        self.wake, self.rounds, self.trouble = trio.Event(), 0, ""
+        self._observer = SenderObserver(chain, signer.address)
+        self._reading: trio.CancelScope | None = None
+        self._interrupted, self._busy, self._settling = False, True, False
+        self._states: Mapping[bytes, TaskState] = {}
+        self._changed_at = 0.0
+        self._seen: tuple[BlockRef, BlockRef, Mapping[bytes, TaskState]] | None = None
+        self._accepted: set[bytes] = set()
+        """Transactions whose last broadcast succeeded and that are not mined."""
+        self._foreign = -1, 0
+        """A pending nonce above ours, and the block at which it was first seen."""
+
+    def hurry(self) -> None:
+        """Start new tasks now, interrupting reads for older tasks at most every second round."""
+        self.wake.set()
+        if self._reading is not None and not self._interrupted:
+            self._reading.cancel()
 
     async def run(self) -> None:
         """Work until cancelled."""
-        while True:
-            self.wake = trio.Event()
-            try:
-                await self._round()
-                self.trouble = ""
-            except RemoteFault as fault:
-                self._fault(fault)
-            self.rounds += 1
-            with trio.move_on_after(self.poll_s if self.busy else math.inf):
-                await self.wake.wait()
+        with priority(Priority.EXECUTOR):
+            while True:
+                self.wake = trio.Event()
+                try:
+                    await self._round()
+                    self.trouble = ""
+                except RemoteFault as fault:
+                    self._fault(fault)
+                self.rounds += 1
+                with trio.move_on_after(self._pause()):
+                    await self.wake.wait()
+
+    def _pause(self) -> float:
+        if not self._busy:
+            return math.inf
+        slow = self._settling and self._observer.slow_finality
+        unchanged_s = trio.current_time() - self._changed_at
+        return max(self.poll_s, min(unchanged_s / 8, _MAX_SETTLING_POLL_S if slow else _MAX_POLL_S))
 
     def _fault(self, fault: RemoteFault) -> None:
-        """Count every fault; warn once until another one or a good round."""
+        """Count every fault, and log it unless it repeats the previous one."""
         self.tally.faults.labels(fault.reason.value).inc()
         if self.trouble != str(fault):
             self.trouble = str(fault)
             log.warning("lane_waits", chain=self.chain.id, lane=self.lane.value, error=self.trouble)
 
-    async def _round(self) -> None:
+    async def _open_tasks(self) -> list[LedgerTask]:
         tasks = await trio.to_thread.run_sync(self.ledger.open_tasks, self.chain.id, self.lane)
-        self.busy = bool(tasks)
+        states = {task.intent.key: task.state for task in tasks}
+        if states != self._states:
+            self._states, self._changed_at = states, trio.current_time()
+            self._settling = False
+        self._busy = bool(tasks)
+        return tasks
+
+    async def _round(self) -> None:
+        tasks = await self._open_tasks()
+        if prepared := self._take_prepared(tasks):
+            newest = max(prepared.values(), key=lambda each: each.at)
+            await self._start(tasks, newest.state, prepared)
+            if not any(task.attempts for task in tasks):
+                return
+            tasks = await self._open_tasks()
         if not tasks:
             return
-        final = await self.chain.head(Level.FINAL)
-        head = await self.chain.head()
-        now = head.ref, final.ref, {task.intent.key: task.state for task in tasks}
-        if now == self.seen and TaskState.PLANNED not in now[2].values():
-            return  # nothing has happened since the last look
         signed = [task for task in tasks if task.attempts]
-        await self._advance(signed, head, final)
-        planned = [task for task in tasks if not task.attempts]
-        if planned:
-            waiting = sum(task.state is not TaskState.MINED for task in signed)
-            await self._start(planned, lifecycle.MAX_IN_FLIGHT - waiting, head)
-        self.seen = now
+        with trio.CancelScope() as self._reading:
+            head, final = await self._observer.heads()
+            now = head.ref, final.ref, self._states
+            if now == self._seen:
+                self._interrupted = False
+                return
+            facts = await self._observer.facts(signed, head, final, self._accepted)
+        self._interrupted = self._reading.cancelled_caught
+        if self._interrupted:
+            return
+        await self._advance(signed, facts, head)
+        complete = len(signed) == len(tasks) or await self._start_planned()
+        if any(each.would_revert for each in facts):
+            self.wake.set()  # a nonce that no task has taken may have to be cancelled
+        elif complete:
+            self._seen = now
 
     # signed tasks ----------------------------------------------------------------------------
 
-    async def _advance(self, tasks: Sequence[LedgerTask], head: Header, final: Header) -> None:
-        """Look at every signed task, and do what `lanes.decide` says."""
-        if not tasks:
-            return
-        chain, address = self.chain, self.signer.address
-        hashes = [attempt.hash for task in tasks for attempt in task.attempts]
-        found = dict(zip(hashes, await chain.receipts(hashes), strict=True))
-        receipts = [_receipt(task, found) for task in tasks]
-        open_hashes = [
+    async def _advance(
+        self, tasks: Sequence[LedgerTask], facts: Sequence[lifecycle.Facts], head: Header
+    ) -> None:
+        pairs = list(zip(tasks, facts, strict=True))
+        pending = {
             task.attempts[-1].hash
-            for task, receipt in zip(tasks, receipts, strict=True)
-            if receipt is None
-        ]
-        self.accepted.intersection_update(open_hashes)
-        known = dict(zip(open_hashes, await chain.known(open_hashes), strict=True))
-        nonce = await chain.nonce(address, head.ref)
-        used = [
-            task.intent.key
-            for task, receipt in zip(tasks, receipts, strict=True)
-            if receipt is None and (task.nonce or 0) < nonce
-        ]
-        taken = await self._taken(used, head, final)
-        market = fees.cautious(await chain.fees(), head.base_fee)
-        for task, receipt in zip(tasks, receipts, strict=True):
-            facts = lifecycle.Facts(
-                head.ref.number,
-                head.timestamp,
-                final.ref.number,
-                nonce,
-                nonce if task.intent.key in taken else 0,
-                receipt,
-                known.get(task.attempts[-1].hash, False),
-                market,
-                self._block_ms(head),
-                task.attempts[-1].hash in self.accepted,
-            )
-            await self._act(task, lifecycle.decide(task, facts, self.schedule), head)
-
-    async def _taken(self, used: Sequence[bytes], head: Header, final: Header) -> set[bytes]:
-        """Return the tasks whose nonce went to a stranger for good.
-
-        That is so once the block at which it was found used is final, and no receipt has come
-        meanwhile. The state of the final block itself is not asked for: a rollup's lies thousands
-        of blocks below the head, where many endpoints have none any more.
-        """
-        self.used = {key: self.used.get(key, head) for key in used}
-        due = {
-            key: found.ref
-            for key, found in self.used.items()
-            if found.ref.number <= final.ref.number and found.timestamp + _LAG_S <= head.timestamp
+            for task, known in pairs
+            if known.receipt is None and known.nonce <= (task.nonce or 0)
         }
-        if not due:
-            return set()
-        numbers = sorted({ref.number for ref in due.values()})
-        stands = {header.ref for header in await self.chain.by_number(numbers)}
-        taken = {key for key, ref in due.items() if ref in stands}
-        self.used |= dict.fromkeys(due.keys() - taken, head)  # a reorg has replaced that block
-        return taken
+        self._accepted &= pending
+        self._settling = not pending and len(tasks) == len(self._states)
+        reclaimed = frozenset[int]()
+        for task, known in pairs:
+            current = replace(known, held=known.held | reclaimed)
+            action = lifecycle.decide(task, current, self._hints(task).schedule)
+            if isinstance(action, lifecycle.Cancel):
+                reclaimed |= {task.nonce or 0}
+            await self._act(task, action, head)
 
     async def _act(self, task: LedgerTask, action: lifecycle.Action, head: Header) -> None:
         match action:
@@ -195,20 +216,17 @@ class SenderWorker:
             case lifecycle.WriteDown(change):
                 await self._move(change)
             case lifecycle.Resend(attempt):
-                await self._send(task.intent.key, attempt, fresh=task.state is TaskState.SIGNED)
+                await self._send(task, attempt, fresh=task.state is TaskState.SIGNED)
             case lifecycle.Replace(offer, gas):
-                await self._sign(task, offer, gas, head)
+                await self._replace(task, offer, gas, head, cancels=False)
             case lifecycle.Cancel(offer):
-                await self._sign(task, offer, await self._cancel_gas(), head, cancels=True)
+                await self._replace(task, offer, await self._cancel_gas(), head, cancels=True)
 
-    def _block_ms(self, head: Header) -> int:
-        """Return the mean time of a block since the first one seen."""
-        first = self.first = self.first or head
-        blocks = head.ref.number - first.ref.number
-        return max(1, 1000 * (head.timestamp - first.timestamp) // blocks) if blocks > 0 else 1000
+    def _hints(self, task: LedgerTask) -> Hints:
+        return self.hints.get(task.intent.key) or Hints(self.schedule)
 
     async def _cancel_gas(self) -> int:
-        """Return what a plain self-transfer needs here: a rollup may charge its data as gas."""
+        """Return the gas of a self-transfer; a rollup may charge its data as gas."""
         ran = await self.chain.simulate(Call(self.signer.address, sender=self.signer.address))
         if not ran.ok:
             raise RemoteFault(f"chain {self.chain.id}", Reason.REVERTED, "a plain self-transfer")
@@ -216,16 +234,14 @@ class SenderWorker:
             return _PLAIN_GAS
         return ppm_ceil(ran.gas, self.schedule.gas_ppm)
 
-    async def _move(self, change: StateChange) -> None:
+    async def _move(self, change: StateChange | NonceReleased) -> None:
         await self.journal.write(change)
         task = await self.journal.task(change.key)
-        if task is not None and not task.open:
-            self.tally.closed.labels(self.lane.value, task.outcome.status.value).inc()
-            self._tell(task)
-
-    def _tell(self, task: LedgerTask) -> None:
-        """Log how a task ended, in one line."""
+        if task is None or task.open:
+            return
+        self.hints.pop(change.key, None)
         outcome = task.outcome
+        self.tally.closed.labels(self.lane.value, outcome.status.value).inc()
         log.info(
             "task_closed",
             task=outcome.key.hex(),
@@ -237,128 +253,176 @@ class SenderWorker:
             fee_wei=outcome.fee,
         )
 
+    async def _replace(
+        self, task: LedgerTask, offer: FeeOffer, gas: int, head: Header, *, cancels: bool
+    ) -> None:
+        """Sign another transaction with the task's nonce, store it, and send it."""
+        assert task.nonce is not None, "only a signed task is replaced"
+        signed = await self._sign(task.intent, task.nonce, offer, gas, head, cancels=cancels)
+        await self.journal.write(signed)
+        await self._send(task, signed.attempt, fresh=True)
+
+    async def _send(self, task: LedgerTask, attempt: Attempt, fresh: bool) -> None:
+        """Broadcast a transaction. After a refusal, a later round tries again."""
+        try:
+            # A private relay treats a self-transfer as a withdrawal, and does not get it mined.
+            if attempt.cancels and isinstance(self.chain, RelayingChain) and self.chain.has_relays:
+                await self.chain.submit_publicly(attempt.raw)
+            else:
+                await self.chain.submit(attempt.raw)
+        except RemoteFault as fault:
+            self._accepted.discard(attempt.hash)
+            self._fault(fault)
+            return
+        self._accepted.add(attempt.hash)
+        if fresh:
+            outcome = task.outcome  # why a nonce was released is kept during its cancellation
+            await self._move(
+                StateChange(
+                    outcome.key,
+                    TaskState.SENT,
+                    outcome.reason,
+                    outcome.detail if outcome.reason else "",
+                )
+            )
+
+    # planned tasks ---------------------------------------------------------------------------
+
+    def _take_prepared(self, tasks: Sequence[LedgerTask]) -> dict[bytes, Prepared]:
+        """Return the submitters' simulations that are still fresh, and use them up."""
+        fresh = {}
+        for task in tasks:
+            key, hints = task.intent.key, self._hints(task)
+            if hints.prepared is not None:
+                self.hints[key] = replace(hints, prepared=None)
+                if not task.attempts and trio.current_time() - hints.prepared.at < _FRESH_S:
+                    fresh[key] = hints.prepared
+        return fresh
+
+    async def _start_planned(self) -> bool:
+        """Simulate and start waiting tasks; return whether every simulation could be read."""
+        tasks = await self._open_tasks()
+        planned = [task for task in tasks if not task.attempts and not self._hints(task).after]
+        chosen = [task.intent for task in planned[: _capacity(tasks)]]
+        state, prepared = await self.preparer.all(chosen)
+        await self._start(tasks, state, prepared)
+        faults = [each for each in state.simulations if isinstance(each, RemoteFault)]
+        for fault in faults:
+            self.tally.faults.labels(fault.reason.value).inc()
+        return not faults
+
+    async def _start(
+        self, tasks: Sequence[LedgerTask], state: Preflight, prepared: Mapping[bytes, Prepared]
+    ) -> None:
+        """Give nonces to the planned tasks that can be sent now, in order, and send them."""
+        head, market = state.head, fees.cautious(state.fees, state.head.base_fee)
+        released = {task.nonce or 0: task.attempts[-1].offer for task in tasks if task.released}
+        first = max(state.nonce, self.ledger.next_nonce(self.chain.id, self.signer.address))
+        held = {task.nonce for task in tasks if not task.released}
+        nonces = _nonces(sorted(n for n in released.keys() - held if n >= state.nonce), first)
+        own = max([first, *(nonce + 1 for nonce in released)])
+        capacity = 0 if self._foreign_pending(state, own) else _capacity(tasks)
+        signed: dict[bytes, SignedTransaction] = {}
+        nonce = next(nonces)
+        for task in tasks:
+            if task.attempts:
+                continue
+            intent, hints = task.intent, self._hints(task)
+            simulation = await self._simulation(hints, prepared.get(intent.key), signed)
+            gas = 0
+            if simulation is not None and simulation.ok:
+                gas = hints.gas or ppm_ceil(simulation.gas, hints.schedule.gas_ppm)
+                gas = min(gas, head.gas_limit, _MAX_GAS)  # an estimate is one endpoint's claim
+            offer = _offer(hints.schedule, market, gas, intent, released.get(nonce))
+            done = intent.key in prepared and prepared[intent.key].done
+            if refusal := _refusal(intent, simulation, offer, done, head):
+                await self._move(refusal)
+            elif offer is not None and len(signed) < capacity:
+                signed[intent.key] = await self._sign(intent, nonce, offer, gas, head)
+                nonce = next(nonces)
+        if not signed:
+            return
+        await self.journal.write(*signed.values())
+        async with trio.open_nursery() as nursery:
+            for task in tasks:
+                if task.intent.key in signed:
+                    nursery.start_soon(self._send, task, signed[task.intent.key].attempt, True)
+
+    def _foreign_pending(self, state: Preflight, own: int) -> bool:
+        """Return whether to wait for a transaction that another program sent from this account."""
+        if state.pending_nonce <= own:
+            return False
+        if self._foreign[0] != own:
+            self._foreign = own, state.head.ref.number
+        return state.head.ref.number < self._foreign[1] + _FOREIGN_BLOCKS
+
+    async def _simulation(
+        self, hints: Hints, prepared: Prepared | None, signed: Mapping[bytes, SignedTransaction]
+    ) -> Simulation | None:
+        """Return whether a task is expected to succeed, or None if that is not known yet."""
+        if not hints.after:
+            found = prepared and prepared.simulation
+            return found if isinstance(found, Simulation) else None
+        before = None if hints.after in signed else await self.journal.task(hints.after)
+        if before is None or before.outcome.succeeded:
+            return Simulation(True, b"")
+        if before.outcome.status is not Status.RECORDED:
+            return Simulation(False, b"", 0, "the transaction that it depends on has failed")
+        return Simulation(True, b"") if before.attempts else None
+
     async def _sign(
         self,
-        task: LedgerTask,
+        intent: Intent,
+        nonce: int,
         offer: FeeOffer,
         gas: int,
         head: Header,
         *,
         cancels: bool = False,
-    ) -> None:
-        """Sign in place of the last attempt, write it, send it."""
-        assert task.nonce is not None, "only a signed task is replaced"
-        attempt = await self._attempt(task.intent, task.nonce, offer, gas, head, cancels)
-        signed = SignedTransaction(task.intent.key, self.signer.address, task.nonce, attempt)
-        await self.journal.write(signed)
-        await self._send(task.intent.key, attempt, fresh=True)
-
-    async def _send(self, key: bytes, attempt: Attempt, *, fresh: bool) -> None:
-        """Broadcast; a refusal stays in the story, and the next round looks again."""
-        try:
-            await self.chain.submit(attempt.raw)
-        except RemoteFault as fault:
-            self.accepted.discard(attempt.hash)
-            self._fault(fault)
-            return
-        self.accepted.add(attempt.hash)
-        if fresh:
-            await self._move(StateChange(key, TaskState.SENT))
-
-    # starting planned tasks ------------------------------------------------------------------
-
-    async def _start(self, planned: Sequence[LedgerTask], room: int, head: Header) -> None:
-        """Give nonces to planned tasks that still make sense, in order, then send them."""
-        market = fees.cautious(await self.chain.fees(), head.base_fee)
-        opening = fees.first(self.schedule, market)
-        ran = await self._simulations([task.intent for task in planned[: max(room, 0)]])
-        nonce = max(
-            await self.chain.nonce(self.signer.address, head.ref),
-            self.ledger.next_nonce(self.chain.id, self.signer.address),
-        )
-        signed: list[SignedTransaction] = []
-        for task in planned:
-            intent = task.intent
-            simulation = ran.get(intent.key)
-            gas = 0 if simulation is None else ppm_ceil(simulation.gas, self.schedule.gas_ppm)
-            gas = min(gas, head.gas_limit, _MOST_GAS)  # an estimate is a hint, these are agreed
-            offer = fees.within(opening, gas, intent.fee_cap, market) if gas else None
-            refusal = await self._refusal(intent, simulation, offer, head)
-            if refusal is not None:
-                await self._move(refusal)
-            elif offer is not None and gas:
-                attempt = await self._attempt(intent, nonce, offer, gas, head, False)
-                signed.append(SignedTransaction(intent.key, self.signer.address, nonce, attempt))
-                nonce += 1
-        if not signed:
-            return
-        await self.journal.write(*signed)
-        async with trio.open_nursery() as nursery:
-            for transaction in signed:
-                nursery.start_soon(self._send_fresh, transaction)
-
-    async def _send_fresh(self, signed: SignedTransaction) -> None:
-        await self._send(signed.key, signed.attempt, fresh=True)
-
-    async def _refusal(
-        self,
-        intent: Intent,
-        simulation: Simulation | None,
-        offer: FeeOffer | None,
-        head: Header,
-    ) -> StateChange | None:
-        """Return why a task will never be signed, or None; a high fee may still fall."""
-        if passed(intent.deadline, head.ref.number, head.timestamp):
-            dear = simulation is not None and simulation.ok and offer is None
-            return StateChange(
-                intent.key, TaskState.DROPPED, Reason.OVER_CAP if dear else Reason.PAST_DEADLINE
-            )
-        if simulation is None:
-            return None
-        effect = intent.effect
-        if effect is not None:
-            (shown,) = await self.chain.calls([Call(effect.to, effect.data)], head.ref)
-            if shown.ok and shown.output == effect.expect:
-                return StateChange(
-                    intent.key,
-                    TaskState.SUPERSEDED,
-                    Reason.DUPLICATE,
-                    "the effect is there already",
-                )
-        if not simulation.ok:
-            return StateChange(intent.key, TaskState.DROPPED, Reason.REVERTED, simulation.reason)
-        return None
-
-    async def _simulations(self, intents: Sequence[Intent]) -> dict[bytes, Simulation]:
-        """Return a fresh simulation of each; one that cannot be had now is left out."""
-        found: dict[bytes, Simulation] = {}
-        limit = trio.CapacityLimiter(_SIMULATIONS)
-
-        async def one(intent: Intent) -> None:
-            async with limit:
-                try:
-                    call = Call(intent.to, intent.data, self.signer.address, intent.value)
-                    found[intent.key] = await self.chain.simulate(call)
-                except RemoteFault as fault:
-                    self.tally.faults.labels(fault.reason.value).inc()
-
-        async with trio.open_nursery() as nursery:
-            for intent in intents:
-                nursery.start_soon(one, intent)
-        return found
-
-    async def _attempt(
-        self, intent: Intent, nonce: int, offer: FeeOffer, gas: int, head: Header, cancels: bool
-    ) -> Attempt:
+    ) -> SignedTransaction:
         to, data, value = (intent.to, intent.data, intent.value)
         if cancels:
             to, data, value = self.signer.address, b"", 0
         envelope = Envelope(self.chain.id, nonce, to, data, value, gas, offer)
         transaction, raw = await self.signer.signed(envelope)
-        return Attempt(transaction, raw, offer, gas, head.ref.number, cancels)
+        attempt = Attempt(transaction, raw, offer, gas, head.ref.number, cancels)
+        return SignedTransaction(intent.key, self.signer.address, nonce, attempt)
 
 
-def _receipt(task: LedgerTask, found: Mapping[bytes, Receipt | None]) -> Receipt | None:
-    """Return the receipt of whichever attempt is mined."""
-    mined = (found[attempt.hash] for attempt in task.attempts)
-    return next((receipt for receipt in mined if receipt is not None), None)
+def _capacity(tasks: Sequence[LedgerTask]) -> int:
+    """Return how many more transactions may be in flight."""
+    pending = (TaskState.SIGNED, TaskState.SENT)
+    in_flight = sum(task.state in pending and not task.released for task in tasks)
+    return max(0, lifecycle.MAX_IN_FLIGHT - in_flight)
+
+
+def _nonces(released: Sequence[int], first_unused: int) -> Iterator[int]:
+    yield from (nonce for nonce in released if nonce < first_unused)
+    yield from count(first_unused)
+
+
+def _offer(
+    schedule: Schedule, market: Fees, gas: int, intent: Intent, replaced: FeeOffer | None
+) -> FeeOffer | None:
+    """Return the first offer within the fee cap, outbidding the nonce's last user if it can."""
+    if not gas:
+        return None
+    higher = replaced and fees.bump(schedule, market, replaced)
+    outbidding = higher and fees.within(higher, gas, intent.fee_cap, market)
+    return outbidding or fees.within(fees.first(schedule, market), gas, intent.fee_cap, market)
+
+
+def _refusal(
+    intent: Intent, simulation: Simulation | None, offer: FeeOffer | None, done: bool, head: Header
+) -> StateChange | None:
+    """Return why a task will never be signed. Fees above its cap are no reason: they may fall."""
+    if passed(intent.deadline, head.ref.number, head.timestamp):
+        too_expensive = simulation is not None and simulation.ok and offer is None
+        reason = Reason.OVER_CAP if too_expensive else Reason.PAST_DEADLINE
+        return StateChange(intent.key, TaskState.DROPPED, reason)
+    if done:
+        detail = "the effect is there already"
+        return StateChange(intent.key, TaskState.SUPERSEDED, Reason.DUPLICATE, detail)
+    if simulation is not None and not simulation.ok:
+        return StateChange(intent.key, TaskState.DROPPED, Reason.REVERTED, simulation.reason)
+    return None

@@ -8,10 +8,12 @@ import pytest
 import trio
 import trio.lowlevel
 
+from keeper.chain.evm import rlp
 from keeper.chain.finality import DepthFinality
-from keeper.chain.port import BlockRef, Call, Level, Receipt, Simulation
+from keeper.chain.port import BlockRef, Call, Fees, Level, Receipt, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
@@ -21,7 +23,7 @@ from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Effect, Intent, Mode, SenderRole, Status, TaskState
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Envelope, Signer, call_of
 from tests.support.chains import ECHO, ETH, echo
 
 CHAIN = ChainId(7)
@@ -444,3 +446,138 @@ async def test_no_signer_exists_in_any_other_mode(
         if mode is Mode.DRY:
             assert outcome.status is Status.REHEARSED
             assert (await at.executor.submit(intent(15, data=b""))).reason is Reason.REVERTED
+
+
+async def sent(at: Rig, wanted: Intent):
+    while at.state(wanted) is not TaskState.SENT:
+        await at.settle()
+    return at.ledger.task(wanted.key)
+
+
+async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeypatch) -> None:
+    """The first attempt, a replacement and a cancellation, which sends nothing to the target."""
+    async with rig() as at, trio.open_nursery() as nursery:
+        wanted, submit, broadcast = intent(30, value=ETH, deadline=6), at.chain.submit, []
+
+        async def checked(raw: bytes) -> bytes:
+            assert raw in [each.raw for each in at.ledger.task(wanted.key).attempts]
+            broadcast.append(raw)
+            return await submit(raw)
+
+        monkeypatch.setattr(at.chain, "submit", checked)
+        nursery.start_soon(at.executor.submit, wanted)
+        await sent(at, wanted)
+        while not at.ledger.task(wanted.key).attempts[-1].cancels:
+            at.chain.mine(empty=True)
+            await at.settle()
+        await at.block(4)
+        assert len(set(broadcast)) >= 3
+        assert call_of(broadcast[-1]) == (SIGNERS[SenderRole.URGENT].address, b"")
+        assert rlp.decode(broadcast[-1][1:])[6] == b"", "the value"
+        assert await at.chain.balances([ECHO]) == (0,)
+
+
+async def test_a_base_fee_below_the_heads_is_not_believed(monkeypatch) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+
+        async def too_low() -> Fees:
+            return Fees(Wei(1), Wei(1))
+
+        monkeypatch.setattr(at.chain, "fees", too_low)
+        nursery.start_soon(at.executor.submit, intent(31))
+        task = await sent(at, intent(31))
+        assert task.attempts[0].offer.max_fee >= 2 * at.chain.base_fee
+        nursery.cancel_scope.cancel()
+
+
+def gate(frame: CallFrame) -> bytes:
+    """Accepts b"use" only after b"approve"."""
+    if frame.call.data == b"approve":
+        frame.world.storage[FUSED, 2] = 1
+    elif not frame.world.storage.get((FUSED, 2)):
+        raise Reverted
+    return b""
+
+
+async def test_dependent_calls_leave_together_and_are_mined_in_one_block() -> None:
+    pair = [intent(32, to=FUSED, data=b"approve"), intent(33, to=FUSED, data=b"use", gas=90_000)]
+    async with rig() as at, trio.open_nursery() as nursery:
+        at.chain.contracts[FUSED] = gate
+        nursery.start_soon(at.executor.submit_together, pair)
+        tasks = [await sent(at, each) for each in pair]
+        assert [task.nonce for task in tasks] == [0, 1]
+        assert tasks[1].attempts[0].gas == 90_000
+        await at.block(4)
+        first, second = await at.executor.submit_together(pair)
+        assert (first.succeeded, second.succeeded, first.block) == (True, True, second.block)
+        assert at.executor._lanes[CHAIN, SenderRole.URGENT].hints == {}
+
+
+async def test_a_dependent_call_is_not_sent_without_its_predecessor() -> None:
+    pair = [intent(34, fee_cap=Wei(1), deadline=4), intent(35, gas=90_000)]
+    async with rig() as at, trio.open_nursery() as nursery:
+        nursery.start_soon(at.executor.submit_together, pair)
+        while at.state(pair[1]) is None:
+            await at.settle()
+        await at.block(3)
+        assert [at.state(each) for each in pair] == [TaskState.DROPPED] * 2
+        assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
+
+
+def behind_a_relay(chain: SimulatedChain) -> list[bytes]:
+    """Never forward a transaction to FUSED or a self-transfer, like Flashbots Protect."""
+    public, held = chain.submit, []
+
+    async def submit(raw: bytes) -> bytes:
+        if call_of(raw)[0] == ECHO:
+            return await public(raw)
+        held.append(raw)
+        return keccak(raw)
+
+    chain.submit, chain.submit_publicly, chain.has_relays = submit, public, True
+    return held
+
+
+async def lose_a_race(at: Rig, nursery: trio.Nursery, lost: Intent, *behind: Intent) -> None:
+    for each in (lost, *behind):
+        nursery.start_soon(at.executor.submit, each)
+        await sent(at, each)
+    at.chain.contracts[FUSED] = lambda frame: fused_now()
+    await at.block()
+    outcome = await at.executor.wait(lost.key, settled=False)
+    assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.REVERTED)
+
+
+async def test_a_lost_race_through_a_relay_gives_its_nonce_to_the_next_task() -> None:
+    lost, following = intent(36, to=FUSED), intent(37)
+    async with rig() as at, trio.open_nursery() as nursery:
+        behind_a_relay(at.chain)
+        await lose_a_race(at, nursery, lost)
+        nursery.start_soon(at.executor.submit, following)
+        assert (await sent(at, following)).nonce == 0
+        await at.block()
+        assert at.state(following) is TaskState.MINED
+        await at.block(5)
+        assert at.ledger.task(lost.key).outcome.reason is Reason.NONCE_TAKEN
+
+
+async def test_a_released_nonce_that_blocks_another_task_is_cancelled_publicly() -> None:
+    lost, behind = intent(38, to=FUSED), intent(39)
+    async with rig() as at, trio.open_nursery() as nursery:
+        behind_a_relay(at.chain)
+        await lose_a_race(at, nursery, lost, behind)
+        await at.block()
+        assert at.state(behind) is TaskState.MINED
+        await at.block(3)
+        assert at.state(lost) is TaskState.SUPERSEDED
+
+
+async def test_a_released_transaction_that_is_mined_after_all_is_recorded() -> None:
+    lost = intent(40, to=FUSED)
+    async with rig() as at, trio.open_nursery() as nursery:
+        held = behind_a_relay(at.chain)
+        await lose_a_race(at, nursery, lost)
+        at.chain.contracts[FUSED] = fused
+        await at.chain.submit_publicly(held[0])
+        await at.block(4)
+        assert (await at.executor.wait(lost.key)).succeeded

@@ -42,15 +42,29 @@ class Broadcaster:
         self._handed: dict[bytes, float] = {}
         """Transaction → when a relay took it."""
 
+    @property
+    def has_relays(self) -> bool:
+        """Return whether transactions bypass the public mempool."""
+        return self._relays is not None
+
     async def submit(self, raw: bytes) -> bytes:
         """Send a signed transaction to every relay, or else every endpoint; return its hash."""
+        return await self._submit(raw, self._relays or self._endpoints)
+
+    async def submit_publicly(self, raw: bytes) -> bytes:
+        """Send a transaction to the relays, if any, and to every endpoint; return its hash."""
+        if self._relays is not None:
+            await self._relays.tell("eth_sendRawTransaction", [codec.to_hex(raw)])
+        return await self._submit(raw, self._endpoints)
+
+    async def _submit(self, raw: bytes, told: Endpoints) -> bytes:
         transaction = keccak(raw)
-        told = self._relays or self._endpoints
         answers = await told.tell("eth_sendRawTransaction", [codec.to_hex(raw)])
         refusals: list[str] = []
         for answer in answers:
             if not isinstance(answer, RemoteFault):
-                self._hand(transaction)
+                if told is self._relays:
+                    self._hand(transaction)
                 return transaction
             text = answer.detail.lower()
             if any(known in text for known in _KNOWN):
@@ -65,10 +79,9 @@ class Broadcaster:
 
     def _hand(self, transaction: bytes) -> None:
         """Remember what a relay took: no endpoint can know it before it is mined."""
-        if self._relays is not None:
-            now = trio.current_time()
-            self._handed = {one: at for one, at in self._handed.items() if now - at < RELAYED_S}
-            self._handed[transaction] = now
+        now = trio.current_time()
+        self._handed = {one: at for one, at in self._handed.items() if now - at < RELAYED_S}
+        self._handed[transaction] = now
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
         """Return for each whether some endpoint has it, mined or not."""

@@ -18,11 +18,12 @@ import trio
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, fees, mpt
 from keeper.chain.evm.broadcast import Broadcaster
-from keeper.chain.evm.decoding import absent, decoded, raised, simulation
+from keeper.chain.evm.decoding import absent, decoded, estimated, raised
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.evm.latest import LatestBlock
 from keeper.chain.evm.logs import Logs
 from keeper.chain.evm.multicall import Multicaller
+from keeper.chain.evm.preflight import preflight_at_latest
 from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
 from keeper.chain.follower import ChainFollower
@@ -39,6 +40,7 @@ from keeper.chain.port import (
     Receipt,
     Simulation,
 )
+from keeper.chain.preflight import Preflight, preflight_at_head
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority, priority
 from keeper.chain.reads import Reading
@@ -346,11 +348,8 @@ class EvmChain:
         params = codec.execution(call, codec.pin(ref))
 
         async def fetch(rpc: Rpc) -> Simulation:
-            output, gas = await rpc.batch([("eth_call", params), ("eth_estimateGas", params)])
-            ran = simulation(rpc, output)
-            if not ran.ok or isinstance(gas, RpcError):
-                return ran if not ran.ok else simulation(rpc, gas)
-            return Simulation(True, ran.output, decoded(rpc, lambda: codec.count(gas)))
+            both = await rpc.batch([("eth_call", params), ("eth_estimateGas", params)])
+            return estimated(rpc, *both)
 
         answer: Simulation = await self._at(ref, fetch, _dearer)
         for _ in range(_REVERTS - 1):
@@ -414,6 +413,30 @@ class EvmChain:
     async def submit(self, raw: bytes) -> bytes:
         """Send a signed transaction to every relay, or else every endpoint; return its hash."""
         return await self._broadcast.submit(raw)
+
+    @property
+    def has_relays(self) -> bool:
+        """Return whether transactions bypass the public mempool."""
+        return self._broadcast.has_relays
+
+    async def submit_publicly(self, raw: bytes) -> bytes:
+        """Send a transaction to the relays and also to every endpoint; return its hash."""
+        return await self._broadcast.submit_publicly(raw)
+
+    async def preflight(
+        self, sender: bytes, transactions: Sequence[Call], views: Sequence[Call]
+    ) -> Preflight:
+        """Return the state for signing: in one round trip with failover, otherwise by quorum."""
+        if not self.endpoints.failover:
+            return await preflight_at_head(self, sender, transactions, views, self.pending_nonce)
+        tries = 0
+        while True:
+            state = await preflight_at_latest(
+                self.endpoints, self._headers, sender, transactions, views
+            )
+            tries += 1
+            if tries == _REVERTS or Simulation(False, b"") not in state.simulations:
+                return state
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
         """Return for each whether some endpoint has it, mined or not."""

@@ -37,6 +37,16 @@ def simulation(rpc: Rpc, found: Any) -> Simulation:
     return Simulation(False, decoded(rpc, lambda: codec.data(shown)), 0, found.message)
 
 
+def estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation:
+    """Return a simulation from the results of `eth_call` and `eth_estimateGas`."""
+    ran = simulation(rpc, output)
+    if not ran.ok:
+        return ran
+    if isinstance(gas, RpcError):
+        return simulation(rpc, gas)
+    return Simulation(True, ran.output, decoded(rpc, lambda: codec.count(gas)))
+
+
 def absent(rpc: Rpc, at: object) -> RpcError:
     """Return what an endpoint would say that does not have a block: no vote, and no lie."""
     return RpcError(rpc.name, 0, f"block not found: {at}")

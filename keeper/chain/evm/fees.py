@@ -1,48 +1,58 @@
-"""What a transaction costs now, as endpoints tell it."""
+"""Read the current fees from the endpoints."""
+
+from collections.abc import Sequence
+from typing import Any
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, raised
 from keeper.chain.port import Fees
-from keeper.chain.rpc import Rpc
+from keeper.chain.rpc import Request, Rpc
 from keeper.common.abi import calldata
 from keeper.common.units import Wei
 
 _FEE_BLOCKS = 5
 _DATA_FEES = "0x420000000000000000000000000000000000000f"
 _DATA_FEE_OF_OURS = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
-"""What the OP stack takes at most for publishing 1,000 bytes: the longest transactions we send."""
+"""The OP stack's upper bound for publishing 1,000 bytes, the size of our longest transactions."""
+REQUESTS: tuple[Request, ...] = (
+    ("eth_feeHistory", [hex(_FEE_BLOCKS), "latest", [50]]),
+    ("eth_maxPriorityFeePerGas", []),
+    ("eth_call", [{"to": _DATA_FEES, "data": _DATA_FEE_OF_OURS}, "latest"]),
+)
 
 
 async def told(endpoints: Endpoints) -> Fees:
-    """Return the next block's base fee and the usual tip: hints, each the endpoints' median.
+    """Return the next block's base fee and the usual tip, each as the endpoints' median."""
 
-    One of two or three endpoints can neither stop a lane by a price that no cap allows, nor make it
-    offer nothing: of an even number, the lower median counts, and the agreed head's own base fee is
-    below no offer (`keeper.transactions.fees.cautious`).
+    async def fetch(rpc: Rpc) -> Fees:
+        return decode(rpc, await rpc.batch(REQUESTS))
+
+    return median([fees for _, fees in await endpoints.hear(fetch, endpoints.quorum)])
+
+
+def median(answers: Sequence[Fees]) -> Fees:
+    """Return the lower median of each fee.
+
+    One of two or three endpoints can then not block a sender with a price above every cap. It
+    cannot make the offer too low either, because `keeper.transactions.fees.cautious` applies the
+    head's own base fee.
     """
-    answers = await endpoints.hear(_by, endpoints.quorum)
     middle = (len(answers) - 1) // 2
     return Fees(
-        sorted(fees.base for _, fees in answers)[middle],
-        sorted(fees.tip for _, fees in answers)[middle],
-        sorted(fees.data for _, fees in answers)[middle],
+        sorted(fees.base for fees in answers)[middle],
+        sorted(fees.tip for fees in answers)[middle],
+        sorted(fees.data for fees in answers)[middle],
     )
 
 
-async def _by(rpc: Rpc) -> Fees:
-    """Return one endpoint's word: the usual tip of the last blocks, or what it suggests.
+def decode(rpc: Rpc, results: Sequence[Any]) -> Fees:
+    """Return the fees from the results of `REQUESTS`.
 
-    Blocks that nobody sent anything to tell no tip. The oracle of the OP stack answers on its
-    chains only.
+    The tip is the median of the last blocks that were not empty, or else the endpoint's suggestion.
+    The data fee oracle exists only on OP stack chains.
     """
-    history, suggested, data = await rpc.batch(
-        [
-            ("eth_feeHistory", [hex(_FEE_BLOCKS), "latest", [50]]),
-            ("eth_maxPriorityFeePerGas", []),
-            ("eth_call", [{"to": _DATA_FEES, "data": _DATA_FEE_OF_OURS}, "latest"]),
-        ]
-    )
+    history, suggested, data = results
     raised(history)
 
     def read() -> Fees:

@@ -1,0 +1,67 @@
+"""Read a `Preflight` at each endpoint's latest block, in one round trip.
+
+Nothing is pinned to a block hash, so the endpoints cannot vote. A standalone keeper accepts that
+for its speed. A wrong simulation costs at most the fee cap of one transaction.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.evm import codec, fees
+from keeper.chain.evm.decoding import absent, decoded, estimated, raised, simulation
+from keeper.chain.evm.headers import HeaderCache
+from keeper.chain.port import Call, Simulation
+from keeper.chain.preflight import Preflight
+from keeper.chain.rpc import Request, Rpc
+from keeper.common.errors import RemoteFault
+
+
+async def preflight_at_latest(
+    endpoints: Endpoints,
+    headers: HeaderCache,
+    sender: bytes,
+    transactions: Sequence[Call],
+    views: Sequence[Call],
+) -> Preflight:
+    """Return the simulations of the most advanced endpoint, with the endpoints' median fees."""
+    account = codec.to_hex(sender)
+    requests: list[Request] = [
+        ("eth_getBlockByNumber", ["latest", False]),
+        ("eth_getTransactionCount", [account, "latest"]),
+        ("eth_getTransactionCount", [account, "pending"]),
+        *fees.REQUESTS,
+        *(("eth_call", codec.execution(call, "latest")) for call in views),
+    ]
+    for call in transactions:
+        params = codec.execution(call, "latest")
+        requests += ("eth_call", params), ("eth_estimateGas", params)
+
+    async def fetch(rpc: Rpc) -> Preflight:
+        block, mined, pending, *rest = await rpc.batch(requests)
+        if raised(block) is None:
+            raise absent(rpc, "latest")
+        nonce = decoded(rpc, lambda: codec.count(raised(mined)))
+        waiting = decoded(rpc, lambda: codec.count(pending)) if isinstance(pending, str) else nonce
+        market, rest = fees.decode(rpc, rest[: len(fees.REQUESTS)]), rest[len(fees.REQUESTS) :]
+        shown, rest = (
+            tuple(simulation(rpc, each) for each in rest[: len(views)]),
+            rest[len(views) :],
+        )
+        ran = tuple(_estimated(rpc, *pair) for pair in zip(rest[::2], rest[1::2], strict=True))
+        return Preflight(headers.read(rpc, block), market, nonce, waiting, ran, shown)
+
+    found = [each for _, each in await endpoints.hear(fetch, endpoints.quorum)]
+    best = max(found, key=lambda each: each.head.ref.number)
+    # A nonce that is too high would block the account for good, so a quorum must have reached it.
+    nonces = sorted((each.nonce for each in found), reverse=True)
+    nonce = nonces[min(endpoints.quorum, len(nonces)) - 1]
+    return replace(best, fees=fees.median([each.fees for each in found]), nonce=nonce)
+
+
+def _estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation | RemoteFault:
+    try:
+        return estimated(rpc, output, gas)
+    except RemoteFault as fault:
+        return fault

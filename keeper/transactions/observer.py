@@ -1,0 +1,142 @@
+"""Read the state of one account's signed transactions with as few calls as possible."""
+
+import math
+from collections.abc import Collection, Mapping, Sequence
+
+import trio
+
+from keeper.chain.port import Call, Chain, Fees, Header, Level, Receipt
+from keeper.chain.preflight import RelayingChain
+from keeper.common.units import Wei
+from keeper.transactions import fees
+from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.lifecycle import Facts
+
+_LAG_S = 3
+"""How far a node behind an endpoint's load balancer may lag behind the others."""
+_SLOW_FINALITY_S, _SLOW_FINALITY_BLOCKS = 60, 30
+"""If the final block is at least this far behind the head, it is not read in every round."""
+_FINAL_AGAIN_S = 30.0
+
+
+class SenderObserver:
+    """Gathers the `Facts` on which `lifecycle.decide` acts."""
+
+    def __init__(self, chain: Chain, address: bytes) -> None:
+        self._chain, self._address = chain, address
+        self.slow_finality = False
+        self._final: Header | None = None
+        self._final_at = -math.inf
+        self._first: Header | None = None
+        self._used: dict[bytes, Header] = {}
+        """Task → the head at which its nonce was first found used by another transaction."""
+
+    async def heads(self) -> tuple[Header, Header]:
+        """Return the newest block and the final one."""
+        now = trio.current_time()
+        if self._final is None or not self.slow_finality or now - self._final_at >= _FINAL_AGAIN_S:
+            self._final, self._final_at = await self._chain.head(Level.FINAL), now
+        head, final = await self._chain.head(), self._final
+        self.slow_finality = (
+            head.timestamp - final.timestamp >= _SLOW_FINALITY_S
+            and head.ref.number - final.ref.number >= _SLOW_FINALITY_BLOCKS
+        )
+        return head, final
+
+    async def facts(
+        self, tasks: Sequence[LedgerTask], head: Header, final: Header, accepted: Collection[bytes]
+    ) -> list[Facts]:
+        """Return the facts of each signed task.
+
+        Args:
+            tasks: all open tasks of the account that are signed.
+            head: the newest block.
+            final: the final block.
+            accepted: transactions whose last broadcast succeeded.
+        """
+        if not tasks:
+            return []
+        chain = self._chain
+        hashes = [attempt.hash for task in tasks for attempt in task.attempts]
+        found = dict(zip(hashes, await chain.receipts(hashes), strict=True))
+        receipts = [_receipt(task, found) for task in tasks]
+        unmined = [task for task, receipt in zip(tasks, receipts, strict=True) if receipt is None]
+        nonce = await chain.nonce(self._address, head.ref) if unmined else 0
+        used = [task.intent.key for task in unmined if (task.nonce or 0) < nonce]
+        taken = await self._taken(used, head, final)
+        pending = [task for task in unmined if task.intent.key not in used]
+        known, market = set[bytes](), Fees(head.base_fee, Wei(0))
+        if pending:
+            newest = [task.attempts[-1].hash for task in pending]
+            known = {one for one, has in zip(newest, await chain.known(newest), strict=True) if has}
+            market = fees.cautious(await chain.fees(), head.base_fee)
+        failing = await self._failing(pending, nonce, head)
+        held = {task.nonce or 0 for task in tasks if not task.released}
+        return [
+            Facts(
+                head.ref.number,
+                head.timestamp,
+                final.ref.number,
+                nonce,
+                nonce if task.intent.key in taken else 0,
+                receipt,
+                task.attempts[-1].hash in known,
+                market,
+                self._block_ms(head),
+                task.attempts[-1].hash in accepted,
+                failing.get(task.intent.key, ""),
+                frozenset(held),
+            )
+            for task, receipt in zip(tasks, receipts, strict=True)
+        ]
+
+    async def _failing(
+        self, pending: Sequence[LedgerTask], nonce: int, head: Header
+    ) -> dict[bytes, str]:
+        """Return why the next transaction would now revert, if a private relay holds it.
+
+        A public mempool needs no such check: the transaction is mined and frees its nonce.
+        """
+        if not (isinstance(self._chain, RelayingChain) and self._chain.has_relays):
+            return {}
+        for task in pending:
+            if task.nonce == nonce and not task.released and not task.attempts[-1].cancels:
+                intent = task.intent
+                call = Call(intent.to, intent.data, self._address, intent.value)
+                ran = await self._chain.simulate(call, head.ref)
+                if not ran.ok and head.ref.number > task.attempts[0].block:
+                    return {intent.key: ran.reason or "execution reverted"}
+        return {}
+
+    async def _taken(self, used: Sequence[bytes], head: Header, final: Header) -> set[bytes]:
+        """Return the tasks whose nonce was irreversibly used by another transaction.
+
+        That is the case once the block at which it was found used is final and no receipt has
+        appeared. The state of the final block itself is not read: on a rollup it lies thousands of
+        blocks below the head, where many endpoints have pruned it.
+        """
+        self._used = {key: self._used.get(key, head) for key in used}
+        due = {
+            key: found.ref
+            for key, found in self._used.items()
+            if found.ref.number <= final.ref.number and found.timestamp + _LAG_S <= head.timestamp
+        }
+        if not due:
+            return set()
+        numbers = sorted({ref.number for ref in due.values()})
+        canonical = {header.ref for header in await self._chain.by_number(numbers)}
+        taken = {key for key, ref in due.items() if ref in canonical}
+        self._used |= dict.fromkeys(due.keys() - taken, head)  # a reorg has replaced that block
+        return taken
+
+    def _block_ms(self, head: Header) -> int:
+        """Return the mean block time since the first block seen."""
+        first = self._first = self._first or head
+        blocks = head.ref.number - first.ref.number
+        return max(1, 1000 * (head.timestamp - first.timestamp) // blocks) if blocks > 0 else 1000
+
+
+def _receipt(task: LedgerTask, found: Mapping[bytes, Receipt | None]) -> Receipt | None:
+    """Return the receipt of whichever attempt is mined."""
+    mined = (found[attempt.hash] for attempt in task.attempts)
+    return next((receipt for receipt in mined if receipt is not None), None)

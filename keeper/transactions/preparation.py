@@ -1,0 +1,105 @@
+"""Simulate intents and read the fees and the nonce for them, sharing requests between callers."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import trio
+
+from keeper.chain.port import Call, Chain, Simulation
+from keeper.chain.preflight import Preflight, preflight
+from keeper.common.errors import RemoteFault
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
+from keeper.transactions.request import Intent
+
+_CONCURRENT = 2
+"""Preflights of one account at a time. Later callers gather meanwhile and share the next one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """What one intent needs to be signed.
+
+    Args:
+        state: the head, the fees and the nonce.
+        simulation: of the intent, or the fault that prevented it.
+        done: the intent's `effect` is already on the chain.
+        at: the trio time at which this was read.
+    """
+
+    state: Preflight
+    simulation: Simulation | RemoteFault
+    done: bool
+    at: float
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    intent: Intent
+    result: Prepared | RemoteFault | None = None
+    answered: trio.Event = field(default_factory=trio.Event)
+
+
+class Preparer:
+    """Prepares the intents of one account on one chain."""
+
+    def __init__(self, chain: Chain, sender: bytes) -> None:
+        self._chain, self._sender = chain, sender
+        self._queue: list[_Waiter] = []
+        self._slots = trio.Semaphore(_CONCURRENT)
+
+    async def all(self, intents: Sequence[Intent]) -> tuple[Preflight, dict[bytes, Prepared]]:
+        """Prepare these intents with one preflight.
+
+        Raises:
+            RemoteFault: the chain cannot be read.
+        """
+        calls = [Call(each.to, each.data, self._sender, each.value) for each in intents]
+        effects = {each.key: each.effect for each in intents if each.effect is not None}
+        views = [Call(effect.to, effect.data) for effect in effects.values()]
+        state = await preflight(self._chain, self._sender, calls, views)
+        done = {
+            key
+            for (key, effect), shown in zip(effects.items(), state.views, strict=True)
+            if shown.ok and shown.output == effect.expect
+        }
+        now = trio.current_time()
+        return state, {
+            each.key: Prepared(state, simulation, each.key in done, now)
+            for each, simulation in zip(intents, state.simulations, strict=True)
+        }
+
+    async def one(self, intent: Intent) -> Prepared:
+        """Prepare an intent together with those that other tasks bring at the same time.
+
+        Raises:
+            RemoteFault: the chain cannot be read.
+        """
+        while True:
+            waiter = _Waiter(intent)
+            self._queue.append(waiter)
+            try:
+                async with self._slots:
+                    if waiter in self._queue:
+                        await self._serve()
+            finally:
+                if waiter in self._queue:
+                    self._queue.remove(waiter)
+                    waiter.answered.set()
+            await waiter.answered.wait()
+            if isinstance(waiter.result, RemoteFault):
+                raise waiter.result
+            if waiter.result is not None:  # otherwise the task that served it was cancelled
+                return waiter.result
+
+    async def _serve(self) -> None:
+        served, self._queue = self._queue[:MAX_IN_FLIGHT], self._queue[MAX_IN_FLIGHT:]
+        try:
+            _, prepared = await self.all([waiter.intent for waiter in served])
+            for waiter in served:
+                waiter.result = prepared[waiter.intent.key]
+        except RemoteFault as fault:
+            for waiter in served:
+                waiter.result = fault
+        finally:
+            for waiter in served:
+                waiter.answered.set()

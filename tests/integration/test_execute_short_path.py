@@ -1,0 +1,69 @@
+"""The executor of a standalone keeper on a real EVM: round trips, idle cost and shared nonces."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.reads import read
+from keeper.common.store import Store
+from keeper.devnet.chains import mnemonic_key
+from keeper.devnet.flaky_rpc.profile import load
+from keeper.devnet.flaky_rpc.provider import Provider
+from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.executor import Executor
+from keeper.transactions.ledger import TransactionLedger
+from keeper.transactions.request import Intent, Mode, SenderRole, TaskState
+from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
+from tests.support.providers import InProcess
+
+pytestmark = pytest.mark.anvil
+
+CHAIN, KEY = 31501, mnemonic_key(0)
+FIRST = Intent(b"first", CHAIN, SenderRole.URGENT, b"\xa0" * 20, b"", 10**6, 10**18)
+SECOND = replace(FIRST, key=b"second", gas=50_000)
+
+
+@asynccontextmanager
+async def running(binary, monkeypatch):
+    monkeypatch.setattr("keeper.transactions.worker._FRESH_S", 60)
+    async with chain_of(binary, no_mining=True) as anvil, trio.open_nursery() as nursery:
+        provider = Provider(replace(load("alchemy-free"), latency_s=0.01), anvil.rpc)
+        chain = EvmChain(CHAIN, [InProcess(provider)], failover=True, attempt_s=30)
+        keys = {(CHAIN, SenderRole.URGENT): lambda: KEY}
+        ledger = TransactionLedger(Store(":memory:"))
+        executor = Executor(ledger, {CHAIN: chain}, Mode.LIVE, keys, poll_s=0.05)
+        nursery.start_soon(executor.run)
+        with trio.fail_after(60):
+            yield anvil, provider, chain, executor, nursery
+        nursery.cancel_scope.cancel()
+
+
+async def until(executor, intent, state):
+    while (task := await executor.look(intent.key)) is None or task.state is not state:  # noqa: ASYNC110
+        await trio.sleep(0.01)
+    return task
+
+
+async def test_a_read_and_two_dependent_calls_take_three_round_trips(anvil_binary, monkeypatch):  # noqa: F811
+    async with running(anvil_binary, monkeypatch) as (_, provider, chain, executor, nursery):
+        await read(chain, [])
+        assert provider.meter.billed == 1, "an idle executor makes no calls"
+        nursery.start_soon(executor.submit_together, [FIRST, SECOND])
+        await until(executor, SECOND, TaskState.SENT)
+        assert provider.meter.round_trips() == 3
+        assert provider.meter.calls["eth_estimateGas"] == 1
+
+
+async def test_a_commands_pending_transaction_keeps_its_nonce(anvil_binary, monkeypatch):  # noqa: F811
+    async with running(anvil_binary, monkeypatch) as (anvil, provider, _, executor, nursery):
+        (raw,) = await BatchSender(anvil.rpc, CHAIN, KEY).sign([BatchCall(b"\xb0" * 20)])
+        command = await anvil.rpc.call("eth_sendRawTransaction", [raw])
+        nursery.start_soon(executor.submit, FIRST)
+        while provider.meter.calls["eth_estimateGas"] < 2:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        await anvil.mine()
+        assert (await until(executor, FIRST, TaskState.SENT)).nonce == 1
+        assert await anvil.rpc.call("eth_getTransactionReceipt", [command])

@@ -1,0 +1,19 @@
+"""The reserve file is released step by step when the disk is full."""
+
+from contextlib import closing
+
+from keeper.common import disk_reserve
+from keeper.common.store import Store
+
+
+def test_a_write_on_a_full_disk_first_releases_a_part_of_the_reserve(tmp_path, monkeypatch):
+    disk_reserve.fill(tmp_path)
+    reserve = tmp_path / disk_reserve.NAME
+    with closing(Store(tmp_path / "keeper.db")) as store:
+        store.table("test", 1, "CREATE TABLE test (a)")
+        assert reserve.stat().st_size == disk_reserve.SIZE
+        monkeypatch.setattr(disk_reserve, "_free", lambda _: 0)
+        with store.durable():
+            assert reserve.stat().st_size == disk_reserve.SIZE - disk_reserve.STEP
+    disk_reserve.fill(tmp_path)
+    assert reserve.stat().st_size < disk_reserve.SIZE, "a full disk is not filled further"
