@@ -1,4 +1,4 @@
-"""`keeper init`: a new node home with a commented configuration and sealed keys."""
+"""`keeper init`: create a home with a commented configuration and encrypted keys."""
 
 import re
 from pathlib import Path
@@ -7,6 +7,8 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges import known
+from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
@@ -31,11 +33,11 @@ Address = Annotated[
 ]
 
 NOWHERE = Path()
-"""The network of a keeper that works alone."""
+"""The network of a standalone keeper."""
 
 
 _BETWEEN = re.compile(r",\s*(?=(?:https?|wss?)://|/)")
-"""Between two addresses: one may have a comma inside."""
+"""Separates two URLs, each of which may contain a comma."""
 
 
 def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
@@ -46,15 +48,17 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
     """
     found: dict[ChainId, tuple[str, ...]] = {}
     for value in values:
-        chain, equals, url = value.partition("=")
-        if not equals or not chain.isdigit() or not url:
+        name, _, url = value.partition("=")
+        chain = chain_id(name)
+        if chain is None or not url:
             raise ConfigError(
                 f"{value!r} is no endpoint",
                 where="--rpc",
-                remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545",
+                remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545;"
+                f" CHAIN is an ID or one of {', '.join(known.chain_ids())}",
             )
         several = [part.strip() for part in _BETWEEN.split(url)]
-        found[ChainId(int(chain))] = (*found.get(ChainId(int(chain)), ()), *several)
+        found[chain] = (*found.get(chain, ()), *several)
     return found
 
 
@@ -67,16 +71,22 @@ def _alone(context: typer.Context, alone: bool) -> bool:
 
 @app.command()
 def init(
-    home: Annotated[Path, typer.Argument(help="Directory to make; it must not exist or be empty.")],
     rpc: Annotated[
-        list[str], typer.Option(help="CHAIN=URL[,URL…] of a chain's endpoints; repeat for more.")
+        list[str],
+        typer.Option(help="CHAIN=URL[,URL…], with a chain ID or a name such as base; repeatable."),
     ],
     network_file: Annotated[
-        Path, typer.Option("--network", help="network.json of the network to join, or --alone.")
+        Path,
+        typer.Option("--network", help="network.json of the network to join, or --standalone."),
     ],
+    home: Annotated[
+        Path | None,
+        typer.Argument(help="A new or empty directory; by default $KEEPER_HOME or ~/.flowkeeper."),
+    ] = None,
     alone: Annotated[
         bool,
         typer.Option(
+            "--standalone",
             "--alone",
             is_eager=True,
             callback=_alone,
@@ -104,25 +114,32 @@ def init(
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Make a node home: configuration, network descriptor and sealed keys.
+    """Create a keeper's home: its configuration and encrypted keys. Keys are never overwritten.
 
-    Keys are never overwritten. Afterwards: fund the printed addresses, `keeper bond join`, then
-    `keeper run`. A keeper that works alone needs no bond: `keeper run` is all.
+    A standalone keeper with two or more chains that CCTP serves gets that bridge for USDC. A keeper
+    in a network needs funded accounts and `keeper bond join` before `keeper run`.
     """
     if alone and network_file != NOWHERE:
         raise ConfigError(
             "one of two ways is needed, and not both",
-            where="--network, --alone",
-            remedy="name the network.json of a network, or say --alone to work without one",
+            where="--network, --standalone",
+            remedy="name the network.json of a network, or use --standalone (--alone) without one",
         )
+    home, endpoints = home or home_folder.default_home(), parse_endpoints(rpc)
+    bridged = known.supported("cctp", "USDC", endpoints) if alone else []
+    bridge = ""
+    if len(bridged) > 1:
+        row = known.section("cctp", "USDC", bridged)
+        bridge = known.section_text(known.section_name("cctp", "USDC"), row)
     made = home_folder.make(
         home,
         None if alone else network_file,
-        parse_endpoints(rpc),
+        endpoints,
         _password(password_file),
         mode=mode,
         p2p_port=None if alone else p2p_port,
         address=address,
+        sections=bridge,
         http_port=http_port,
         bootstrap=tuple(bootstrap or ()),
         password_file=password_file,
@@ -149,6 +166,11 @@ def init(
         return
     lanes = value.pop("lanes", {}).items()
     rows = [*value.items(), *((f"{lane} account", account) for lane, account in lanes)]
+    if alone:
+        guard = lane_address(made.operator, SenderRole.SETTLEMENT)
+        rows.append(("guard account", to_checksum_address(guard)))
+    if bridge:
+        rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))
     print_rows("A keeper was made", rows)
 
 

@@ -3,6 +3,7 @@
 import os
 import sys
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import typer
@@ -38,6 +39,7 @@ class LazyGroup(TyperGroup):
                 command.name, command.short_help = cmd_name, summary
                 command.rich_help_panel = section
                 _use_markdown(command)
+                _use_default_home(command)
                 return command
         return None
 
@@ -47,6 +49,26 @@ def _use_markdown(command: Any) -> None:
     command.rich_markup_mode = "markdown"
     for subcommand in getattr(command, "commands", {}).values():
         _use_markdown(subcommand)
+
+
+def _use_default_home(command: Any) -> None:
+    """Let every `--home` that defaults to the current directory fall back to the default home."""
+    for param in command.params:
+        if "--home" in param.opts and param.default == Path():
+            param.callback = _resolve_home
+            param.help = (
+                "The keeper's home. Without a keeper.toml here: $KEEPER_HOME or ~/.flowkeeper."
+            )
+    for subcommand in getattr(command, "commands", {}).values():
+        _use_default_home(subcommand)
+
+
+def _resolve_home(context: Any, param: Any, value: Any) -> Any:
+    if context.get_parameter_source(param.name).name != "DEFAULT":
+        return value
+    from keeper.settings.home import find_home  # `--version` should not load the settings
+
+    return find_home()
 
 
 app = typer.Typer(

@@ -6,7 +6,8 @@ import itertools
 import logging
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Annotated, BinaryIO
 
@@ -20,6 +21,7 @@ from keeper.node import supervisor
 from keeper.node.dashboard.formatting import short
 from keeper.node.log_writer import LogWriter
 from keeper.node.node import Node
+from keeper.node.reload import run_reloading
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys, network
 from p2p.frost.keyfile import QUICK, SAFE
@@ -89,25 +91,33 @@ def run(
         lines = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=lines)
         settings = config.load(home.resolve())
-        if follow:
-            settings = replace(settings, node=replace(settings.node, mode="off"))
         opened = keys.of(settings)
         spec = None if settings.alone else network.load(settings.network_file)
         work = QUICK if quick_keys else SAFE
         stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else FlightRecordFiles(record, stack).open
 
-        def make() -> Node | StandaloneNode:
-            node = (
-                StandaloneNode(settings, opened)
-                if spec is None
-                else Node(settings, spec, opened, work, opener)
-            )
-            lines.count_in(node.metrics)
-            return node
+        async def live(current: config.Config) -> None:
+            if follow:
+                current = replace(current, node=replace(current.node, mode="off"))
 
-        name = f"Keeper {short(opened.address)}, {settings.node.mode} mode"
-        trio.run(_run, settings, make, name)
+            def make() -> Node | StandaloneNode:
+                node = (
+                    StandaloneNode(current, opened)
+                    if spec is None
+                    else Node(current, spec, opened, work, opener)
+                )
+                lines.count_in(node.metrics)
+                return node
+
+            name = f"Keeper {short(opened.address)}, {current.node.mode} mode"
+            await supervisor.live(current, make, name)
+
+        # With --follow, a reload could not apply a new mode, so the command must not report one.
+        reloads = spec is None and not follow
+        trio.run(
+            _run, partial(run_reloading, settings, live) if reloads else partial(live, settings)
+        )
 
 
 class FlightRecordFiles:
@@ -135,12 +145,10 @@ class FlightRecordFiles:
         return self._stack.enter_context(path.open("xb"))
 
 
-async def _run(
-    settings: config.Config, make: Callable[[], Node | StandaloneNode], name: str
-) -> None:
+async def _run(keeper: Callable[[], Awaitable[None]]) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
-        await supervisor.live(settings, make, name)
+        await keeper()
 
 
 async def _stop_on_signal(scope: trio.CancelScope) -> None:

@@ -1,10 +1,11 @@
-"""A node's home: the directory that `keeper init` makes and `keeper run` lives in.
+"""A keeper's home: the directory that `keeper init` creates and `keeper run` uses.
 
-keeper.toml  network.json  keys/  keeper.db  keeper.log (where a supervisor writes it)
+keeper.toml  network.json  keys/  keeper.db  keeper.log (if a supervisor writes it)
 
-A keeper that works alone has no network.json. Nothing is written before everything was checked.
+A standalone keeper has no network.json. Nothing is written until every value has been checked.
 """
 
+import os
 import shutil
 import tomllib
 from pathlib import Path
@@ -17,6 +18,19 @@ from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
 from keeper.settings.keys import Keys
 from p2p.frost.keyfile import SAFE, Work
+
+
+def default_home() -> Path:
+    """Return the home that `keeper init` creates by default: $KEEPER_HOME or ~/.flowkeeper."""
+    return Path(os.path.expanduser(os.environ.get("KEEPER_HOME") or "~/.flowkeeper"))
+
+
+def find_home() -> Path:
+    """Return the home of a command without `--home`: the current directory, or else the default."""
+    default = default_home()
+    if Path("keeper.toml").exists():
+        return Path()
+    return default if os.environ.get("KEEPER_HOME") or os.path.isdir(default) else Path()
 
 
 def make(
@@ -33,6 +47,7 @@ def make(
     work: Work = SAFE,
     operator: bytes | None = None,
     address: str = "",
+    sections: str = "",
 ) -> Keys:
     """Write configuration, descriptor and sealed keys into an empty or new directory.
 
@@ -49,6 +64,7 @@ def make(
         work: how hard the key files are to open.
         operator: an operator key that exists already; None makes a new one.
         address: where other keepers reach this one; empty for loopback only.
+        sections: TOML to append to the configuration.
 
     Raises:
         ConfigError: the home is not empty, the password is, or a value is impossible.
@@ -57,7 +73,9 @@ def make(
     home = home.expanduser()
     if not password.strip():
         raise ConfigError("the password is empty", remedy="choose one: it seals the keys")
-    if home.exists() and (not home.is_dir() or any(home.iterdir())):
+    if home.exists() and (
+        not home.is_dir() or any(path.name != "lost+found" for path in home.iterdir())
+    ):  # a freshly formatted volume has lost+found
         raise ConfigError("the home is not empty", where=str(home), remedy="choose another one")
     if network_file is not None:
         spec = network.load(network_file)
@@ -90,7 +108,7 @@ def make(
     made = keys.create(home / "keys", password, work, operator)
     if network_file is not None:
         shutil.copyfile(network_file, home / "network.json")
-    write_settings(home / "keeper.toml", text)
+    write_settings(home / "keeper.toml", text + sections)
     return made
 
 

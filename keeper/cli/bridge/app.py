@@ -1,0 +1,200 @@
+"""`keeper bridge`: add a built-in bridge, list the routes with their state, and test one."""
+
+import re
+import tomllib
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+import typer
+
+from keeper.bridges import known
+from keeper.bridges.port import Bridge
+from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
+from keeper.bridges.reader import read_heads, read_terms
+from keeper.bridges.settings import bridges_of
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over_all
+from keeper.cli.bridge.transfer import configured_routes, send_test_transfer
+from keeper.cli.common import reload
+from keeper.cli.common.amounts import chain_of
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.common.errors import ConfigError
+from keeper.common.files import read_text
+from keeper.common.units import ChainId, symbol_text
+from keeper.settings import config, keys
+from keeper.settings.home import write_settings
+from keeper.transactions.accounts import account_of
+from keeper.transactions.request import SenderRole
+
+app = typer.Typer(no_args_is_help=True, help="Add, check and test bridges for the guard's funds.")
+
+
+@app.command()
+def add(
+    kind: Annotated[str, typer.Argument(help="cctp or across.")] = "cctp",
+    asset: Annotated[str, typer.Option(help="USDC; Across also carries USDT and WETH.")] = "USDC",
+    chain: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="A chain to join, by ID or name; repeatable. By default all of the home."
+        ),
+    ] = None,
+    fee_ppm: Annotated[
+        int | None, typer.Option(min=0, help="The fee ceiling, in millionths of the amount.")
+    ] = None,
+    service: Annotated[str, typer.Option(help="Another URL for the bridge's service.")] = "",
+    api_key: Annotated[str, typer.Option(help="Across's API key, for fee quotes.")] = "",
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Write a built-in bridge into keeper.toml, after checking its contracts on each chain.
+
+    Repeating the command adds new chains and changes only the options that are given.
+    """
+    settings = config.load(home.expanduser().resolve())
+    path, kind, asset = settings.home / "keeper.toml", kind.strip().lower(), asset.strip().upper()
+    chosen = [chain_of(text, settings.endpoints, "--chain") for text in chain or ()]
+    name = known.section_name(kind, asset)
+    row = known.section(kind, asset, _joined(kind, asset, chosen, list(settings.endpoints)))
+    existing = settings.bridges.get(name, {})
+    given = {"fee_ppm": fee_ppm, "service": service, "api_key": api_key}
+    row |= (
+        existing
+        | {key: value for key, value in given.items() if value not in (None, "")}
+        | {"chains": row["chains"] | existing.get("chains", {})}
+    )
+    bridges_of(settings.bridges | {name: row}, bytes(32), str(path))
+    _check_contracts(settings, bridges_of({name: row}, bytes(32), str(path))[0])
+    write_settings(path, _with_section(read_text(path), name, row))
+    outcome = reload.apply(settings)
+    if as_json:
+        chains = [int(end) for end in row["chains"]]
+        print_json({"section": name, "chains": chains, "restart_needed": outcome == reload.RESTART})
+        return
+    joined = ", ".join(known.chain_name(ChainId(int(end))) for end in row["chains"])
+    console().print(
+        f"Wrote [bridges.{name}] for {joined}, with addresses as of {known.table()['as_of']}."
+        f" {outcome} `keeper bridge list` checks each route.",
+        markup=False,
+    )
+
+
+def _joined(
+    kind: str, asset: str, chosen: list[ChainId], configured: list[ChainId]
+) -> list[ChainId]:
+    if asset not in known.ASSETS.get(kind, ()):
+        offered = "; ".join(f"{name} for {', '.join(row)}" for name, row in known.ASSETS.items())
+        raise ConfigError(
+            f"no bridge {kind!r} is built in for {asset!r}",
+            where="keeper bridge add",
+            remedy=f"built in are {offered}. docs/how-to/configure-bridges.md describes others",
+        )
+    joined = known.supported(kind, asset, set(chosen or configured))
+    if len(joined) < max(2, len(set(chosen))):
+        built_in = known.supported(kind, asset, known.chain_ids().values())
+        raise ConfigError(
+            f"{kind} joins two or more of {', '.join(map(known.chain_name, built_in))} for {asset},"
+            f" but the chains here are {', '.join(map(known.chain_name, chosen or configured))}",
+            where="--chain" if chosen else "keeper.toml",
+            remedy='add a section [chains.ID] with rpc = ["https://…"], or choose other chains',
+        )
+    return joined
+
+
+def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
+    routes = [
+        (bridge, crossing)
+        for crossing in bridge.crossings()
+        if {crossing.origin, crossing.destination} <= set(settings.endpoints)
+    ]
+
+    async def read(ports: dict[ChainId, EvmChain]) -> Any:
+        return await read_terms(ports, routes, await read_heads(ports))
+
+    endpoints = {crossing.origin: settings.endpoints[crossing.origin] for _, crossing in routes}
+    for (_, crossing), terms in zip(routes, trio.run(over_all, endpoints, read), strict=True):
+        if terms is None or terms.fault:
+            raise ConfigError(
+                terms.fault if terms else "an RPC endpoint does not answer",
+                where=f"{bridge.name} from {known.chain_name(crossing.origin)} to"
+                f" {known.chain_name(crossing.destination)}",
+                remedy="nothing was written; `keeper doctor` checks the endpoints",
+            )
+
+
+def _with_section(text: str, name: str, row: dict[str, Any]) -> str:
+    """Return the file with the section at its end, in place of an earlier one. Comments stay."""
+    ours, inside, kept = re.compile(rf"\s*\[bridges\.{name}[.\]]"), False, []
+    for line in text.splitlines(keepends=True):
+        if line.lstrip().startswith("["):
+            inside = bool(ours.match(line))
+        if not inside or line.lstrip().startswith("#"):
+            kept.append(line)
+    edited, wanted = (
+        "".join(kept).rstrip() + "\n" + known.section_text(name, row),
+        tomllib.loads(text),
+    )
+    wanted.setdefault("bridges", {})[name] = row
+    with suppress(tomllib.TOMLDecodeError):
+        if tomllib.loads(edited) == wanted:
+            return edited
+    raise ConfigError(
+        "the file's layout does not allow an automatic change",
+        where=f"[bridges.{name}]",
+        remedy="delete the section, and repeat the command",
+    )
+
+
+@app.command(name="list")
+def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
+    """Check every route for the guard account: its fee, limit and time, or why it is unusable."""
+    settings = config.load(home.expanduser().resolve())
+    routes, rows = configured_routes(settings), []
+    if routes:
+        account = account_of(keys.of(settings), SenderRole.SETTLEMENT)
+        asked = [(bridge, crossing, 0) for _, bridge, crossing in routes]
+        quotes = trio.run(
+            over_all, settings.endpoints, lambda ports: check_routes(ports, asked, account)
+        )
+        rows = [_plain(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
+    if as_json:
+        print_json(rows)
+    elif rows:
+        columns = ("bridge", "from", "to", "balance", "fee", "time", "state")
+        print_table(columns, [_cells(row) for row in rows], "Routes")
+    else:
+        console().print("No bridge is configured. `keeper bridge add` adds CCTP for USDC.")
+
+
+def _plain(name: str, quote: RouteQuote) -> dict[str, Any]:
+    return {
+        "bridge": name,
+        "asset": symbol_text(quote.crossing.asset),
+        "from": quote.crossing.origin,
+        "to": quote.crossing.destination,
+        "usable": not quote.reason,
+        "reason": quote.reason,
+        "warning": quote.warning,
+        "decimals": quote.decimals,
+        "balance": quote.balance,
+        "min_amount": quote.min_amount,
+        "capacity": quote.capacity,
+        "fee_fixed": quote.terms.fee_fixed,
+        "fee_ppm": quote.terms.fee_ppm,
+        "seconds": quote.seconds,
+    }
+
+
+def _cells(row: dict[str, Any]) -> tuple[str, ...]:
+    ends = (row["bridge"], known.chain_name(row["from"]), known.chain_name(row["to"]))
+    balance = f"{amount_text(row['balance'], row['decimals'])} {row['asset']}"
+    if row["reason"]:
+        return *ends, balance if row["decimals"] else "", "", "", f"unusable: {row['reason']}"
+    fixed = f" + {amount_text(row['fee_fixed'], row['decimals'])}" if row["fee_fixed"] else ""
+    state = f"usable, but {row['warning']}" if row["warning"] else "usable"
+    return *ends, balance, f"{row['fee_ppm'] / 10_000:g} %{fixed}", f"{row['seconds']} s", state
+
+
+app.command(name="test")(send_test_transfer)

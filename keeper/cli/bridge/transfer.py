@@ -1,0 +1,229 @@
+"""`keeper bridge test`: send a small real transfer from the guard account to itself, and time it.
+
+The sent transaction is recorded in the home until the funds arrive. Repeating an interrupted test
+finishes that transfer, because burned USDC stays unminted until its attestation is delivered.
+"""
+
+import json
+import time
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+import typer
+
+from keeper.bridges import known
+from keeper.bridges.port import Bridge, BridgeCall, Crossing, Proven, Stage, Transfer, brings
+from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
+from keeper.bridges.reader import read_all, read_heads
+from keeper.bridges.services import fetch_json, fetch_proof
+from keeper.bridges.settings import bridges_of_home
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over_all
+from keeper.cli.common.amounts import chain_of, units_of
+from keeper.cli.common.onchain import notes_of, send
+from keeper.cli.common.output import Home, JsonFlag, console, print_value
+from keeper.common.errors import ConfigError, LocalError
+from keeper.common.files import read_json
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId, symbol_text
+from keeper.settings import config, keys
+from keeper.transactions.accounts import sender_of_lane
+from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.cli_sender import CliSender
+from keeper.transactions.request import SenderRole
+from keeper.transactions.signer import Sender
+
+POLL_S = 1.0
+_GAS = 500_000
+"""Gas limit of a deposit that cannot be estimated before its approval is mined."""
+Route = tuple[str, Bridge, Crossing]
+
+
+def configured_routes(settings: config.Config) -> list[Route]:
+    """Return every configured route with the name of its section."""
+    bridges = zip(sorted(settings.bridges), bridges_of_home(settings), strict=True)
+    return [(name, bridge, crossing) for name, bridge in bridges for crossing in bridge.crossings()]
+
+
+def send_test_transfer(
+    origin: Annotated[str, typer.Option("--from", help="The chain that sends: an ID or a name.")],
+    destination: Annotated[str, typer.Option("--to", help="The chain that receives.")],
+    name: Annotated[str, typer.Argument(help="The bridge, if several join the chains.")] = "",
+    amount: Annotated[
+        str, typer.Option(help="By default 1 of a dollar token and 0.001 of an 18-decimal token.")
+    ] = "",
+    timeout: Annotated[int, typer.Option(min=1, help="Seconds to wait for the funds.")] = 1_800,
+    yes: Annotated[bool, typer.Option("--yes", help="Send without asking first.")] = False,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Send a small real transfer from the guard account to itself on another chain, and time it.
+
+    This sends in every mode. If it is interrupted, repeat it to finish the same transfer.
+    """
+    settings = config.load(home.expanduser().resolve())
+    ends = tuple(
+        chain_of(text, settings.endpoints, "--from, --to") for text in (origin, destination)
+    )
+    name, bridge, crossing = _route(settings, name, ends)
+    sender = sender_of_lane(keys.of(settings), SenderRole.SETTLEMENT)
+    endpoints = {chain: settings.endpoints[chain] for chain in ends}
+    label = keccak(bridge.address(crossing) + crossing.asset).hex()[:8]
+    record = settings.home / f"bridge-test-{ends[0]}-{ends[1]}-{label}.json"
+    if record.exists():
+        sent = read_json(record)
+        console(err=True).print(f"finishing the earlier transfer {sent['transaction']}")
+    else:
+
+        def check(units: int) -> RouteQuote:
+            route = [(bridge, crossing, units)]
+            quotes: list[RouteQuote] = trio.run(
+                over_all, endpoints, lambda ports: check_routes(ports, route, sender.address)
+            )
+            return quotes[0]
+
+        quote = check(1)
+        units = _units(quote, amount)
+        sent = _send(settings, sender, check(units), units, ask=not yes)
+        record.write_text(json.dumps(sent))
+    transaction = bytes.fromhex(sent["transaction"][2:])
+
+    async def follow(ports: dict[ChainId, EvmChain]) -> Stage:
+        relay = CliSender(ports[ends[1]], sender, notes_of(settings), console(err=True).print)
+        return await _follow(ports, relay, bridge, crossing, transaction, timeout)
+
+    stage = trio.run(over_all, endpoints, follow)
+    record.unlink()
+    if stage is Stage.RETURNED:
+        raise LocalError(
+            "no relayer filled the deposit; the bridge refunds it on the origin within hours",
+            where=sent["transaction"],
+            remedy="raise the fee ceiling with `keeper bridge add --fee-ppm`",
+        )
+    value = {"bridge": name, "from": ends[0], "to": ends[1]} | sent
+    value["seconds"] = round(time.time() - value.pop("began_ms") / 1000, 1)
+    print_value("The transfer arrived", value, as_json=as_json)
+
+
+def _route(settings: config.Config, name: str, ends: tuple[ChainId, ...]) -> Route:
+    joining = [
+        route
+        for route in configured_routes(settings)
+        if (route[2].origin, route[2].destination) == ends
+    ]
+    found = [route for route in joining if name in ("", route[0])]
+    if len(found) != 1:
+        names = ", ".join(route[0] for route in joining)
+        raise ConfigError(
+            f"{len(found)} bridges match from {known.chain_name(ends[0])} to"
+            f" {known.chain_name(ends[1])}",
+            where="keeper bridge test",
+            remedy=f"name one of: {names}" if names else "`keeper bridge add` adds one",
+        )
+    return found[0]
+
+
+def _units(quote: RouteQuote, amount: str) -> int:
+    _require_usable(quote)
+    if amount:
+        return units_of(amount, quote.decimals, "--amount")
+    default: int = 10**15 if quote.decimals == 18 else 10**quote.decimals
+    return max(default, 2 * quote.min_amount)
+
+
+def _require_usable(quote: RouteQuote) -> None:
+    if quote.reason:
+        raise ConfigError(
+            f"the route is unusable: {quote.reason}",
+            where=quote.bridge.name,
+            remedy="nothing was sent; `keeper bridge list` checks every route",
+        )
+
+
+def _send(
+    settings: config.Config, sender: Sender, quote: RouteQuote, units: int, *, ask: bool
+) -> dict[str, Any]:
+    _require_usable(quote)
+    asset = symbol_text(quote.crossing.asset)
+    amount = amount_text(units, quote.decimals)
+    fee = amount_text(units - brings(quote.terms, units), quote.decimals)
+    try:
+        if units > quote.balance:
+            held = amount_text(quote.balance, quote.decimals)
+            raise ValueError(f"the guard account has {held} {asset} there, not {amount}")
+        calls = [_batched(call) for call in quote.sends(units)]
+    except ValueError as error:
+        raise ConfigError(
+            str(error), where="--amount", remedy="`keeper wallet balances` shows the funds"
+        ) from error
+    if ask:
+        question = f"Send {amount} {asset} for a fee of at most {fee} {asset}, plus gas?"
+        typer.confirm(question, abort=True, err=True)
+    began_ms = int(time.time() * 1000)
+    return {
+        "transaction": send(settings, quote.crossing.origin, sender, calls)[-1],
+        "asset": asset,
+        "amount": amount,
+        "max_fee": fee,
+        "expected_seconds": quote.seconds,
+        "began_ms": began_ms,
+    }
+
+
+def _batched(call: BridgeCall) -> BatchCall:
+    return BatchCall(call.to, call.data, call.value, _GAS)
+
+
+async def _follow(
+    ports: dict[ChainId, EvmChain],
+    relay: CliSender,
+    bridge: Bridge,
+    crossing: Crossing,
+    transaction: bytes,
+    timeout_s: int,
+) -> Stage:
+    """Deliver the transfer if the bridge needs that, and return ARRIVED or RETURNED."""
+    waiting, began = "", trio.current_time()
+    while True:
+        receipt = await ports[crossing.origin].receipt(transaction)
+        transfers = bridge.sent(crossing, receipt.logs) if receipt else ()
+        stage, reason = Stage.SENT, "the origin does not show the transfer"
+        if transfers:
+            stage, reason = await _advance(relay, bridge, transfers[0])
+        if stage >= Stage.ARRIVED:
+            return stage
+        if reason != waiting:
+            waiting = reason
+            console(err=True).print(f"waiting: {reason}", markup=False)
+        waited = trio.current_time() - began
+        if waited >= timeout_s:
+            raise LocalError(
+                f"the transfer has not arrived after {timeout_s} s: {reason}",
+                where="0x" + transaction.hex(),
+                remedy="repeat the command to finish this transfer; nothing is sent twice",
+            )
+        await trio.sleep(max(POLL_S, waited / 20))
+
+
+async def _advance(relay: CliSender, bridge: Bridge, transfer: Transfer) -> tuple[Stage, str]:
+    """Return a transfer's stage and what it waits for, after delivering it if that is possible."""
+    if isinstance(bridge, Proven):
+        proven, delay = await fetch_proof(bridge, transfer)
+        if proven is None:
+            return Stage.SENT, delay
+        transfer = proven
+    ports = {relay.chain.id: relay.chain}
+    replies = await read_all(ports, bridge.arrival_reads(transfer), await read_heads(ports))
+    if None in replies:
+        return Stage.SENT, "the destination does not answer"
+    stage = bridge.stage(transfer, [reply or b"" for reply in replies])
+    if stage is not Stage.READY or not isinstance(bridge, Proven):
+        return stage, "the bridge has not delivered it yet"
+    try:
+        await relay.send([_batched(bridge.brought(transfer))])
+    except LocalError as error:
+        if url := bridge.renewal_url(transfer, str(error)):
+            await fetch_json("POST", url)
+        return stage, f"the delivery failed: {error}"
+    return Stage.ARRIVED, ""

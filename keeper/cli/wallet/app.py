@@ -1,0 +1,149 @@
+"""`keeper wallet`: show balances, withdraw funds and export keys."""
+
+import json
+import os
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from eth_utils.address import to_checksum_address
+
+from keeper.bridges import known
+from keeper.bridges.quotes import amount_text
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    address_of,
+    console,
+    print_json,
+    print_table,
+    print_value,
+)
+from keeper.cli.wallet.holdings import ACCOUNTS, Holding, account_name, evm_chains, read_holdings
+from keeper.cli.wallet.withdraw import withdraw
+from keeper.common.errors import ConfigError
+from keeper.common.files import read_password
+from keeper.settings import config, keys
+from keeper.transactions.accounts import account_of
+from keeper.transactions.key_derivation import lane_key
+
+app = typer.Typer(no_args_is_help=True, help="Show, withdraw and export the keeper's own funds.")
+
+
+@app.command()
+def balances(
+    token: Annotated[
+        list[str] | None, typer.Option(help="Address of another token to look for; repeatable.")
+    ] = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Show what each account holds on each chain, and which account needs gas where."""
+    settings = config.load(home.expanduser().resolve())
+    extra = [address_of(text, "--token") for text in token or ()]
+    opened = keys.of(settings)
+    accounts = {name: account_of(opened, role) for name, role in ACCOUNTS.items()}
+    holdings = read_holdings(settings, accounts, evm_chains(settings), extra)
+    if as_json:
+        print_json([_plain(holding) for holding in holdings])
+    else:
+        _print(holdings)
+    if any(holding.error for holding in holdings):
+        raise typer.Exit(1)
+
+
+def _plain(holding: Holding) -> dict[str, Any]:
+    return {
+        "account": holding.name,
+        "address": to_checksum_address(holding.address),
+        "chain": holding.chain,
+        "native_wei": None if holding.error else holding.native,
+        "tokens": [
+            {
+                "symbol": token.symbol,
+                "address": to_checksum_address(token.address),
+                "decimals": token.decimals,
+                "units": units,
+            }
+            for token, units in holding.tokens
+        ],
+        "gas_for": holding.purpose,
+        "gas_recommended_wei": holding.recommended,
+        "gas_missing_wei": holding.shortfall,
+        "error": holding.error,
+    }
+
+
+def _print(holdings: list[Holding]) -> None:
+    """Print the guard account, and the others where they hold or need something."""
+    out = console()
+    for name in ACCOUNTS:
+        shown = [
+            one
+            for one in holdings
+            if one.name == name and not one.error and (name == "guard" or one.native or one.purpose)
+        ]
+        if not shown:
+            continue
+        out.print(f"{name} account {to_checksum_address(shown[0].address)}", style="bold")
+        rows = [
+            (known.chain_name(one.chain), amount_text(one.native, 18), one.tokens_text or "none")
+            for one in shown
+        ]
+        print_table(("chain", "native token", "tokens"), rows)
+        for one in shown:
+            if one.shortfall:
+                out.print(
+                    f"Send {amount_text(one.shortfall, 18)} of the native token to this account on"
+                    f" {known.chain_name(one.chain)}, as gas for {one.purpose}."
+                )
+    for chain, error in {one.chain: one.error for one in holdings if one.error}.items():
+        out.print(f"{known.chain_name(chain)} was not read: {error}", markup=False)
+
+
+app.command()(withdraw)
+
+
+@app.command()
+def export(
+    file: Annotated[Path, typer.Argument(help="The keystore to write; it must not exist.")],
+    account: Annotated[str, typer.Option(help="guard, operator or housekeeping.")] = "guard",
+    password_file: Annotated[
+        Path | None, typer.Option(help="File with the keystore's password; otherwise it is asked.")
+    ] = None,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Write an account's key as an encrypted version 3 keystore, which wallets can import.
+
+    The keys of the other accounts can be derived from the operator's key.
+    """
+    from eth_account import Account  # takes half a second to import
+
+    settings, name = config.load(home.expanduser().resolve()), account_name(account)
+    role, path = ACCOUNTS[name], file.expanduser()
+    if role.value in settings.signer.accounts:
+        raise ConfigError(
+            f"the key of the {name} account is held by the remote signer",
+            where="[signer]",
+            remedy="export it there",
+        )
+    if path.exists():
+        raise ConfigError("the file exists", where=str(path), remedy="choose another name")
+    opened = keys.of(settings)
+    if password_file is None:
+        prompt = "Password for the new keystore"
+        password = typer.prompt(prompt, hide_input=True, confirmation_prompt=True, err=True)
+    else:
+        password = read_password(password_file.expanduser())
+    if not password.strip():
+        raise ConfigError("the password is empty", where="the keystore", remedy="choose one")
+    keystore = Account.encrypt(lane_key(opened.operator, role), password, kdf="scrypt")
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as out:
+        json.dump(keystore, out)
+    value = {
+        "account": name,
+        "address": to_checksum_address(account_of(opened, role)),
+        "file": path,
+    }
+    print_value("The key was exported", value, as_json=as_json)

@@ -1,0 +1,251 @@
+"""Read what the keeper's accounts hold on each chain, and how much gas each needs."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+
+import trio
+
+from keeper.bridges import known
+from keeper.bridges.quotes import DELIVERY_GAS, SEND_GAS, amount_text
+from keeper.bridges.settings import bridges_of_home
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over_all
+from keeper.chain.port import BlockRef, Call
+from keeper.common.abi import address, answers, balance_of, calldata
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.hex_input import read_address
+from keeper.common.store import Store
+from keeper.common.text import printable
+from keeper.common.units import ChainId
+from keeper.guard.store import GuardStore
+from keeper.guard.unwind_quote import GAS as RESCUE_GAS
+from keeper.settings import network
+from keeper.settings.config import Config
+from keeper.transactions.request import SenderRole
+from keeper.venues.port import outputs
+
+ACCOUNTS = {
+    "guard": SenderRole.SETTLEMENT,
+    "operator": SenderRole.URGENT,
+    "housekeeping": SenderRole.HOUSEKEEPING,
+}
+TRANSFER_GAS = 100_000
+RESERVE = 10
+"""The recommended gas balance pays for this many of an account's most expensive actions."""
+_WORK_GAS = 1_000_000
+"""Gas budget for one liquidation or one network duty."""
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """An ERC-20 token."""
+
+    address: bytes
+    symbol: str
+    decimals: int
+
+
+@dataclass(frozen=True, slots=True)
+class Holding:
+    """One account on one chain.
+
+    Args:
+        name, address, chain: the account and the chain.
+        native: its balance of the native token, in wei.
+        tokens: its balances of the tokens that it holds.
+        purpose: why it needs gas here; empty if it does not.
+        recommended: the gas balance for that purpose at the current gas price, in wei.
+        error: why the chain could not be read.
+    """
+
+    name: str
+    address: bytes
+    chain: ChainId
+    native: int = 0
+    tokens: tuple[tuple[Token, int], ...] = ()
+    purpose: str = ""
+    recommended: int = 0
+    error: str = ""
+
+    @property
+    def shortfall(self) -> int:
+        """Wei missing from the recommended gas balance."""
+        return max(self.recommended - self.native, 0)
+
+    @property
+    def tokens_text(self) -> str:
+        """The token balances for a table."""
+        return ", ".join(
+            f"{amount_text(n, token.decimals)} {token.symbol}" for token, n in self.tokens
+        )
+
+
+def account_name(text: str) -> str:
+    """Return the name of an account, given that name or the name of its sender role.
+
+    Raises:
+        ConfigError: the keeper has no such account.
+    """
+    for name, role in ACCOUNTS.items():
+        if text.strip().lower() in (name, role.value):
+            return name
+    raise ConfigError(
+        f"the keeper has no account {text!r}",
+        where="--account",
+        remedy=f"use {', '.join(ACCOUNTS)}",
+    )
+
+
+def evm_chains(settings: Config) -> list[ChainId]:
+    """Return the home's chains without those of the Bitcoin family."""
+    specs = network.load(settings.network_file).chains if settings.network_file.exists() else ()
+    ledgers = {spec.id for spec in specs if spec.ledger}
+    return [chain for chain in settings.endpoints if chain not in ledgers]
+
+
+def read_holdings(
+    settings: Config,
+    accounts: Mapping[str, bytes],
+    chains: Sequence[ChainId],
+    extra_tokens: Sequence[bytes] = (),
+) -> list[Holding]:
+    """Return each account's holding on each chain. A chain that fails does not hide the others."""
+    guarded = _guarded_venues(settings)
+    tokens = {chain: [*_configured_tokens(settings, chain), *extra_tokens] for chain in chains}
+    found: dict[ChainId, list[Holding]] = {}
+
+    async def read(port: EvmChain) -> None:
+        try:
+            found[port.id] = await _read_chain(settings, port, accounts, tokens[port.id], guarded)
+        except RemoteFault as fault:
+            found[port.id] = [
+                Holding(*pair, port.id, error=str(fault)) for pair in accounts.items()
+            ]
+
+    async def read_all(ports: dict[ChainId, EvmChain]) -> None:
+        async with trio.open_nursery() as nursery:
+            for port in ports.values():
+                nursery.start_soon(read, port)
+
+    trio.run(over_all, {chain: settings.endpoints[chain] for chain in chains}, read_all)
+    return [holding for chain in chains for holding in found[chain]]
+
+
+def _guarded_venues(settings: Config) -> set[str]:
+    path = settings.home / "guard.db"
+    if not path.exists():
+        return set()
+    with closing(GuardStore(Store(path, read_only=True))) as store:
+        return {account.venue for account in store.wards()}
+
+
+def _configured_tokens(settings: Config, chain: ChainId) -> list[bytes]:
+    """Return the built-in tokens and those that a bridge, a venue or the network names."""
+    found = list(known.tokens(chain).values())
+    for bridge in bridges_of_home(settings):
+        found += [bridge.tokens(way)[0] for way in bridge.crossings() if way.origin == chain]
+    for row in settings.venues.values():
+        named = row.get("tokens")
+        texts = [
+            row.get("coin"),
+            row.get("dollar"),
+            *(named.values() if isinstance(named, dict) else ()),
+        ]
+        for text in texts if row.get("chain") == chain else ():
+            with suppress(ValueError):  # `coin` may be a symbol
+                found.append(read_address(str(text)))
+    if settings.network_file.exists():
+        for spec in network.load(settings.network_file).chains:
+            found += [token.address for token in spec.tokens if spec.id == chain]
+    return found
+
+
+async def _venue_tokens(
+    settings: Config, port: EvmChain, guarded: set[str], at: BlockRef
+) -> list[bytes]:
+    """Return the reserves of Aave pools and the loan tokens of guarded Morpho markets."""
+    pools, markets = [], []
+    for name, row in settings.venues.items():
+        with suppress(ValueError):  # `keeper doctor` reports a malformed section
+            if row.get("chain") == port.id and "pool" in row:
+                pools.append(Call(read_address(str(row["pool"])), calldata("getReservesList()")))
+            elif row.get("chain") == port.id and "blue" in row:
+                blue = read_address(str(row["blue"]))
+                ids = [venue[-64:] for venue in guarded if venue.startswith(f"{name}/")]
+                markets += [
+                    Call(blue, calldata("idToMarketParams(bytes32)", bytes.fromhex(id_)))
+                    for id_ in ids
+                ]
+    replies = await outputs(port, [*pools, *markets], at) if pools or markets else []
+    found = [reply[12:32] for reply in replies[len(pools) :] if reply]
+    for reply in replies[: len(pools)]:
+        with suppress(ValueError):
+            found += map(address, answers(("address[]",), reply)[0])
+    return found
+
+
+async def _read_chain(
+    settings: Config,
+    port: EvmChain,
+    accounts: Mapping[str, bytes],
+    tokens: Sequence[bytes],
+    guarded: set[str],
+) -> list[Holding]:
+    at = (await port.head()).ref
+    tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, port, guarded, at)]))
+    asks = [calldata("symbol()"), calldata("decimals()"), *map(balance_of, accounts.values())]
+    reads = [Call(token, data) for token in tokens for data in asks]
+    replies = await outputs(port, reads, at) if reads else []
+    held: dict[str, list[tuple[Token, int]]] = {name: [] for name in accounts}
+    for index, token in enumerate(tokens):
+        symbol, *numbers = replies[index * len(asks) : (index + 1) * len(asks)]
+        decimals, *balances = (int.from_bytes(number[:32], "big") for number in numbers)
+        name = known.token_symbol(port.id, token) or _symbol(symbol) or "0x" + token.hex()
+        for owner, balance in zip(accounts, balances, strict=True):
+            if balance:
+                held[owner].append((Token(token, name, min(decimals, 255)), balance))
+    natives, fees = await port.balances(list(accounts.values())), await port.fees()
+    found = []
+    for (name, account), native in zip(accounts.items(), natives, strict=True):
+        holding = Holding(name, account, port.id, native, tuple(held[name]))
+        purpose, gas, actions = _gas_need(settings, holding, guarded)
+        wei = actions * (gas * (fees.base + fees.tip) + fees.data)
+        found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
+    return found
+
+
+def _symbol(reply: bytes) -> str:
+    try:
+        return printable(answers(("string",), reply)[0][:32])
+    except ValueError:
+        return ""
+
+
+def _gas_need(settings: Config, holding: Holding, guarded: set[str]) -> tuple[str, int, int]:
+    """Return why an account needs gas on a chain, the gas of one action, and how many actions."""
+    here = {name: row for name, row in settings.venues.items() if row.get("chain") == holding.chain}
+    if holding.name == "guard" and guarded:
+        if any(venue.partition("/")[0] in here for venue in guarded):
+            return "rescues", RESCUE_GAS + DELIVERY_GAS, RESERVE
+        origins = {way.origin for one in bridges_of_home(settings) for way in one.crossings()}
+        if holding.chain in origins:
+            return "sending funds over a bridge", SEND_GAS, RESERVE
+    if not settings.alone:
+        return "network duties", _WORK_GAS, RESERVE
+    liquidates = settings.modes.get("liquidation") != "off"
+    if (
+        holding.name == "operator"
+        and liquidates
+        and any(row.get("liquidate", True) for row in here.values())
+    ):
+        return "liquidations", _WORK_GAS, RESERVE
+    if holding.tokens:
+        return "withdrawing its tokens", TRANSFER_GAS, 2 * len(holding.tokens)
+    return "", 0, 0
+
+
+def _rounded_up(wei: int) -> int:
+    """Round up to two significant digits."""
+    step: int = 10 ** max(len(str(wei)) - 2, 0)
+    return -(-wei // step) * step

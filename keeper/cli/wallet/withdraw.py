@@ -1,0 +1,199 @@
+"""`keeper wallet withdraw`: send the keeper's funds to another address."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+import typer
+from eth_utils.address import to_checksum_address
+
+from keeper.bridges import known
+from keeper.bridges.quotes import amount_text
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over
+from keeper.chain.port import Call
+from keeper.cli.common.amounts import chain_of, units_of
+from keeper.cli.common.onchain import send
+from keeper.cli.common.output import Home, JsonFlag, address_of, console, print_json, print_table
+from keeper.cli.wallet.holdings import (
+    ACCOUNTS,
+    Holding,
+    Token,
+    account_name,
+    evm_chains,
+    read_holdings,
+)
+from keeper.common.abi import calldata
+from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
+from keeper.common.units import ppm_ceil
+from keeper.settings import config, keys
+from keeper.transactions import fees
+from keeper.transactions.accounts import account_of, sender_of_lane
+from keeper.transactions.batch_sender import BatchCall
+
+NATIVE = Token(b"", "native", 18)
+_FEE_MARGIN_PPM = 1_250_000
+"""The gas price may rise between computing the remainder and signing the transaction."""
+
+
+@dataclass(frozen=True, slots=True)
+class Withdrawal:
+    """One transfer. `everything` makes a native transfer leave only its own fee."""
+
+    holding: Holding
+    token: Token
+    units: int
+    everything: bool
+
+
+def withdraw(
+    to: Annotated[str, typer.Argument(help="Address that receives the funds.")],
+    chain: Annotated[str, typer.Option(help="Only on this chain: an ID or a name.")] = "",
+    account: Annotated[str, typer.Option(help="Only guard, operator or housekeeping.")] = "",
+    token: Annotated[
+        str, typer.Option(help="Only this token: a symbol, an address or native.")
+    ] = "",
+    amount: Annotated[str, typer.Option(help="How much of one balance; by default all.")] = "all",
+    yes: Annotated[bool, typer.Option("--yes", help="Send without asking first.")] = False,
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Withdraw funds. Without options, every account is emptied on every chain.
+
+    The transfers are listed for confirmation first. This works in every mode, and beside a running
+    keeper, which then has less to protect its accounts with.
+    """
+    settings, recipient = config.load(home.expanduser().resolve()), address_of(to, "TO")
+    chains = evm_chains(settings)
+    if chain:
+        chains = [chain_of(chain, chains, "--chain")]
+    extra = [address_of(token, "--token")] if token.lower().startswith("0x") else []
+    names = [account_name(account)] if account else list(ACCOUNTS)
+    opened = keys.of(settings)
+    accounts = {name: account_of(opened, ACCOUNTS[name]) for name in names}
+    accounts = {name: at for name, at in accounts.items() if at != recipient}
+    holdings = read_holdings(settings, accounts, chains, extra)
+    unread = {holding.chain: holding.error for holding in holdings if holding.error}
+    for chain_id, error in unread.items():
+        console(err=True).print(f"{known.chain_name(chain_id)} was not read: {error}", markup=False)
+    planned = plan(holdings, token, amount)
+    if any(recipient == held.address for holding in holdings for held, _ in holding.tokens):
+        raise ConfigError(f"{to} is a token contract", where="TO", remedy="give a wallet's address")
+    if not yes:
+        for one in planned:
+            console(err=True).print(
+                "  ".join(map(str, _row(one, one.units).values())), markup=False
+            )
+        typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
+    rows = _send_all(settings, opened, planned, recipient)
+    if as_json:
+        print_json(rows)
+    else:
+        print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], "Withdrawals")
+    if unread or any(row["error"] for row in rows):
+        raise typer.Exit(1)
+
+
+def plan(holdings: Sequence[Holding], token: str, amount: str) -> list[Withdrawal]:
+    """Return the selected transfers; an account's native token comes last, because it pays the gas.
+
+    Raises:
+        ConfigError: nothing matches, or an amount does not fit exactly one balance.
+    """
+    wanted = token.strip().lower()
+    found = [
+        Withdrawal(holding, held, units, everything=True)
+        for holding in holdings
+        for held, units in (*holding.tokens, (NATIVE, holding.native))
+        if units and wanted in ("", held.symbol.lower(), "0x" + held.address.hex())
+    ]
+    if not found:
+        raise ConfigError(
+            f"the selected accounts hold no {token or 'funds'}",
+            where="keeper wallet withdraw",
+            remedy="see `keeper wallet balances`; give an unlisted token by address, and the gas"
+            " token as `native`",
+        )
+    if amount.strip().lower() == "all":
+        return found
+    if len(found) > 1 or not wanted:
+        raise ConfigError(
+            "an amount needs exactly one balance of a named token",
+            where="--amount",
+            remedy="select it with --token, --chain and --account",
+        )
+    (one,) = found
+    units = units_of(amount, one.token.decimals, "--amount")
+    if units > one.units:
+        raise ConfigError(
+            f"the balance is only {amount_text(one.units, one.token.decimals)} {one.token.symbol}",
+            where="--amount",
+            remedy="leave the option out to withdraw all of it",
+        )
+    return [Withdrawal(one.holding, one.token, units, everything=False)]
+
+
+def _row(one: Withdrawal, units: int) -> dict[str, Any]:
+    return {
+        "account": one.holding.name,
+        "chain": one.holding.chain,
+        "amount": amount_text(units, one.token.decimals),
+        "token": one.token.symbol,
+    }
+
+
+def _send_all(
+    settings: config.Config, opened: keys.Keys, planned: Sequence[Withdrawal], recipient: bytes
+) -> list[dict[str, Any]]:
+    """Send each transfer; a failure keeps its account's gas there and stops nothing else."""
+    rows, failed = [], set()
+    for one in planned:
+        holding = one.holding
+        try:
+            if one.token is NATIVE and holding in failed:
+                raise LocalError("kept as gas, because a token of this account was not withdrawn")
+            call, units = trio.run(
+                over, settings.endpoints[holding.chain], holding.chain,
+                lambda port, one=one: _call(port, one, recipient),
+            )  # fmt: skip
+            sender = sender_of_lane(opened, ACCOUNTS[holding.name])
+            sent = send(settings, holding.chain, sender, [call])[0] if units else ""
+            rows.append(_row(one, units) | {"transaction": sent, "error": ""})
+        except FlowkeeperError as error:
+            failed.add(holding)
+            rows.append(_row(one, 0) | {"transaction": "", "error": str(error)})
+    return rows
+
+
+async def _call(port: EvmChain, one: Withdrawal, recipient: bytes) -> tuple[BatchCall, int]:
+    """Return the transaction and the amount that it moves; 0 if its fee would use up the balance.
+
+    Raises:
+        LocalError: the transfer would fail, or its gas cannot be paid.
+    """
+    sender, head = one.holding.address, await port.head()
+    if one.token is NATIVE:
+        trial = Call(recipient, b"", sender, 1)
+    else:
+        data = calldata("transfer(address,uint256)", recipient, one.units)
+        trial = Call(one.token.address, data, sender)
+    result = await port.simulate(trial, head.ref)
+    if not result.ok or (result.output and not any(result.output) and one.token is not NATIVE):
+        raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
+    schedule, market = fees.Schedule(), fees.cautious(await port.fees(), head.base_fee)
+    fee = (
+        ppm_ceil(result.gas, schedule.gas_ppm) * fees.first(schedule, market).max_fee + market.data
+    )
+    (balance,) = await port.balances([sender])
+    if one.token is NATIVE and one.everything:
+        units = max(balance - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)
+        return BatchCall(recipient, value=units), units
+    value = one.units if one.token is NATIVE else 0
+    if balance < fee + value:
+        raise LocalError(
+            f"{to_checksum_address(sender)} lacks {amount_text(fee + value - balance, 18)} of the"
+            f" native token for gas on {known.chain_name(port.id)}"
+        )
+    return BatchCall(trial.to, trial.data, value), one.units

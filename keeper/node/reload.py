@@ -1,0 +1,76 @@
+"""Let a command ask a running standalone keeper to read `keeper.toml` again.
+
+The command creates a file in the home. The keeper deletes it once it has read valid settings, and
+starts its components again in the same process, so it needs no password. A file works where a
+signal does not: across containers that share the home, and beside a release that cannot reload.
+"""
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import structlog
+import trio
+
+from keeper.bridges.settings import bridges_of_home
+from keeper.common.errors import ConfigError
+from keeper.settings import config
+from keeper.venues.settings import venues_of
+
+log = structlog.get_logger(__name__)
+
+REQUEST_FILE = "reload.request"
+POLL_S = 1.0
+
+
+async def run_reloading(
+    settings: config.Config, run: Callable[[config.Config], Awaitable[None]]
+) -> None:
+    """Call `run` with the settings, and again with the new ones after each request."""
+    latest: config.Config | None = settings
+
+    async def watch(current: config.Config, scope: trio.CancelScope) -> None:
+        nonlocal latest
+        latest = await _requested(current)
+        scope.cancel()
+
+    while latest is not None:
+        settings, latest = latest, None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch, settings, nursery.cancel_scope)
+            await run(settings)
+            nursery.cancel_scope.cancel()
+
+
+async def _requested(current: config.Config) -> config.Config:
+    """Wait for a request that comes with usable settings. Any other is left unanswered."""
+    request, reported = current.home / REQUEST_FILE, ""
+    while True:
+        await trio.sleep(POLL_S)
+        if not request.exists():
+            continue
+        try:
+            settings = _checked(current)
+        except ConfigError as error:
+            if str(error) != reported:
+                reported = str(error)
+                log.warning("reload_refused", error=reported)
+            continue
+        request.unlink(missing_ok=True)
+        log.info("settings_reloaded", mode=settings.node.mode)
+        return settings
+
+
+def _checked(current: config.Config) -> config.Config:
+    settings, where = config.load(current.home), str(current.home / "keeper.toml")
+    if not settings.alone or settings.signer != current.signer:
+        raise ConfigError("a new network or signer needs a restart", where=where)
+    bridges_of_home(settings)
+    venues_of(settings.venues, where)
+    return settings
+
+
+def request(home: Path) -> Path:
+    """Ask for a reload, and return the file that the keeper deletes when it accepts."""
+    path = home / REQUEST_FILE
+    path.touch()
+    return path
