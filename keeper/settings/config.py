@@ -102,7 +102,7 @@ class Config(Section, frozen=True, kw_only=True):
         dict[str, dict[str, Any]],
         msgspec.Meta(
             description="[bridges.NAME]: bridges that this keeper uses, and whose messages it "
-            "carries; see docs/explanation/routing.md."
+            "carries; see docs/how-to/configure-bridges.md."
         ),
     ] = msgspec.field(default_factory=dict)
     routing: RoutingLimits = RoutingLimits()

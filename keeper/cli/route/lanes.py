@@ -32,7 +32,7 @@ def lanes(
         raise ConfigError(
             "no bridges are configured",
             where=where,
-            remedy="docs/explanation/routing.md shows a section",
+            remedy="docs/how-to/configure-bridges.md shows a section",
         )
     joined = sorted({crossing.origin for bridge in bridges for crossing in bridge.crossings()})
     missing = [chain for chain in joined if chain not in settings.endpoints]

@@ -99,9 +99,7 @@ class RoutingRunner:
         self._clock, self._round_s = clock, round_s
         self._lanes = tuple(inventory.own_lanes(network, bridges))
         if not self._lanes:
-            remedy = (
-                "add [bridges.NAME] to keeper.toml; docs/explanation/routing.md shows a section"
-            )
+            remedy = "add [bridges.NAME] to keeper.toml; see docs/how-to/configure-bridges.md"
             log.warning("routing_has_no_lanes", remedy=remedy)
         tokens = {
             (chain, crossing.asset): token

@@ -272,7 +272,9 @@ def test_a_section_of_ccip_that_cannot_be_used_says_why(
 
 
 def test_the_page_shows_sections_that_can_be_used() -> None:
-    page = (Path(__file__).resolve().parents[3] / "docs" / "explanation/routing.md").read_text()
+    page = (
+        Path(__file__).resolve().parents[3] / "docs" / "how-to/configure-bridges.md"
+    ).read_text()
     blocks = [text.split("```")[0] for text in page.split("```toml\n")[1:]]
     shown: dict[str, dict[str, Any]] = {}
     numbers = itertools.count(1)
