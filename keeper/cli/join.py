@@ -163,7 +163,6 @@ async def _fund(running: control.Control, keys: Keys) -> None:
             BatchCall(
                 lane_address(keys.operator, lane),
                 value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
-                gas=21_000,
             )
             for lane in SenderRole
         ]

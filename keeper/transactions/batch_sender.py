@@ -1,14 +1,14 @@
-"""A funded key on one chain: sends many transactions at once, waits for their receipts.
+"""Send many transactions from one key and wait for their receipts.
 
-    calls ─▶ nonces in order ─▶ signed ─▶ one batch ─▶ receipts, asked for ever more slowly
+    calls ─▶ estimate gas ─▶ sign ─▶ one batch ─▶ receipts ─▶ the calls that depended on those
 
-For deploying and for a scenario's traders. A keeper's own transactions go through the executor,
-which survives crashes; this does not.
+This is for deployments and for the actors of a devnet scenario. A keeper's own transactions go
+through the executor, which survives crashes; this sender does not.
 """
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import rlp
@@ -20,19 +20,22 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
+from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.settings.keys import address_of
+from keeper.transactions.fees import gas_limit
 
 POLL_S, PART = 0.1, 8
-"""Until the first look for a receipt; the later ones come after an eighth of the time that passed:
-a provider is not asked a hundred times in the time of one block."""
+"""The pause between receipt queries is an eighth of the time waited so far, and at least POLL_S."""
 RECEIPT_S = 30.0
-"""A local chain that mines none of so few for so long is dead."""
+"""The default timeout, which suits a local chain."""
 A_SECOND = 50
-"""Transactions that a local chain certainly mines in a second: a great batch takes longer."""
-GAS_LIMIT = 6_000_000
+"""Transactions that a local chain certainly mines in a second; a large batch gets more time."""
+_RESEND_S = 2.0
+"""Unmined transactions are sent again after this time, and then each time it has doubled."""
 _ERROR = keccak(b"Error(string)")[:4]
-"""How a contract's revert text begins."""
+"""The selector of a revert with a message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,15 +51,21 @@ class MinedCall:
 
 @dataclass(frozen=True, slots=True)
 class BatchCall:
-    """One transaction wanted: recipient (None deploys), data, value, gas limit.
+    """One transaction to send.
 
-    `least` is gas that it may need although an estimate says less: what others do may come first.
+    Args:
+        to: the recipient; None creates a contract.
+        data: call data or creation code.
+        value: native token sent along.
+        gas: a fixed gas limit for `BatchSender`; 0 means that it is estimated. `CliSender` always
+            estimates.
+        least: the minimum gas limit, for a call that other people's transactions can make dearer.
     """
 
     to: bytes | None
     data: bytes = b""
     value: int = 0
-    gas: int = GAS_LIMIT
+    gas: int = 0
     least: int = 0
 
 
@@ -66,9 +75,9 @@ def created(deployer: bytes, nonce: int) -> bytes:
 
 
 class BatchSender:
-    """One key on one chain; tasks that share it send one after the other.
+    """One key on one chain. Concurrent callers send one after the other.
 
-    It waits `wait_s` for its transactions.
+    `wait_s` is the timeout for the receipts of one batch.
     """
 
     def __init__(self, rpc: Rpc, chain: ChainId, secret: bytes, wait_s: float = RECEIPT_S) -> None:
@@ -89,7 +98,59 @@ class BatchSender:
         return int(answer, 16)
 
     async def sign(self, sends: Sequence[BatchCall]) -> list[str]:
-        """Return raw transactions in nonce order."""
+        """Return raw transactions in nonce order.
+
+        Raises:
+            LocalError: the gas of a call cannot be estimated on the current state.
+        """
+        ready = await self._ready(sends)
+        if len(ready) < len(sends):
+            raise LocalError(
+                f"cannot estimate the gas of call {len(ready) + 1} before earlier ones are mined",
+                where=self.rpc.name,
+            )
+        return await self._signed(ready)
+
+    async def _ready(self, sends: Sequence[BatchCall]) -> list[BatchCall]:
+        """Return the first calls, with their gas limits, that do not have to wait for others.
+
+        A call has to wait if it reverts on the current state, or if its contract does not exist
+        yet: a call to an empty address succeeds, and its estimate is far too low.
+        """
+        if all(send.gas for send in sends):
+            return list(sends)
+        ready: list[BatchCall] = []
+        block = await self.rpc.call("eth_getBlockByNumber", ["latest", False])
+        for send in sends:
+            if send.gas:
+                ready.append(send)
+                continue
+            if ready and send.to and send.data:
+                code = await self.rpc.call("eth_getCode", [_hex(send.to), "latest"])
+                if code == "0x":
+                    break
+            message = {
+                "from": _hex(self.address),
+                "data": _hex(send.data),
+                "value": hex(send.value),
+            }
+            message |= {"to": _hex(send.to)} if send.to else {}
+            try:
+                estimate = int(await self.rpc.call("eth_estimateGas", [message]), 16)
+            except RpcError as error:
+                if ready:
+                    break
+                if error.reason is not Reason.REVERTED:
+                    raise
+                what = f"a transaction reverted in simulation: {error.message}"
+                raise LocalError(what, where=self.rpc.name) from error
+            # The unmined transactions before a call may make it dearer. Unused gas costs nothing.
+            gas = max(send.least, 2 * estimate if ready and send.to else estimate * 5 // 4)
+            gas = gas_limit(estimate, gas)
+            ready.append(replace(send, gas=max(estimate, min(gas, int(block["gasLimit"], 16)))))
+        return ready
+
+    async def _signed(self, sends: Sequence[BatchCall]) -> list[str]:
         first = await self.nonce()
         asked = [("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())]
         price, tip = await self.rpc.batch(asked)
@@ -120,14 +181,22 @@ class BatchSender:
         Raises:
             LocalError: one was refused, reverted, or is not mined in time.
         """
-        async with self._turn:  # two that ask for the next nonce at once get the same one
-            return await broadcast(self.rpc, await self.sign(sends), wait_s=self._wait_s)
+        mined: list[MinedCall] = []
+        async with self._turn:  # concurrent callers would read the same nonce
+            while len(mined) < len(sends):
+                raws = await self._signed(await self._ready(sends[len(mined) :]))
+                mined += await broadcast(self.rpc, raws, wait_s=self._wait_s)
+        return mined
 
 
 async def broadcast(
     rpc: Rpc, raws: Sequence[str], *, must_succeed: bool = True, wait_s: float = RECEIPT_S
 ) -> list[MinedCall]:
     """Send raw transactions in one batch and wait for every receipt.
+
+    Unmined transactions are sent again, because a node may drop what it has accepted. When a block
+    is full, anvil skips a transaction whose gas limit does not fit, tries the sender's next one,
+    and discards that one for its nonce.
 
     Raises:
         LocalError: one was refused, is not mined in time, or reverted (if `must_succeed`).
@@ -138,15 +207,19 @@ async def broadcast(
             raise LocalError(f"a transaction was refused: {answer}", where=rpc.name)
     mined: dict[str, MinedCall] = {}
     wait_s += len(raws) / A_SECOND
-    began = trio.current_time()
+    began, resend_s = trio.current_time(), _RESEND_S
     with trio.move_on_after(wait_s):
         while len(mined) < len(hashes):
             missing = [hash_ for hash_ in hashes if hash_ not in mined]
-            with suppress(RemoteFault):  # they are on their way, whoever does not answer now
+            with suppress(RemoteFault):  # a provider's fault does not stop the transactions
                 asked = [("eth_getTransactionReceipt", [each]) for each in missing]
                 for each, receipt in zip(missing, await rpc.batch(asked), strict=True):
                     if isinstance(receipt, dict):
                         mined[each] = _sent(each, receipt)
+                again = [raw for raw, each in zip(raws, hashes, strict=True) if each not in mined]
+                if again and trio.current_time() - began >= resend_s:
+                    resend_s *= 2
+                    await rpc.batch([("eth_sendRawTransaction", [raw]) for raw in again])
             if len(mined) < len(hashes):
                 await trio.sleep(max(POLL_S, (trio.current_time() - began) / PART))
     if len(mined) < len(hashes):
@@ -171,8 +244,12 @@ async def revert_reason(rpc: Rpc, transaction: str) -> str:
         return f"cannot be traced: {error}"
     if output[:4] == _ERROR:
         (text,) = decode(("string",), output[4:])
-        return str(text)
+        return printable(str(text))
     return str(trace.get("error") or f"0x{output.hex()}")
+
+
+def _hex(raw: bytes) -> str:
+    return "0x" + raw.hex()
 
 
 def _sent(transaction: str, receipt: dict[str, Any]) -> MinedCall:

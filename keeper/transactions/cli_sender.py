@@ -1,16 +1,17 @@
-"""An owner's transactions: sent once by a person at a terminal, however often the verb is repeated.
+"""Send a command's transactions exactly once, however often the command is repeated.
 
-    calls ─▶ left by an earlier try? ──────── yes ─▶ the same bytes again ──┐
-                    └ no ─▶ estimate ─▶ nonces ─▶ signed ─▶ noted on disk ──┴▶ endpoints ─▶ mined
+    calls ─▶ noted by an earlier run? ─────── yes ─▶ the same bytes again ──┐
+                    └ no ─▶ estimate ─▶ nonce ─▶ sign ─▶ note on disk ──────┴▶ endpoints ─▶ mined
 
-A keeper's own transactions go through the executor, which lives as long as the node. A verb ends
-before a slow chain has answered; what it leaves is its note, a file beside the home's keys. A note
-goes when its transaction is seen mined, or refused by all: what nobody answered for may be on its
-way. Who stopped a verb may not know what became of it, and repeats it; or wishes the same again,
-weeks later. So a note counts while its transaction may still be mined, and for an hour after.
+A keeper's own transactions go through the executor. A command may end before a slow chain has
+mined its transaction, so it leaves a note in a file beside the home's keys. The note is removed
+when the transaction is seen mined or all endpoints refuse it; without an answer, it may be pending.
+A user who interrupted a command may repeat it to learn the result, or may want the same action
+again weeks later. So a note counts while its transaction can be mined, and for an hour afterwards.
 """
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,7 +35,12 @@ WAIT_S = 90.0
 """Seven blocks of the slowest chain."""
 POLL_S = 1.0
 TOLD_S = 3600
-"""For so long after it was mined, a transaction is told to who repeats its command."""
+"""For this long after a transaction was mined, repeating its command only reports it."""
+_TAKEN_S = 20.0
+"""A nonce that is used for this long without our receipt was taken by another transaction."""
+_NONCE_TRIES = 3
+"""A running keeper may use the same account, and take the nonce just before the command."""
+_NONCE_CLASH = re.compile("nonce too low|underpriced", re.IGNORECASE)
 _EAGER = Schedule()
 
 
@@ -60,6 +66,10 @@ class Notes:
         """Return the signed bytes of a call that is under way."""
         raw = self._read().get(what)
         return None if raw is None else bytes.fromhex(raw)
+
+    def names(self, raws: Sequence[bytes]) -> list[str]:
+        """Return the names under which these transactions are noted."""
+        return [name for name, raw in self._read().items() if bytes.fromhex(raw) in raws]
 
     def calls(self) -> list[tuple[bytes, bytes]]:
         """Return target and data of every call that is under way."""
@@ -126,64 +136,94 @@ class CliSender:
         """
         await self.resumes(sends)
         names = [self._name(send) for send in sends]
-        hashes = []
-        for name, raw in zip(names, await self._signed(sends, names), strict=True):
-            known = self.notes.find(name) is not None
-            self.notes.put(name, raw)
-            found = keccak(raw)
-            mined = known and await self.chain.receipt(found) is not None
-            if not mined:
-                try:
-                    await self.chain.submit(raw)
-                except RemoteFault as fault:
-                    if fault.reason is Reason.TX_REFUSED:
-                        self.notes.drop(name)
-                        if known:
-                            self.say("the earlier transaction is refused; repeat for another one")
-                    raise
-            said = "under way since before" if known else "sent"
-            if mined:
-                said = "mined since before, and not sent again"
-            self.say(f"{said}: 0x{found.hex()}")
-            hashes.append(found)
-        receipts = await self._mined(hashes)
+        raws: list[bytes] = []
+        for send, name in zip(sends, names, strict=True):
+            noted = self.notes.find(name)
+            if noted is None:
+                raws.append(await self._send_new(send, name, raws))
+            else:
+                await self._send_noted(noted, name)
+                raws.append(noted)
+        await self._confirm(raws)
         for name in names:
             self.notes.drop(name)
-        for receipt in receipts:
+        return ["0x" + keccak(raw).hex() for raw in raws]
+
+    async def _send_noted(self, raw: bytes, name: str) -> None:
+        if await self.chain.receipt(keccak(raw)) is not None:
+            self.say(f"mined since before, and not sent again: 0x{keccak(raw).hex()}")
+            return
+        try:
+            await self._submit(raw, name)
+        except RemoteFault as fault:
+            if fault.reason is Reason.TX_REFUSED:
+                self.say("the earlier transaction is refused; repeat for another one")
+            raise
+        self.say(f"under way since before: 0x{keccak(raw).hex()}")
+
+    async def _send_new(self, send: BatchCall, name: str, earlier: Sequence[bytes]) -> bytes:
+        """Estimate, sign and send a call. If it depends on the earlier ones, wait for them."""
+        assert send.to is not None, "a command creates no contract directly"
+        head = await self.chain.head()
+        ran = await self._try(send, head)
+        if not ran.ok and earlier:
+            await self._confirm(earlier)
+            head = await self.chain.head()
+            ran = await self._try(send, head)
+        if not ran.ok:
+            raise LocalError(f"it would revert: {ran.reason}")
+        gas = fees.gas_limit(ran.gas, max(send.least, ppm_ceil(ran.gas, _EAGER.gas_ppm)))
+        offer = fees.first(_EAGER, fees.cautious(await self.chain.fees(), head.base_fee))
+        tries = 0
+        while True:
+            nonce = await self.chain.pending_nonce(self.signer.address)
+            nonce = max([nonce, *(nonce_of(raw) + 1 for raw in earlier)])
+            envelope = Envelope(self.chain.id, nonce, send.to, send.data, send.value, gas, offer)
+            transaction, raw = await self.signer.signed(envelope)
+            try:
+                await self._submit(raw, name)
+            except RemoteFault as fault:
+                tries += 1
+                clash = fault.reason is Reason.TX_REFUSED and _NONCE_CLASH.search(fault.detail)
+                if not clash or tries == _NONCE_TRIES:
+                    raise
+                await trio.sleep(POLL_S)
+            else:
+                self.say(f"sent: 0x{transaction.hex()}")
+                return raw
+
+    async def _submit(self, raw: bytes, name: str) -> None:
+        self.notes.put(name, raw)
+        try:
+            await self.chain.submit(raw)
+        except RemoteFault as fault:
+            if fault.reason is Reason.TX_REFUSED:
+                self.notes.drop(name)
+            raise
+
+    async def _confirm(self, raws: Sequence[bytes]) -> None:
+        """Wait until the transactions are mined; if one reverted, forget all and raise."""
+        for receipt in await self._mined(raws):
             if not receipt.succeeded:
+                for name in self.notes.names(raws):
+                    self.notes.drop(name)
                 raise LocalError(f"transaction 0x{receipt.transaction.hex()} reverted")
-        return ["0x" + hash_.hex() for hash_ in hashes]
 
     def _name(self, send: BatchCall) -> str:
         """Return what a call does, as the notes know it."""
         what = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
         return keccak(what + (send.to or b"") + send.data).hex()
 
-    async def _signed(self, sends: Sequence[BatchCall], names: Sequence[str]) -> list[bytes]:
-        """Return each call signed: as it was noted, or with the next nonce after those."""
-        under_way = {name: raw for name in names if (raw := self.notes.find(name)) is not None}
-        if all(name in under_way for name in names):
-            return [under_way[name] for name in names]
-        head = await self.chain.head()
-        market = fees.cautious(await self.chain.fees(), head.base_fee)
-        offer = fees.first(_EAGER, market)
-        nonce = await self.chain.pending_nonce(self.signer.address)
-        nonce = max([nonce, *(nonce_of(raw) + 1 for raw in under_way.values())])
-        raws = []
-        for at, (one, name) in enumerate(zip(sends, names, strict=True)):
-            if name in under_way:
-                raws.append(under_way[name])
-                continue
-            assert one.to is not None, "an owner deploys nothing"
-            ran = await self._try(one, head)
-            if not ran.ok and at == 0:
-                raise LocalError(f"it would revert: {ran.reason}")
-            # a later call may need what an earlier one does, so its estimate may fail
-            gas = max(one.least, ppm_ceil(ran.gas, _EAGER.gas_ppm)) if ran.ok else one.gas
-            envelope = Envelope(self.chain.id, nonce, one.to, one.data, one.value, gas, offer)
-            raws.append((await self.signer.signed(envelope))[1])
-            nonce += 1
-        return raws
+    def _check_not_taken(self, taken: Sequence[bytes]) -> None:
+        if taken:
+            for name in self.notes.names(taken):
+                self.notes.drop(name)
+            raise LocalError(
+                f"another transaction of this account used nonce {nonce_of(taken[0])}, probably"
+                " one of a running keeper, so this one was not executed",
+                where=f"0x{keccak(taken[0]).hex()}",
+                remedy="repeat the command",
+            )
 
     async def _try(self, one: BatchCall, head: Header) -> Simulation:
         """Return what a call would do on top of the head."""
@@ -191,14 +231,21 @@ class CliSender:
         call = Call(one.to, one.data, self.signer.address, one.value)
         return await self.chain.simulate(call, head.ref)
 
-    async def _mined(self, hashes: Sequence[bytes]) -> list[Receipt]:
+    async def _mined(self, raws: Sequence[bytes]) -> list[Receipt]:
+        hashes = [keccak(raw) for raw in raws]
+        taken, check_at = set[bytes](), trio.current_time() + _TAKEN_S
         with trio.move_on_after(WAIT_S):
             while True:
-                with suppress(RemoteFault):  # a new block is not with all endpoints at once
+                with suppress(RemoteFault):  # a new block reaches the endpoints at different times
                     found = await self.chain.receipts(hashes)
-                    mined = [receipt for receipt in found if receipt is not None]
-                    if len(mined) == len(hashes):
-                        return mined
+                    unmined = [raw for raw, one in zip(raws, found, strict=True) if one is None]
+                    if not unmined:
+                        return [receipt for receipt in found if receipt is not None]
+                    if trio.current_time() >= check_at:
+                        self._check_not_taken([raw for raw in unmined if raw in taken])
+                        nonce = await self.chain.nonce(self.signer.address)
+                        taken = {raw for raw in unmined if nonce_of(raw) < nonce}
+                        check_at = trio.current_time() + _TAKEN_S
                 await trio.sleep(POLL_S)
         raise LocalError(
             f"sent, and not mined in {WAIT_S:g} s",

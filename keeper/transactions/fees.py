@@ -13,6 +13,9 @@ from dataclasses import dataclass, replace
 from keeper.chain.port import Fees
 from keeper.common.units import PPM, Wei, ppm_ceil
 
+MAX_GAS = 1 << 24
+"""The limit of one transaction under EIP-7825. Under Amsterdam, state creation may exceed it."""
+
 
 @dataclass(frozen=True, slots=True)
 class FeeOffer:
@@ -47,6 +50,11 @@ class Schedule:
             raise ValueError(f"a bump of {self.bump_ppm} ppm is refused by nodes")
         if self.patience < 1 or self.gas_ppm < PPM:
             raise ValueError("patience is at least one block, gas at least the estimate")
+
+
+def gas_limit(estimate: int, wanted: int) -> int:
+    """Return the wanted gas limit, above `MAX_GAS` only if the chain's estimate is too."""
+    return min(wanted, MAX_GAS) if estimate <= MAX_GAS else wanted
 
 
 def cautious(hint: Fees, head_base: Wei) -> Fees:

@@ -41,8 +41,6 @@ from keeper.transactions.signer import Envelope, Sender
 log = structlog.get_logger(__name__)
 
 _PLAIN_GAS = 21_000
-_MAX_GAS = 1 << 24
-"""The gas limit of one transaction under EIP-7825."""
 _FRESH_S = 2.0
 """A simulation that is older than this is repeated before signing."""
 _FOREIGN_BLOCKS = 2
@@ -332,7 +330,7 @@ class SenderWorker:
             gas = 0
             if simulation is not None and simulation.ok:
                 gas = hints.gas or ppm_ceil(simulation.gas, hints.schedule.gas_ppm)
-                gas = min(gas, head.gas_limit, _MAX_GAS)  # an estimate is one endpoint's claim
+                gas = min(gas, head.gas_limit, fees.MAX_GAS)  # an estimate is one endpoint's claim
             offer = _offer(hints.schedule, market, gas, intent, released.get(nonce))
             done = intent.key in prepared and prepared[intent.key].done
             if refusal := _refusal(intent, simulation, offer, done, head):

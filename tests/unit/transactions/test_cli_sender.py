@@ -7,6 +7,7 @@ from typing import Any, cast
 import pytest
 import trio.testing
 
+from keeper.chain.evm import rlp
 from keeper.chain.port import BlockRef, Call, Fees, Header, Receipt, Simulation
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
@@ -36,7 +37,8 @@ class Ledger:
         self.mines = True
         self.now = 1
         self.refused: set[bytes] = set()
-        """Calls that would revert."""
+        """Calls that revert unless the last mined transaction is an approval."""
+        self.gas, self.mined_nonce = 50_000, 0
 
     async def head(self) -> Header:
         return Header(REF, bytes(32), Timestamp(self.now), bytes(32), bytes(32), Wei(1), 1, 0)
@@ -53,7 +55,11 @@ class Ledger:
         return len(self.pool)
 
     async def simulate(self, call: Call, at: BlockRef) -> Simulation:
-        return Simulation(call.data not in self.refused, b"", 50_000)
+        approved = self.mines and self.pool and call_of(self.pool[-1])[1] == APPROVE.data
+        return Simulation(call.data not in self.refused or bool(approved), b"", self.gas)
+
+    async def nonce(self, account: bytes) -> int:
+        return self.mined_nonce
 
     async def submit(self, raw: bytes) -> bytes:
         fault = self.faults.pop(0) if self.faults else None
@@ -162,3 +168,32 @@ async def test_an_approval_that_another_command_has_used_is_sent_anew(
     ledger.refused = {other.data}
     await owner.send([APPROVE, other])
     assert [call_of(raw)[1] for raw in ledger.pool[2:]] == [APPROVE.data, other.data]
+
+
+async def test_a_dependent_call_is_estimated_once_its_approval_is_mined(
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+) -> None:
+    ledger.mines, ledger.refused, ledger.gas = False, {DEPOSIT.data}, 1_000_000
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(owner.send, [APPROVE, DEPOSIT])
+        await trio.sleep(10)
+        assert len(ledger.pool) == 1
+        ledger.mines = True
+    assert int.from_bytes(rlp.decode(ledger.pool[1][1:])[4]) == 1_250_000
+
+
+async def test_a_nonce_that_a_keeper_took_first_is_read_again(
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+) -> None:
+    ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "replacement underpriced")]
+    await owner.send([DEPOSIT])
+    assert len(ledger.pool) == 1
+
+
+async def test_a_transaction_that_a_keeper_replaced_is_reported_and_forgotten(
+    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+) -> None:
+    ledger.mines, ledger.mined_nonce = False, 1
+    with pytest.raises(LocalError, match="used nonce 0"):
+        await owner.send([DEPOSIT])
+    assert owner.notes.calls() == []

@@ -1,0 +1,43 @@
+"""The batch sender on a real node: estimated gas, and transactions that the node drops."""
+
+import pytest
+import trio
+
+from keeper.devnet.chains import mnemonic_key
+from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast, created
+from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
+
+pytestmark = pytest.mark.anvil
+
+STORING = bytes.fromhex("6460015f5500" "5f52" "6005601bf3")  # fmt: skip
+"""Creates a contract that writes one storage slot."""
+
+
+async def test_a_call_is_estimated_after_its_contract_exists(anvil_binary):  # noqa: F811
+    async with chain_of(anvil_binary) as anvil:
+        sender = BatchSender(anvil.rpc, anvil.chain, mnemonic_key(0))
+        call = BatchCall(created(sender.address, 0), b"x")
+        creation, stored = await sender.send(BatchCall(None, STORING), call)
+    assert creation.block < stored.block
+    assert stored.gas_used > 40_000
+
+
+async def test_a_transaction_dropped_behind_a_full_block_is_sent_again(anvil_binary, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("keeper.transactions.batch_sender._RESEND_S", 0.5)
+    burner = b"\xfe" * 20
+    calls = [BatchCall(burner, gas=14_000_000)] * 3 + [BatchCall(b"\xb0" * 20, gas=50_000)]
+    async with chain_of(anvil_binary, no_mining=True) as anvil, trio.open_nursery() as nursery:
+        await anvil.rpc.call("anvil_setCode", ["0x" + burner.hex(), "0xfe"])
+        raws = await BatchSender(anvil.rpc, anvil.chain, mnemonic_key(0)).sign(calls)
+
+        async def mine():
+            while (await anvil.rpc.call("txpool_status"))["pending"] != "0x4":  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            while True:
+                await anvil.mine()
+                await trio.sleep(0.1)
+
+        nursery.start_soon(mine)
+        mined = await broadcast(anvil.rpc, raws, must_succeed=False)
+        nursery.cancel_scope.cancel()
+    assert mined[-1].succeeded
