@@ -21,6 +21,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows, print_value
 from keeper.common.errors import ConfigError, LocalError
+from keeper.common.files import read_file
 from keeper.node.epoch import committee_files
 from keeper.node.epoch.ceremony import hello_number
 from keeper.node.epoch.committee_files import Card, CeremonyPlan
@@ -35,6 +36,9 @@ from p2p.frost.transcript import CeremonyTerms, Recovery
 from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork
 from p2p.transport.multiaddrs import endpoint, is_loopback, wildcard_for
+
+MAX_RECOVERY = 64 << 20
+"""Size limit of a ceremony's recovery record."""
 
 app = typer.Typer(no_args_is_help=True, help="Make and look after the committee's shared key.")
 
@@ -171,7 +175,7 @@ def _group_of(path: Path | None) -> GroupKey:
     if path is None:
         raise ConfigError("no share of this epoch here", remedy="give --group of another member")
     try:
-        return GroupKey.decode(path.read_bytes())
+        return GroupKey.decode(read_file(path))
     except (OSError, ValueError) as error:
         raise ConfigError(f"not a group key: {error}", where=str(path)) from error
 
@@ -301,7 +305,9 @@ def _row(files: committee_files.Files, share: KeyShare, opened: keys.Keys) -> di
     sound = "absent: keeper committee recover, with recovery-E.bin of another member"
     if files.record.exists():
         try:
-            recovered = Recovery.decode(files.record.read_bytes()).open(Secret(opened.identity))
+            recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY)).open(
+                Secret(opened.identity)
+            )
             sound = "sound" if recovered.signing_share == share.signing_share else "of another key"
         except ValueError as error:
             sound = f"damaged: {error}"
@@ -323,7 +329,7 @@ def recover(
     """Get this member's lost share back from the public record of the ceremony."""
     settings, opened = _opened(home)
     try:
-        held = Recovery.decode(record.read_bytes())
+        held = Recovery.decode(read_file(record, MAX_RECOVERY))
         share = held.open(Secret(opened.identity))
     except ValueError as error:
         raise ConfigError(

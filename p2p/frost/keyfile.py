@@ -19,6 +19,7 @@ from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
 
 from keeper.common.errors import KeyFileError
+from keeper.common.files import read_file
 from p2p.frost.group import RandomBytes
 from p2p.frost.keys import GroupKey, KeyShare
 from p2p.frost.suite import Identifier
@@ -141,8 +142,8 @@ def read_private(path: Path) -> bytes:
             raise KeyFileError(
                 "others may read this key file", where=str(path), remedy=f"chmod 600 {path}"
             )
-        return path.read_bytes()
-    except OSError as error:
+        return read_file(path)
+    except (OSError, ValueError) as error:
         raise KeyFileError(f"cannot read the key file: {error}", where=str(path)) from error
 
 
