@@ -1,4 +1,4 @@
-"""Other people's bridges, a folder each, and our own shipments over them.
+"""Adapters for third-party bridges, and tracking of the keeper's own transfers over them.
 
-The search for the best way is in keeper/route.
+Route planning is in keeper/route.
 """

@@ -1,4 +1,4 @@
-"""What bridges with an end on each chain have alike: their ends, and who can break them."""
+"""The base class of bridges that have a deployment on each chain."""
 
 from collections.abc import Iterable
 from typing import Generic, Protocol, TypeVar
@@ -9,11 +9,11 @@ from keeper.settings.parameters import BridgeClass
 
 
 class OnChain(Protocol):
-    """An end of a bridge."""
+    """A bridge's deployment on one chain."""
 
     @property
     def chain(self) -> ChainId:
-        """Where it is."""
+        """The chain."""
 
 
 End = TypeVar("End", bound=OnChain)
@@ -24,8 +24,8 @@ class Ends(Generic[End]):
 
     Args:
         asset: its symbol.
-        ends: where it is.
-        verifier: who can break the bridge, 32 bytes.
+        ends: its deployments.
+        verifier: the party that secures the bridge, 32 bytes.
         timing: advertised times.
         security: its class.
     """

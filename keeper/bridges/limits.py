@@ -1,13 +1,11 @@
-"""What a routing policy may do with this keeper's funds: every act is checked here, outside of it.
+"""Check each action of a routing policy before it moves the keeper's funds. Pure.
 
-    Act ─▶ one bridge step between own places ─▶ a lane that was quoted, is sound and in time
-        ─▶ funds, room, cost ─▶ step_sends: least out, coin
-        ─▶ value within transfer, window and exposure ─▶ Shipment, Sends
+    action ─▶ one bridge step between own balances ─▶ a quoted, usable and fast enough lane
+           ─▶ funds, capacity, cost ─▶ step_sends: minimum output, native fee
+           ─▶ value within the transfer, window and exposure limits ─▶ Shipment, calls
 
-    what these leave of a lane (`room`) is what the policy is shown of it, so that it asks for that
-
-A policy is a stranger's code, so nothing it says is believed: it names a lane and an amount, and
-all else comes from the chains and from the operator's `[routing]`. Pure.
+A policy is untrusted code. It chooses only a lane and an amount; everything else comes from the
+chains and the operator's `[routing]`. It sees only the capacity that these limits leave (`room`).
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -25,22 +23,22 @@ from keeper.settings.sections import RoutingLimits
 USD = 10**6
 """µUSD in a dollar."""
 MOST_DECIDED = 256
-"""Shipments that may be decided in one window, whatever became of them: what is kept is bounded."""
+"""Shipments per window, whatever their outcome. This bounds the stored history."""
 MOST_TASK = 64
-"""Bytes of what a policy calls it: a hash."""
+"""Bytes of a policy's task ID, which is usually a hash."""
 ARGS = {"amount", "asset", "destination", "least_out", "recipient"}
 
 
 @dataclass(frozen=True, slots=True)
 class Quoted:
-    """A lane as it is now, with the terms it was made of.
+    """A lane's current state and the terms it was computed from.
 
     Args:
-        bridge, crossing: whose it is.
-        lane: fee and latency as seen, room, whether it is cursed.
+        bridge, crossing: the route.
+        lane: observed fee and latency, capacity, and whether it is cursed.
         terms: as final blocks have them.
-        coin_cost: gas and the bridge's price in coin, in the asset's unit; None where not known.
-        doubt: what an own transfer showed of its bridge, or empty.
+        coin_cost: gas and the bridge's native fee, in the asset's unit; None if unknown.
+        doubt: a problem that one of the keeper's transfers revealed, or empty.
     """
 
     bridge: Bridge
@@ -70,17 +68,17 @@ class AssetPrice:
 
 @dataclass(frozen=True, slots=True)
 class Board:
-    """What an act is judged by.
+    """The state against which an action is checked.
 
     Args:
         limits: the operator's.
-        account: whose funds these are, on every chain.
+        account: holds the funds on every chain.
         now_ms: the node's clock.
-        available: per own place, what may leave it now.
+        available: the spendable balance per chain and asset.
         quotes: by the address that a step names as its venue, and crossing.
         prices: per asset where it is known.
         known: all shipments that are kept, in the order they were decided.
-        leaving: chains where one has not left yet.
+        leaving: chains with a shipment that has not left yet.
         stopped: whether a breaker stops a lane.
         first: newest final block per chain.
     """
@@ -99,21 +97,21 @@ class Board:
 
 @dataclass(frozen=True, slots=True)
 class Permit:
-    """What may be sent."""
+    """An approved shipment and its transactions."""
 
     shipment: Shipment
     sends: tuple[BridgeCall, ...]
 
 
 def permit(board: Board, task: bytes, steps: Sequence[Step], ttl_ms: int, why: str) -> Permit | str:
-    """Return what an act may send, or why it may not.
+    """Return the permit for an action, or the reason why it is rejected.
 
     Args:
-        board: what it is judged by.
-        task: what the policy calls it.
-        steps: of the act.
-        ttl_ms: time the policy gives it to arrive.
-        why: of the policy.
+        board: the current state and limits.
+        task: the policy's ID for the action.
+        steps: of the action.
+        ttl_ms: the time that the policy allows for arrival.
+        why: the policy's reason.
     """
     try:
         step, crossing, quoted, amount = _lane(board, task, steps)
@@ -173,10 +171,10 @@ def _lane(board: Board, task: bytes, steps: Sequence[Step]) -> tuple[Step, Cross
 
 
 def _checked(board: Board, quoted: Quoted) -> AssetPrice:
-    """Return the asset's price, if nothing rules a lane out whatever goes over it.
+    """Return the asset's price after the checks that do not depend on the amount.
 
     Raises:
-        ValueError: something does.
+        ValueError: the lane cannot be used.
     """
     limits, crossing = board.limits, quoted.crossing
     if not quoted.usable:
@@ -207,7 +205,7 @@ def _checked(board: Board, quoted: Quoted) -> AssetPrice:
 
 
 def _left(board: Board, verifier: bytes) -> tuple[int, str]:
-    """Return µUSD that may still be sent behind a verifier, and which limit says so."""
+    """Return the µUSD that may still depend on a verifier, and the limit that applies."""
     limits = board.limits
     _, recent = shipments.sent_since(board.known, board.now_ms - limits.window_s * 1000)
     behind = shipments.exposure(board.known, verifier)
@@ -219,7 +217,7 @@ def _left(board: Board, verifier: bytes) -> tuple[int, str]:
 
 
 def room(board: Board, quoted: Quoted) -> int:
-    """Return the most that may go over a lane now, in its asset: what a policy is shown of it."""
+    """Return the largest amount that may be sent over a lane now, in its asset."""
     try:
         price = _checked(board, quoted)
     except ValueError:
@@ -232,7 +230,7 @@ def room(board: Board, quoted: Quoted) -> int:
 def _sends(
     board: Board, step: Step, quoted: Quoted, amount: int, ttl_ms: int
 ) -> tuple[BridgeCall, ...]:
-    """Return the transactions, within funds, room, time, cost and coin."""
+    """Return the transactions after checking funds, capacity, time and cost."""
     limits, lane = board.limits, quoted.lane
     free = board.available[step.chain, quoted.crossing.asset]
     if not 0 < amount <= free:

@@ -1,10 +1,10 @@
-"""One chain's messages, as one keeper signs, believes and delivers them: what every kind has. Pure.
+"""The interface for signing, verifying and delivering one chain's messages. Pure.
 
-    logs of final blocks ─▶ read ─▶ Signed: frames for all other keepers
-    peers' frames ─▶ receive ─▶ enough of them ─▶ ready: deliveries and whose turn they are
-    waiting: signed and not known to have arrived ─▶ arrived(id) ─▶ forgotten
+    logs of final blocks ─▶ read ─▶ SignedMessage: frames for all other keepers
+    peers' frames ─▶ receive ─▶ threshold reached ─▶ ready: deliveries and this keeper's turn
+    waiting: signed and not known to have arrived ─▶ arrived(id) ─▶ removed
 
-Who reads chains, keeps time and sends is the courier (`relayer.py`).
+The relayer (`relayer.py`) reads the chains, keeps time and sends.
 """
 
 from collections.abc import Sequence
@@ -19,14 +19,14 @@ from keeper.common.units import BlockNumber, ChainId
 
 @dataclass(frozen=True, slots=True)
 class OriginWatch:
-    """What a courier reads for an origin, and how it knows frames about it.
+    """The logs that the relayer reads for an origin, and the format of its frames.
 
     Args:
         chain: the origin; `start` is the block from which it is read.
         addresses, topics: whose logs, and their first topics.
         keepers: how many take turns.
         frame: bytes of a frame; `head` is what each begins with.
-        checks: asked at the last block whose logs were read, and handed over with these.
+        checks: calls made at the last block whose logs were read.
     """
 
     chain: ChainId
@@ -45,7 +45,7 @@ class OriginWatch:
 
 @dataclass(frozen=True, slots=True)
 class SignedMessage:
-    """A message that this keeper signed: the frame that says so, and the block it was sent in."""
+    """A message that this keeper signed, with its signature frame and its origin block."""
 
     id: bytes
     frame: bytes
@@ -54,7 +54,7 @@ class SignedMessage:
 
 @dataclass(frozen=True, slots=True)
 class ReadyDelivery:
-    """A delivery that can be brought, and this keeper's place in the order of who does first."""
+    """A delivery with enough signatures, and this keeper's position in the delivery order."""
 
     id: bytes
     turn: int
@@ -62,18 +62,18 @@ class ReadyDelivery:
 
 
 class Origin(Protocol):
-    """One keeper's part for the messages of one chain."""
+    """One keeper's signing state for the messages of one chain."""
 
     @property
     def watch(self) -> OriginWatch:
-        """What is read for it."""
+        """The logs and checks to read."""
         ...
 
     def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
-        """Take the logs of further final blocks, and what the checks answer after them.
+        """Process the logs of new final blocks, and the results of the checks after them.
 
         Raises:
-            ValueError: some are withheld or made up. All is forgotten, to be read from the start.
+            ValueError: logs are missing or forged. The state is reset and must be read again.
         """
         ...
 
@@ -82,15 +82,15 @@ class Origin(Protocol):
         ...
 
     def ready(self) -> tuple[ReadyDelivery, ...]:
-        """Return what has enough signatures, oldest first."""
+        """Return the deliveries that have enough signatures, oldest first."""
         ...
 
     def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
-        """Return the signed transfers not known to have arrived, with who knows how to ask."""
+        """Return the signed transfers not known to have arrived, each with its bridge."""
         ...
 
     def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames of what has not arrived, for peers that missed them."""
+        """Return this keeper's frames for undelivered messages, for peers that missed them."""
         ...
 
     def arrived(self, name: bytes) -> None:

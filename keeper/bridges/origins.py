@@ -1,7 +1,7 @@
-"""What a keeper signs for: the configured bridges' origins, of every kind.
+"""Create the origins for which a keeper signs.
 
-warp routes ─▶ WarpOrigin a chain, for all of them       frames of hyperlane/multisig.py
-tokens ──────▶ Signer a chain, committee and on-ramp     frames of ccip/committee.py
+warp routes ─▶ one WarpOrigin per chain                            hyperlane/multisig.py
+CCIP tokens ─▶ one MessageSigner per chain, committee and on-ramp  ccip/committee.py
 """
 
 from collections.abc import Sequence
@@ -18,21 +18,21 @@ from keeper.common.units import ChainId
 from keeper.settings.keys import address_of
 
 FRAMES = frozenset({FRAME, CCIP_FRAME})
-"""Sizes of frames: one of a kind that is not served here is others' business, and no fault."""
+"""Valid frame sizes. A frame of a kind that this keeper does not serve is not an error."""
 
 
 def signers_of(bridge: Bridge) -> tuple[bytes, ...]:
-    """Return the addresses of those who sign a bridge's messages, or nothing if nobody does."""
+    """Return the addresses that sign a bridge's messages; empty if keepers do not sign them."""
     if isinstance(bridge, Hyperlane):
         return bridge.validators
     return bridge.committee.signers if isinstance(bridge, Ccip) else ()
 
 
 def origins_of(bridges: Sequence[Bridge], key: bytes) -> tuple[Origin, ...]:
-    """Return what is to be followed for the bridges that a key signs for.
+    """Return the origins of the bridges for which a key is a signer.
 
     Args:
-        bridges: warp routes among them fit together, as `settings.py` sees to.
+        bridges: `settings.py` has checked that their warp routes are compatible.
         key: this keeper's.
     """
     mine = [bridge for bridge in bridges if address_of(key) in signers_of(bridge)]

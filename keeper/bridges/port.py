@@ -1,12 +1,12 @@
-"""Every bridge behind one port: what it asks, how to send, and how to know that it arrived.
+"""The interface of every bridge: its terms, how to send, and how to detect arrival.
 
-    quote_reads ─▶ answers at final blocks ─▶ Terms (fee, coin, room, fault) ─▶ Lane of the graph
-    sends(step) ─▶ Sends ─▶ receipt logs ─▶ sent ─▶ Transfer (its id, what must arrive, where)
-    arrival_reads(transfer) ─▶ answers ─▶ Stage              logs of a final block ─▶ delivery
+    quote_reads ─▶ results at final blocks ─▶ LaneTerms (fee, capacity, fault) ─▶ Lane of the graph
+    sends ─▶ BridgeCalls ─▶ receipt logs ─▶ sent ─▶ Transfer (its ID, amount and recipient)
+    arrival_reads(transfer) ─▶ results ─▶ Stage              logs of a final block ─▶ delivery
 
-An adapter is pure: it says what to read and judges the answers. Who reads does so at final blocks,
-so that a stage reached is never taken back. A fault makes the lane cursed: a bridge whose own
-contracts are not set up as this network expects them carries nothing.
+An adapter is pure: it lists the reads and interprets their results. A stage read at a final block
+is never reverted. A bridge whose contracts differ from the configuration has a fault and is not
+used.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,14 +21,14 @@ from keeper.route.graph import Lane
 from keeper.settings.parameters import BridgeClass
 
 UNBOUNDED = 1 << 128
-"""The room of a lane whose bridge names none."""
+"""The capacity of a lane whose bridge has no limit."""
 BACK_S = 6 * 3_600
-"""How long funds that a bridge gives back may take: Across pays them with a later bundle. Until
-then nobody sends more over it, or it would be given ever more."""
+"""How long a refund may take; Across pays it with a later bundle. The lane is not used
+meanwhile, because it could otherwise absorb all funds."""
 
 
 class Stage(IntEnum):
-    """How far a transfer is."""
+    """The progress of a transfer."""
 
     SENT = 0
     READY = 1
@@ -59,7 +59,7 @@ class BridgeCall:
 
     Args:
         chain, to, data: the call.
-        value: native coin that goes with it.
+        value: native tokens sent with it, in wei.
     """
 
     chain: ChainId
@@ -70,12 +70,12 @@ class BridgeCall:
 
 @dataclass(frozen=True, slots=True)
 class LaneTerms:
-    """What a bridge asks for a crossing now.
+    """A bridge's current terms for a crossing.
 
     Args:
-        fee_fixed, fee_ppm: taken from what goes in.
-        value: native coin of the origin that a send costs besides gas.
-        capacity: most that it takes.
+        fee_fixed, fee_ppm: deducted from the input amount.
+        value: native tokens that a transfer costs on the origin, besides gas.
+        capacity: the largest input amount.
         fault: why it must not be used, or empty.
         unwraps: a plain transfer would arrive as the native token instead of the ERC-20.
     """
@@ -90,7 +90,7 @@ class LaneTerms:
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """Something on its way.
+    """A transfer in flight.
 
     Args:
         id: of the bridge, 32 bytes.
@@ -139,7 +139,7 @@ class Bridge(Protocol):
 
     @property
     def verifier(self) -> bytes:
-        """Who can break it, 32 bytes: bridges with the same verifier are one risk."""
+        """The party that secures it, 32 bytes. Bridges with the same verifier are one risk."""
         ...
 
     @property
@@ -152,7 +152,7 @@ class Bridge(Protocol):
         ...
 
     def address(self, crossing: Crossing) -> bytes:
-        """Return what a plan step names as its venue: a contract on the origin, 20 bytes."""
+        """Return the contract on the origin that identifies the bridge in a plan step."""
         ...
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
@@ -160,11 +160,11 @@ class Bridge(Protocol):
         ...
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
-        """Return what must be read to quote a crossing."""
+        """Return the reads needed to quote a crossing."""
         ...
 
     def quoted(self, crossing: Crossing, answers: Sequence[bytes]) -> LaneTerms:
-        """Return the terms; an answer that is not what a sound bridge says is a fault of it."""
+        """Return the terms; an unexpected result becomes their fault."""
         ...
 
     def sends(
@@ -174,15 +174,15 @@ class Bridge(Protocol):
         ...
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
-        """Return what the logs of one transaction on the origin sent over this crossing."""
+        """Return the transfers over this crossing in one origin transaction's logs."""
         ...
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
-        """Return what tells how far a transfer is."""
+        """Return the reads that show a transfer's progress."""
         ...
 
     def stage(self, transfer: Transfer, answers: Sequence[bytes]) -> Stage:
-        """Return how far a transfer is; what cannot be understood is no progress."""
+        """Return a transfer's stage; a malformed result counts as no progress."""
         ...
 
     def witnesses(self, transfer: Transfer) -> tuple[bytes, ...]:
@@ -199,10 +199,10 @@ class Bridge(Protocol):
 
 @runtime_checkable
 class Proven(Protocol):
-    """What a bridge has besides, where who sent a transfer must bring it a proof to its end."""
+    """A bridge whose sender must fetch an attestation and deliver it."""
 
     def proof_url(self, transfer: Transfer) -> str:
-        """Return where the bridge's own service tells the proof, as JSON."""
+        """Return the URL at which the bridge's service publishes the proof as JSON."""
         ...
 
     def proven(self, transfer: Transfer, answer: Any) -> Transfer | None:
@@ -214,19 +214,19 @@ class Proven(Protocol):
         ...
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:
-        """Return where to POST for a new proof, if a refused delivery says that it needs one.
+        """Return the URL to POST to for a new proof, if a rejected delivery needs one.
 
-        The service tells it at `proof_url` a while later.
+        The new proof appears at `proof_url` later.
         """
         ...
 
 
 @runtime_checkable
 class CallingBridge(Protocol):
-    """What a bridge has besides, where the money can be put to work within its delivery."""
+    """A bridge that can make calls with the funds as it delivers them."""
 
     def handler(self, crossing: Crossing) -> bytes:
-        """Return who makes the calls on the destination, or nothing where nobody does."""
+        """Return the contract that makes the calls on the destination; empty if there is none."""
         ...
 
     def sends_calls(
@@ -248,7 +248,7 @@ def crossings_between(chains: Iterable[ChainId], asset: bytes) -> tuple[Crossing
 
 
 def brings(terms: LaneTerms, amount: int) -> int:
-    """Return what arrives of an amount under some terms, rounded down; maybe nothing, or less."""
+    """Return the amount that arrives after fees, rounded down; it may be zero or negative."""
     return amount - ceil_div(amount * terms.fee_ppm, PPM) - terms.fee_fixed
 
 
@@ -256,7 +256,7 @@ def lane_of(bridge: Bridge, crossing: Crossing, terms: LaneTerms, coin_cost: int
     """Return the lane of a crossing under its terms.
 
     Args:
-        bridge: who carries it.
+        bridge: the adapter.
         crossing: which direction.
         terms: as quoted.
         coin_cost: what `terms.value` is worth in the asset's unit, rounded up.
@@ -287,7 +287,7 @@ def step_sends(
         step: with `amount`, `asset`, `destination` and `least_out`; `recipient` if not the sender.
         sender: whose funds move.
         terms: the bridge's terms now.
-        most_value: native coin that the transfer may cost; a bridge names its own price.
+        most_value: the most that the bridge may charge in native tokens.
 
     Raises:
         ValueError: it is no such step, no bridge carries it, it costs too much, or the terms bring

@@ -78,10 +78,10 @@ async def read_ticks(
 async def read_all(
     chains: Mapping[ChainId, Chain], reads: Sequence[BridgeRead], heads: Mapping[ChainId, BlockRef]
 ) -> list[bytes | None]:
-    """Return the answers in order, each at its chain's head in one batch.
+    """Return the results in order, with one batch per chain at its head.
 
-    An answer is empty where a call reverted, and None where its chain has no head here or cannot be
-    asked: one chain that is down must not hide the others.
+    A result is empty if the call reverted, and None if its chain has no head here or does not
+    answer. One chain that is down does not hide the others.
     """
     found: list[bytes | None] = [None] * len(reads)
     for chain in sorted({read.chain for read in reads} & heads.keys()):

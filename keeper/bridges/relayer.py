@@ -1,12 +1,12 @@
-"""Keepers carry bridges' messages: each follows final blocks, signs, listens, and delivers.
+"""Relay bridge messages: follow final blocks, sign, exchange signatures and deliver.
 
-    chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ frames ─▶ say (all other keepers)
+    chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ frames ─▶ say (to all other keepers)
     take(frame) ◀─ peers                   │
     ready ─▶ arrived already? ─▶ my turn? ─▶ bring (a transaction on the destination)
 
-What is signed, believed and brought is each kind's business (`origin.py`); when to bring is that of
-`keeper/common/round_robin.py`. What a destination refuses now is simulated again with
-backoff, at no cost.
+Each kind of bridge defines its signing and delivery (`origin.py`), and
+`keeper/common/round_robin.py` defines the turns. A delivery that the destination rejects is
+simulated again with backoff, which costs no gas.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -27,17 +27,17 @@ from keeper.common.units import BlockNumber, ChainId
 log = structlog.get_logger(__name__)
 
 SAY_AGAIN_S = 10.0
-"""What has not arrived is said again: a peer may have missed it, or come later."""
+"""Frames of undelivered messages are rebroadcast at this interval, for peers that missed them."""
 MAX_DOUBLINGS = 8
-"""With four keepers five seconds apart, a message that nobody can deliver is tried every 85 min."""
+"""With four keepers five seconds apart, an undeliverable message is tried every 85 minutes."""
 BRING_S = 60.0
-"""What a chain may take of a round. On one that stands still nothing is mined and nothing expires:
-the executor keeps what it has, and the others' messages are not held up any longer."""
+"""The time that one destination may take per round. On a halted chain nothing is mined or
+expires; the executor keeps the transaction, and other messages are no longer delayed."""
 
 
 @dataclass(slots=True)
 class _Followed:
-    """An origin; the next block to read of it, and when what is on its way was sent."""
+    """An origin, its next unread block, and the send times of its undelivered messages."""
 
     origin: Origin
     turns: RoundRobin[bytes]
@@ -54,13 +54,13 @@ class BridgeRelayer:
     """One keeper's service for the messages that it signs.
 
     Args:
-        origins: what is served.
+        origins: those to serve.
         chains: all that they join.
         say: hands a frame to all other keepers; never blocks.
         bring: sends a transaction; whether it was mined and did not revert. Safe to cancel.
-        heard: told the milliseconds from block to block of what arrives meanwhile, by kind.
-        patience_s: what the next keeper in turn waits for the one before.
-        poll_s: how often final heads are looked at.
+        heard: receives each delivery's bridge kind, crossing and latency in ms.
+        patience_s: how long a keeper waits for the previous one in turn.
+        poll_s: the interval between reads of the final heads.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class BridgeRelayer:
     def take(self, frame: bytes) -> Reason | None:
         """Take a peer's frame; return why it is not accepted, if it is not.
 
-        What is about an origin that is not served here is another operator's business.
+        A frame for an origin that this keeper does not serve is ignored.
         """
         if self._followed and len(frame) not in FRAMES:
             return Reason.MALFORMED
@@ -108,18 +108,18 @@ class BridgeRelayer:
             try:
                 await self._follow(one)
             except RemoteFault as fault:
-                # an endpoint that fails or lies is asked again; nothing of it was signed
+                # retry after a failed or false response; nothing from it was signed
                 log.warning("bridge", chain=one.chain, fault=str(fault))
             await trio.sleep(self._poll_s)
 
     async def _deliver_on(self, one: _Followed) -> None:
-        """Deliver beside following: what is ready needs the origin no more."""
+        """Deliver independently of following, because a ready message does not need the origin."""
         while True:
             await self._deliver(one)
             await trio.sleep(self._poll_s)
 
     async def _follow(self, one: _Followed) -> None:
-        """Sign what became final since, and say what is on its way still."""
+        """Sign newly final messages, and broadcast the frames of undelivered ones."""
         watch, chain = one.origin.watch, self._chains[one.chain]
         head = await chain.head(Level.FINAL)
         if head.ref.number < one.next:
@@ -139,7 +139,7 @@ class BridgeRelayer:
         await self._date(one, pending)
 
     async def _date(self, one: _Followed, pending: Sequence[SignedMessage]) -> None:
-        """Note when what is still on its way was sent, by its block's clock."""
+        """Record the block timestamps of undelivered messages."""
         for at in dict.fromkeys(message.block for message in pending):
             block = await self._chains[one.chain].block(at.hash)
             if block is not None:
@@ -147,7 +147,7 @@ class BridgeRelayer:
                 one.sent_at |= dict.fromkeys(names, block.timestamp)
 
     async def _deliver(self, one: _Followed) -> None:
-        """Bring what has enough signatures, if nobody did within this keeper's patience."""
+        """Deliver the ready messages whose turn has come and that have not arrived."""
         now = trio.current_time()
         if now >= one.said_at + SAY_AGAIN_S:
             one.said_at = now
@@ -163,7 +163,7 @@ class BridgeRelayer:
                 nursery.start_soon(self._bring_all, one, there)
 
     async def _bring_all(self, one: _Followed, ready: Sequence[ReadyDelivery]) -> None:
-        """Bring what goes to one chain, beside the other chains."""
+        """Deliver the messages for one chain, concurrently with the other chains."""
         with trio.move_on_after(BRING_S):
             for each in ready:
                 await self._send(one, each)
@@ -179,9 +179,9 @@ class BridgeRelayer:
             one.turns.tried(ready.id, trio.current_time())
 
     async def _left(self, one: _Followed) -> set[bytes]:
-        """Drop transfers that have arrived, by the destination's own word at its newest block.
+        """Remove the transfers that have arrived according to the destination's newest block.
 
-        Returns the ids of those that have not; what cannot be asked now is not among them.
+        Returns the IDs of those that have not. Transfers that cannot be checked are left out.
         """
         left, waiting = set[bytes](), one.origin.waiting()
         names = {transfer.id for _, transfer in waiting}
@@ -209,10 +209,7 @@ class BridgeRelayer:
         return left
 
     async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
-        """Return the newest block of each chain, without those that are down now.
-
-        One that is down is waited for once, not once for every message on its way there.
-        """
+        """Return the newest block of each chain that answers, with one request per chain."""
         found: dict[ChainId, Header] = {}
         for chain in dict.fromkeys(chains):
             try:

@@ -5,7 +5,7 @@
     kind = "across"      relayers pay at once                             settings_relayed.py
     kind = "cctp"        the issuer of USDC attests burns                 settings_relayed.py
 
-A lane is in one section: counted twice, it would have twice the room it has.
+A lane may appear in only one section, or its capacity would be counted twice.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ def bridges_of(
 
     Args:
         sections: by name.
-        verifier: who can break what keepers sign for, 32 bytes.
+        verifier: identifies the keepers' committee as a verifier, 32 bytes.
         where: the file, for an error.
 
     Raises:
@@ -71,10 +71,10 @@ def _bridge(row: Mapping[str, Any], verifier: bytes) -> Bridge:
 
 
 def _apart(before: list[Bridge], bridge: Bridge) -> None:
-    """Refuse what cannot stand beside the sections before.
+    """Reject a bridge that conflicts with an earlier section.
 
     Raises:
-        ValueError: one courier cannot serve both, or a lane would be counted twice.
+        ValueError: one relayer cannot serve both, or a lane would be counted twice.
     """
     for other in before:
         if (

@@ -19,7 +19,7 @@
 A public lane has `security = "multisig"` instead of signers, threshold and tag: how far the
 verifiers that CCIP takes by default are trusted. Only funds are sent over it.
 
-What is written here is what a quote finds, or the lane is cursed.
+The lane is unusable if the contracts differ from these settings.
 """
 
 from collections.abc import Mapping
@@ -58,7 +58,7 @@ def token_of(row: Mapping[str, Any], verifier: bytes) -> Ccip:
 
     Args:
         row: the section.
-        verifier: who can break what keepers sign, 32 bytes.
+        verifier: identifies the keepers' committee, 32 bytes.
 
     Raises:
         ValueError, KeyError, TypeError, AttributeError: it is no such section.

@@ -1,4 +1,4 @@
-"""What sections of `[bridges.NAME]` have in common: keys, addresses, whole numbers, times."""
+"""Parse the fields that all `[bridges.NAME]` sections share."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -36,10 +36,10 @@ def whole(row: Mapping[str, Any], key: str, without: int | None = None) -> int:
     Args:
         row: a section.
         key: which of its fields.
-        without: what it is where it is missing, if it may be.
+        without: the default, if the field is optional.
 
     Raises:
-        ValueError: it is another thing.
+        ValueError: it is another type or is negative.
         KeyError: it is missing.
     """
     value = row[key] if without is None else row.get(key, without)
@@ -49,7 +49,7 @@ def whole(row: Mapping[str, Any], key: str, without: int | None = None) -> int:
 
 
 def signers(texts: Sequence[str], threshold: int, called: str) -> tuple[bytes, ...]:
-    """Return the addresses of those who sign.
+    """Return the signers' addresses.
 
     Raises:
         ValueError: two are the same, or they cannot reach the threshold.

@@ -15,7 +15,7 @@
 A public route has `security = "multisig"` instead of validators, threshold and hook: how far its
 own validators are trusted. Only funds are sent over it, and its own relayers deliver.
 
-All other routes share validators, and on each chain mailbox, hook and module: one courier serves
+All other routes share validators, and on each chain mailbox, hook and module: one relayer serves
 them.
 """
 
@@ -45,7 +45,7 @@ def route_of(row: Mapping[str, Any], verifier: bytes) -> Hyperlane:
 
     Args:
         row: the section.
-        verifier: who can break what keepers validate, 32 bytes.
+        verifier: identifies the keepers' committee, 32 bytes.
 
     Raises:
         ValueError, KeyError, TypeError, AttributeError: it is no such section.
@@ -78,7 +78,7 @@ def route_of(row: Mapping[str, Any], verifier: bytes) -> Hyperlane:
 
 
 def fits(one: Hyperlane, other: Hyperlane) -> bool:
-    """Return whether one courier can serve both; a public route needs none."""
+    """Return whether one relayer can serve both routes; a public route needs none."""
     if not one.validators or not other.validators:
         return True
     if (one.validators, one.threshold) != (other.validators, other.threshold):

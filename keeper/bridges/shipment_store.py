@@ -1,7 +1,7 @@
-"""Shipments on disk: written before anything is sent, read again at every start.
+"""Store shipments before they are sent, and load them at every start.
 
-What is open is kept until it ends; of the rest, what a window still counts and the newest `KEPT`,
-whose latencies are what a lane is known by.
+Open shipments are always kept. Ended ones are kept while a spending window counts them, and so are
+the newest `KEPT`, which provide each lane's latency statistics.
 """
 
 import sqlite3
@@ -22,7 +22,7 @@ _TABLES = (
     "CREATE INDEX shipment_open ON shipment (open, decided_ms)",
 )
 KEPT = 512
-"""Shipments that ended: twice what a lane's quantiles are made of, 0.5 kB each."""
+"""Ended shipments to keep, at 0.5 kB each: twice the sample for a lane's quantiles."""
 
 
 class ShipmentStore:
@@ -52,7 +52,7 @@ class ShipmentStore:
                 )
 
     def forget(self, since_ms: int) -> int:
-        """Drop what ended, was decided before a time, and is not among the newest `KEPT`."""
+        """Delete ended shipments that were decided before a time, except the newest `KEPT`."""
         with self._store.cached() as rows:
             done: sqlite3.Cursor = rows.execute(
                 "DELETE FROM shipment WHERE open = 0 AND decided_ms < ? AND number NOT IN"

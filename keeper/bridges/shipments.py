@@ -1,15 +1,14 @@
-"""This keeper's own transfers over bridges, from the wish to a final end. Pure.
+"""Track the keeper's own bridge transfers from the request to a final outcome. Pure.
 
-    WANTED ──▶ SENT ──▶ ARRIVED          stored states say only what final blocks say, so that
-      │          └────▶ RETURNED         a reorganisation has nothing to take back
+    WANTED ──▶ SENT ──▶ ARRIVED          stored states reflect only final blocks,
+      │          └────▶ RETURNED         so a reorg cannot invalidate them
       ▼
-    DROPPED    never planned, or its transaction is closed and moved nothing
+    DROPPED    never submitted, or its transaction ended without moving funds
     FORGOTTEN  written off by the operator, from WANTED or SENT
 
-A shipment is on disk before anything of it is sent, and the executor's task has a key made of its
-id: after a crash the task says what became of it, and a shipment without one was never sent. What
-has left the origin and not arrived at the blocks where balances are read is in flight; so nothing
-is counted twice and nothing is missed, whatever is taken back below them.
+A shipment is stored before it is sent, and its executor task has a key derived from its ID. After a
+crash the task shows the outcome, and a shipment without a task was never sent. Funds are in flight
+if they have left but not arrived at the blocks where balances are read, so they count exactly once.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -24,16 +23,16 @@ from keeper.common.units import ChainId
 MAX_PAYLOAD = 16 * 1024
 """Bytes kept of a transfer: a warp route's message has 141, and a bridge chooses how many."""
 REST_MS = 15_000
-"""Pause after a shipment that came to nothing; doubled each time."""
+"""Backoff after a failed shipment; it doubles each time."""
 MAX_DOUBLINGS = 7
-"""Half an hour at most: what failed may be mended."""
+"""Limits the backoff to about half an hour, because the cause may be fixed."""
 
 Place = tuple[ChainId, bytes]
 """(chain, asset)."""
 
 
 class ShipmentState(StrEnum):
-    """Where a shipment is; the arrows are in the module's drawing."""
+    """A shipment's state; the module docstring shows the transitions."""
 
     WANTED = "wanted"
     SENT = "sent"
@@ -45,24 +44,24 @@ class ShipmentState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Shipment:
-    """One own transfer.
+    """One transfer of the keeper's own funds.
 
     Args:
         id: 32 bytes.
-        task: what the policy called it.
-        crossing, bridge, verifier: over which lane, and who can break it.
-        amount: what is sent.
-        brings: what the bridge's terms promised.
+        task: the policy's ID for it.
+        crossing, bridge, verifier: the lane and the party that secures it.
+        amount: the amount sent.
+        brings: the amount that should arrive under the bridge's terms.
         value: of the amount in µUSD when it was decided, rounded up.
-        decided_ms: node's clock, unix.
+        decided_ms: Unix time by the node's clock.
         p95_ms: of the lane when it was decided.
-        first: newest final block of the destination then: no delivery can be before it.
-        left_ms: when its transaction was first seen mined; 0: not yet.
-        transfer: what the bridge says of it, once that is final.
-        ended_ms: when its end was first seen; 0: it has none yet.
-        timed: it was watched as it arrived, so its latency is a measurement.
-        why: of the policy, and of the end.
-        told: that it is late, or that something is wrong with it, was said.
+        first: the destination's newest final block at that time; no delivery can be earlier.
+        left_ms: when its transaction was first seen mined, or 0.
+        transfer: as the bridge logged it, once that is final.
+        ended_ms: when its outcome was first seen, or 0.
+        timed: its arrival was observed live, so its latency is a measurement.
+        why: the policy's reason, followed by the reason for its outcome.
+        told: a warning about it has been issued.
     """
 
     id: bytes
@@ -86,7 +85,7 @@ class Shipment:
 
     @property
     def open(self) -> bool:
-        """Return whether something can still happen."""
+        """Return whether the shipment has no final outcome yet."""
         return self.state in (ShipmentState.WANTED, ShipmentState.SENT)
 
     @property
@@ -101,7 +100,7 @@ class Shipment:
 
     @property
     def arrives(self) -> int:
-        """Return what is expected at the destination."""
+        """Return the amount expected at the destination."""
         return self.brings if self.transfer is None else self.transfer.amount
 
     def key(self, place: int, last: bool) -> bytes:
@@ -116,7 +115,7 @@ class Shipment:
 
 @dataclass(frozen=True, slots=True)
 class ShipmentFacts:
-    """What is known of an open shipment in one look.
+    """One observation of an open shipment.
 
     Args:
         planned: the executor has its task, or is about to.
@@ -150,7 +149,7 @@ def gone(one: Shipment, facts: ShipmentFacts) -> bool:
 def transfer_of(
     one: Shipment, bridge: Bridge, receipt: Receipt | None, account: bytes
 ) -> Transfer | None:
-    """Return what a receipt shows was sent, or None: it must go to the own account."""
+    """Return the transfer to the keeper's account that a receipt shows, or None."""
     if one.transfer is not None or receipt is None or not receipt.succeeded:
         return one.transfer
     for transfer in bridge.sent(one.crossing, receipt.logs):
@@ -166,12 +165,12 @@ def transfer_of(
 def advance(
     one: Shipment, facts: ShipmentFacts, transfer: Transfer | None, now_ms: int
 ) -> Shipment:
-    """Return an open shipment after a look at it.
+    """Return an open shipment updated by an observation.
 
     Args:
-        one: as it was.
-        facts: of this look.
-        transfer: what its receipt shows, by `transfer_of`.
+        one: its previous state.
+        facts: the observation.
+        transfer: the result of `transfer_of`.
         now_ms: the node's clock.
     """
     if one.left_ms == 0 and gone(one, facts):
@@ -197,13 +196,13 @@ def _ended(one: Shipment, state: ShipmentState, now_ms: int, why: str) -> Shipme
 
 
 def trouble(one: Shipment, facts: ShipmentFacts, now_ms: int, patience: int) -> str:
-    """Return what an operator should know of an open shipment, or nothing.
+    """Return a warning about an open shipment, or an empty string.
 
     Args:
-        one: which.
-        facts: of the newest look.
+        one: the shipment.
+        facts: the newest observation.
         now_ms: the node's clock.
-        patience: multiples of the lane's 95th percentile to wait.
+        patience: it is late after this multiple of the lane's 95th percentile.
     """
     if not one.open:
         return ""
@@ -219,7 +218,7 @@ def trouble(one: Shipment, facts: ShipmentFacts, now_ms: int, patience: int) -> 
 
 @dataclass(frozen=True, slots=True)
 class PlaceInventory:
-    """One place as a policy is shown it."""
+    """The inventory of one asset on one chain, as a policy sees it."""
 
     available: int
     in_flight: int = 0
@@ -232,17 +231,16 @@ def stocks(
     facts: Mapping[bytes, ShipmentFacts],
     promised: Mapping[Place, int],
 ) -> dict[Place, PlaceInventory]:
-    """Return what is at every place, and what comes there.
+    """Return the available and incoming amounts for each chain and asset.
 
-    What is about to leave no longer counts as available, so that its leaving changes nothing; what
-    has arrived at the heads of the balances is no longer in flight. What a bridge gives back is
-    until that is final.
+    Funds that are about to leave are already unavailable, and funds that have arrived at the heads
+    of the balances are no longer in flight. A refund stays in flight until it is final.
 
     Args:
         balances: at those heads.
-        shipments: those that ended count for nothing.
-        facts: by id, at those heads.
-        promised: what others of this keeper are about to spend.
+        shipments: ended ones are ignored.
+        facts: by ID, at those heads.
+        promised: amounts that other components are about to spend.
     """
     held, coming = dict(balances), dict.fromkeys(balances, 0)
     for shipment in shipments:
@@ -261,7 +259,7 @@ def stocks(
 
 
 def effects(one: Shipment, facts: ShipmentFacts) -> tuple[int, int]:
-    """Return what a shipment took from its origin's stock, and brought to its destination's."""
+    """Return the amounts that a shipment removed at its origin and added at its destination."""
     never = one.state is ShipmentState.FORGOTTEN and one.left_ms == 0
     back = one.state in (ShipmentState.DROPPED, ShipmentState.RETURNED) or never
     there = one.open and gone(one, facts) and facts.newest is Stage.ARRIVED
@@ -272,12 +270,7 @@ def effects(one: Shipment, facts: ShipmentFacts) -> tuple[int, int]:
 
 
 def resting_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
-    """Return until when nothing may be tried over a crossing, unix ms: 0 if it may be now.
-
-    Args:
-        shipments: in the order they were decided.
-        crossing: which.
-    """
+    """Return the end of a crossing's backoff in Unix ms, or 0. Shipments are oldest first."""
     failed, last = 0, 0
     for shipment in shipments:
         if shipment.crossing == crossing and not shipment.open:
@@ -296,7 +289,7 @@ def exposure(shipments: Iterable[Shipment], verifier: bytes) -> int:
 
 
 def sent_since(shipments: Iterable[Shipment], since_ms: int) -> tuple[int, int]:
-    """Return (how many were decided since then, µUSD of those that left or still may)."""
+    """Return the number of shipments decided since a time, and the µUSD of those not dropped."""
     recent = [shipment for shipment in shipments if shipment.decided_ms > since_ms]
     return len(recent), sum(
         shipment.value for shipment in recent if shipment.state is not ShipmentState.DROPPED
@@ -306,7 +299,7 @@ def sent_since(shipments: Iterable[Shipment], since_ms: int) -> tuple[int, int]:
 def busy(
     shipments: Iterable[Shipment], facts: Mapping[bytes, ShipmentFacts]
 ) -> Collection[ChainId]:
-    """Return the chains where one is about to leave: approvals of two would mix."""
+    """Return the chains with a shipment about to leave; a second approval would replace its own."""
     return {
         shipment.crossing.origin
         for shipment in shipments

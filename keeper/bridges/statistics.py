@@ -1,11 +1,11 @@
-"""What a lane is like for this keeper: how long its transfers took, and what is under way. Pure.
+"""Observed latency and load of each lane. Pure.
 
     own shipments: left the origin ─▶ final at the destination ─┐
-    others' messages that its courier saw arrive ───────────────┼─▶ Seen ─▶ live lane
-    own ones that are overdue: so long at least ────────────────┘
+    other messages that the relayer saw arrive ─────────────────┼─▶ LaneHistory ─▶ live lane
+    own overdue shipments: a lower bound ───────────────────────┘
 
-What is under way takes room, and no time: these bridges carry messages side by side. A stranger's
-message that nobody can deliver counts for nothing, or anybody could close a lane by sending dust.
+Transfers in flight use capacity but add no delay, because these bridges carry messages in parallel.
+Another sender's undeliverable message is ignored; otherwise dust could close a lane.
 """
 
 from collections import deque
@@ -21,7 +21,7 @@ from keeper.route.graph import Lane
 
 @dataclass(slots=True)
 class LaneTraffic:
-    """Deliveries of others that a courier saw, per kind and crossing; at most `WINDOW` of each."""
+    """Other senders' deliveries seen by the relayer; at most `WINDOW` per kind and crossing."""
 
     heard: dict[tuple[str, Crossing], deque[int]] = field(default_factory=dict)
 
@@ -37,7 +37,7 @@ class LaneTraffic:
 def seen_of(
     shipments: Iterable[Shipment], terms: LaneTerms, heard: Sequence[int], now_ms: int
 ) -> LaneHistory:
-    """Return what was observed of a lane.
+    """Return a lane's observed history.
 
     Args:
         shipments: those of the lane that are kept, in the order they were decided.

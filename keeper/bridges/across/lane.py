@@ -80,10 +80,10 @@ class Across(Ends[AcrossEnd]):
 
     Args:
         asset: its symbol.
-        ends: where it is.
+        ends: its deployments.
         fee_fixed, fee_ppm: the most that relayers are offered, of the input amount.
-        patience_s: until when a fill is good; at most what the pools allow, six hours.
-        verifier: who can break it, 32 bytes.
+        patience_s: seconds until a deposit expires; the pools allow at most six hours.
+        verifier: the party that secures it, 32 bytes.
         timing: advertised times.
         security: its class.
         api: the quote service.
@@ -176,7 +176,7 @@ class Across(Ends[AcrossEnd]):
         return self._deposit(crossing, amount, sender, recipient, terms, b"")
 
     def handler(self, crossing: Crossing) -> bytes:
-        """Return who makes calls with the money on the destination, or nothing."""
+        """Return the MulticallHandler on the destination; empty if there is none."""
         return self._ends[crossing.destination].handler
 
     def sends_calls(
@@ -189,7 +189,7 @@ class Across(Ends[AcrossEnd]):
     ) -> tuple[BridgeCall, ...]:
         """Return the approval and a deposit whose fill makes calls: (contract, data) each.
 
-        What is left of the money goes to the sender's own address there.
+        The remainder goes to the sender's address on the destination.
         """
         row = [(to, data, 0) for to, data in calls]
         message = encode([_MESSAGE], [(row, sender)])
@@ -245,7 +245,7 @@ class Across(Ends[AcrossEnd]):
         )
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
-        """Return ARRIVED once it is filled, RETURNED once nobody may fill it any more."""
+        """Return ARRIVED once the deposit is filled, and RETURNED once it has expired."""
         try:
             (status,), (now,) = (answers(("uint256",), reply) for reply in replies)
             relay, _ = answers((_RELAY, "uint256"), transfer.payload)

@@ -1,4 +1,1 @@
-"""CCIP: its token pools as lanes, and keepers as its committee.
-
-What all bridges have in common is in the folder above.
-"""
+"""CCIP token pools as lanes, with keepers as the verifier's committee."""

@@ -29,19 +29,19 @@ EXECUTED = 2
 _SEND = f"ccipSend(uint64,{EVM2ANY})"
 _FEE = f"getFee(uint64,{EVM2ANY})"
 _SENT = ("address", "uint256", "bytes")
-"""What is read of the event: lists of bytes behind it could be made to unpack to gigabytes."""
+"""The event fields that are decoded. The later byte lists could be crafted to fill gigabytes."""
 
 Message = tuple[bytes, bytes, Sequence[tuple[bytes, int]], bytes, bytes]
 """EVM2AnyMessage: receiver, data, (token, amount)s, fee token, extraArgs."""
 
 
 def fee_read(chain: ChainId, router: bytes, selector: int, message: Message) -> BridgeRead:
-    """Return the read of what a message costs in its fee token."""
+    """Return the read of a message's fee in its fee token."""
     return BridgeRead(chain, Call(router, calldata(_FEE, selector, message)))
 
 
 def send(chain: ChainId, router: bytes, selector: int, message: Message, fee: int) -> BridgeCall:
-    """Return the transaction that sends a message whose fee is paid in the native coin."""
+    """Return the transaction that sends a message whose fee is paid in the native token."""
     return BridgeCall(chain, router, calldata(_SEND, selector, message), fee)
 
 
@@ -62,12 +62,12 @@ def message_of(on_ramp: bytes, selector: int, log: Log) -> bytes:
 
 
 def signed_digest(tag: bytes, message: bytes) -> bytes:
-    """Return what a committee verifier's signer signs of a message id."""
+    """Return the digest that a committee signer signs for a message ID."""
     return keccak(tag + message)
 
 
 def committee_proof(tag: bytes, signatures: Mapping[bytes, bytes]) -> bytes:
-    """Return what the verifier takes: signer → its 65-byte signature, as r‖s by rising address.
+    """Return the verifier's proof: r‖s of each 65-byte signature, by ascending signer address.
 
     The verifier assumes v = 27, so a signature with 28 is turned into its other form.
     """
@@ -93,7 +93,7 @@ def execute(
 
 
 def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> BridgeRead:
-    """Return the read of how far a message id is."""
+    """Return the read of a message's execution state."""
     return BridgeRead(chain, Call(off_ramp, calldata("getExecutionState(bytes32)", message)))
 
 
@@ -113,7 +113,7 @@ def cursed_read(chain: ChainId, rmn: bytes, selector: int) -> BridgeRead:
 
 
 def is_cursed(answer: bytes) -> bool:
-    """Return whether a lane is cursed; one that does not say so plainly is."""
+    """Return whether a lane is cursed; a malformed result counts as cursed."""
     try:
         return bool(answers(("bool",), answer)[0])
     except ValueError:

@@ -3,9 +3,9 @@
     final CCIPMessageSent, a transfer of ours ─▶ sign keccak(tag, id) ─▶ frame
     peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: the delivery, signed by t
 
-Signed is only what is final and reads as a plain transfer between the configured pools: the tokens
-are locked or burned by then. A message carries its own id, so there is no tree to keep: what an
-endpoint withholds is not signed here, and t of the others are enough.
+The keeper signs only final, plain transfers between the configured pools, whose tokens are already
+locked or burned. A message carries its own ID, so there is no tree to keep. If an endpoint
+withholds a message, t other keepers can still deliver it.
 """
 
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ class _Waiting:
 
 
 class MessageSigner:
-    """One keeper's part for the messages of one on-ramp.
+    """One keeper's signing state for the messages of one on-ramp.
 
     Invariants: at most `MAX_WAITING` transfers, `MAX_EARLY` early frames per signer and
     `MAX_ARRIVED` ids are kept; a signature counts once, for a signer of the committee.
@@ -69,7 +69,7 @@ class MessageSigner:
         self._arrived: dict[bytes, None] = {}
 
     def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
-        """Take logs of final blocks; return what was signed. There is nothing to check them by."""
+        """Sign the transfers in the logs of final blocks; CCIP has no checks to go with them."""
         del answers
         return tuple(
             SignedMessage(transfer.id, self._sign(token, transfer), log.block)
@@ -82,7 +82,7 @@ class MessageSigner:
 
     def _sign(self, token: Ccip, transfer: Transfer) -> bytes:
         if transfer.id not in self._waiting and len(self._waiting) >= MAX_WAITING:
-            # the oldest goes: one that nobody can deliver must not block those after it
+            # drop the oldest, so that an undeliverable message cannot block later ones
             del self._waiting[next(iter(self._waiting))]
         number = decode_ccip(transfer.payload).number
         waiting = self._waiting.setdefault(transfer.id, _Waiting(token, transfer, number))
@@ -119,7 +119,7 @@ class MessageSigner:
         return None
 
     def ready(self) -> tuple[ReadyDelivery, ...]:
-        """Return what has enough signatures, oldest first."""
+        """Return the deliveries that have enough signatures, oldest first."""
         least = self._committee.threshold
         return tuple(
             self._delivery(name, waiting)
@@ -132,7 +132,7 @@ class MessageSigner:
         return tuple((waiting.token, waiting.transfer) for waiting in self._waiting.values())
 
     def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames of what has not arrived, for peers that missed them."""
+        """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(self._frame(waiting) for waiting in self._waiting.values())
 
     def arrived(self, name: bytes) -> None:

@@ -1,13 +1,13 @@
-"""What a CCIP lane's contracts must say of themselves before anything is sent over it.
+"""Check the configuration of a CCIP lane's contracts before anything is sent over it.
 
     origin        router ─▶ on-ramp ─▶ off-ramp there    resolver ─▶ verifier    not cursed
                   registry ─▶ pool ─▶ pool and token there
     destination   off-ramp ─▶ on-ramp, and one verifier: the resolver's, with our signers
                   registry ─▶ pool ─▶ pool and token of the origin    not cursed
 
-Each fact is one read and what is right about the answer. Whoever owns a router, a ramp, a resolver
-or a pool can change all of this in one transaction: a second on-ramp, signer, verifier version or
-remote pool is another way to be paid out without having paid in, so each must be the only one.
+Each fact is one read and its expected result. The owner of a router, ramp, resolver or pool can
+change these in one transaction. A second on-ramp, signer, verifier version or remote pool would
+allow a payout without a deposit, so each must be the only one.
 Layouts: OnRamp, OffRamp, TokenPool, CommitteeVerifier and VersionedVerifierResolver 2.0.0.
 """
 
@@ -50,9 +50,9 @@ class CcipEnd:
         chain: where; `selector` is its number in CCIP.
         router, on_ramp, off_ramp, registry, rmn: CCIP's contracts; of the RMN, the proxy.
         resolver: the verifier as ramps name it; `verifier` is the contract behind it.
-        token, pool: what is moved, and who locks, burns, releases or mints it.
-        lock_box: who holds what the pool locks, or empty where it mints and burns.
-        first_block: from which a courier reads messages.
+        token, pool: the token, and the pool that locks, burns, releases or mints it.
+        lock_box: holds the locked tokens; empty if the pool mints and burns.
+        first_block: from which the relayer reads messages.
     """
 
     chain: ChainId
@@ -72,7 +72,7 @@ class CcipEnd:
 
 @dataclass(frozen=True, slots=True)
 class Attesters:
-    """Who signs messages: any `threshold` of the signers, over a version tag of 4 bytes.
+    """The committee: any `threshold` of the signers sign, over a 4-byte version tag.
 
     Signers are sorted: a proof has them by rising address, and so do turns.
     """
@@ -84,7 +84,7 @@ class Attesters:
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """One read, and why the lane must not be used if the answer is not right."""
+    """One read, and the lane's fault if the result is not the expected one."""
 
     read: BridgeRead
     kinds: tuple[str, ...]
@@ -103,10 +103,7 @@ class Fact:
 
 
 def facts(here: CcipEnd, there: CcipEnd, committee: Attesters, decimals: int) -> tuple[Fact, ...]:
-    """Return everything that must be so, what stops a lane first.
-
-    Without signers the lane is public: who checks its messages is CCIP's own business.
-    """
+    """Return all checks, starting with the curses. A public lane's signers are not checked."""
     return (
         _uncursed(here, there),
         _uncursed(there, here),
@@ -137,7 +134,7 @@ def _only(resolver: bytes, default: Any, mandated: Any) -> bool:
 
 
 def _out(here: CcipEnd, there: CcipEnd) -> tuple[Fact, ...]:
-    """Return what is so where messages leave."""
+    """Return the checks on the origin."""
 
     def lane(told: tuple[Any, ...]) -> bool:
         router, *_, mandated, default, off_ramp = told[0]
@@ -172,7 +169,7 @@ def _out(here: CcipEnd, there: CcipEnd) -> tuple[Fact, ...]:
 
 
 def _in(here: CcipEnd, there: CcipEnd, committee: Attesters) -> tuple[Fact, ...]:
-    """Return what is so where messages from `there` arrive."""
+    """Return the checks on the destination of messages from `there`."""
 
     def lane(told: tuple[Any, ...]) -> bool:
         router, enabled, on_ramps, default, mandated = told[0]
@@ -223,7 +220,7 @@ def _in(here: CcipEnd, there: CcipEnd, committee: Attesters) -> tuple[Fact, ...]
 
 
 def _pool(at: CcipEnd, far: CcipEnd, decimals: int) -> tuple[Fact, ...]:
-    """Return what is so of a token's pool on one chain, which the other end belongs to."""
+    """Return the checks of a token's pool and its link to the other end."""
     pool = at.pool
     kinds = {LOCKS} if at.lock_box else MINTS
     found = [

@@ -4,11 +4,10 @@
     keepers       sign the id of the message it is in            keeper/bridges/ccip/calls.py
     destination   OffRamp.execute ─▶ verifier ─▶ pool releases or mints ─▶ recipient
 
-Terms are what the contracts say: the router's fee in the native coin; the pool's fee, which a 2.0
-pool may take in basis points of the amount, rounded down; and as capacity what the outbound bucket
-here, the inbound bucket there, and the lock box there let through now. What must be so of the
-contracts is in `config_checks.py`. Last, the pool there is asked in rehearsal to pay out one unit:
-a right to mint that was taken away is seen before anything is sent.
+The terms come from the contracts: the router's fee in the native token, the pool's fee in basis
+points (rounded down), and a capacity bounded by both rate limits and the destination's lock box.
+`config_checks.py` checks the configuration. A simulated payout of one unit by the destination's
+pool detects a revoked minting right before anything is sent.
 """
 
 from collections.abc import Mapping, Sequence
@@ -85,7 +84,7 @@ class Ccip(Ends[CcipEnd]):
         return here.token, there.token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
-        """Return the facts' reads; then fees, both buckets, the payout in rehearsal, the funds."""
+        """Return the configuration checks, then reads of fees, rate limits, payout and funds."""
         here, there = self._pair(crossing)
         held = facts(here, there, self.committee, self.decimals)
         buckets = "getCurrentRateLimiterState(uint64,bool)"
@@ -108,7 +107,7 @@ class Ccip(Ends[CcipEnd]):
         return (*(fact.read for fact in held), *reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
-        """Return the terms; a lane that is not as this network knows it is at fault."""
+        """Return the terms, with a fault if the contracts differ from the configuration."""
         here, there = self._pair(crossing)
         held = facts(here, there, self.committee, self.decimals)
         figures = replies[len(held) :]
@@ -189,7 +188,7 @@ class Ccip(Ends[CcipEnd]):
         return (state_read(there.chain, there.off_ramp, transfer.id),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
-        """Return ARRIVED once the off-ramp says so."""
+        """Return ARRIVED once the off-ramp reports the message as executed."""
         del transfer
         return stage_of(replies[0]) if len(replies) == 1 else Stage.SENT
 
@@ -199,7 +198,7 @@ class Ccip(Ends[CcipEnd]):
         return there.off_ramp, there.pool
 
     def digest(self, transfer: Transfer) -> bytes:
-        """Return what a keeper signs of a transfer that is final on its origin."""
+        """Return the digest that a keeper signs for a final transfer."""
         return signed_digest(self.committee.tag, transfer.id)
 
     def deliver(self, transfer: Transfer, signatures: Mapping[bytes, bytes]) -> BridgeCall:
@@ -237,7 +236,7 @@ class Ccip(Ends[CcipEnd]):
         return calldata(_PAY_OUT, asked, FINAL)
 
     def _tokens(self, here: CcipEnd, there: CcipEnd, amount: int, receiver: bytes) -> CcipTokens:
-        """Return what a message of this token says of it."""
+        """Return the token fields that a message of this token must have."""
         pool_data = self.decimals.to_bytes(32, "big")
         return CcipTokens(
             amount, word(here.pool), word(here.token), there.token, receiver, pool_data
@@ -245,13 +244,13 @@ class Ccip(Ends[CcipEnd]):
 
 
 def _sending(here: CcipEnd, amount: int, recipient: bytes) -> Sending:
-    """Return a message that only moves tokens: no data, no gas for a receiver, paid in coin."""
+    """Return a message that only moves tokens, with its fee in the native token."""
     extra = ccip_extra_args(0, True)
     return word(recipient), b"", [(here.token, amount)], bytes(20), extra
 
 
 def _tokens(reply: bytes, place: int) -> int:
-    """Return what a pool's outbound (0) or inbound (1) bucket lets through.
+    """Return the amount that a pool's outbound (0) or inbound (1) rate limit allows.
 
     Raises:
         ValueError: it is no pair of buckets.
@@ -261,7 +260,7 @@ def _tokens(reply: bytes, place: int) -> int:
 
 
 def _executed(log: Log, origin: bytes, message: bytes) -> bool:
-    """Return whether a log says that a message from a chain was executed."""
+    """Return whether a log reports the execution of a message from a chain."""
     if len(log.topics) != 4 or log.topics[0] != STATE_CHANGED:
         return False
     return (log.topics[1], log.topics[3]) == (origin, message) and (

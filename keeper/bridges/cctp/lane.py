@@ -56,14 +56,14 @@ class CctpEnd:
 
 
 class Cctp(Ends[CctpEnd]):
-    """The issuer's own way for its token over two or more chains.
+    """Native USDC over two or more chains.
 
     Args:
         asset: the token's symbol.
-        ends: where it is.
-        fee_ppm: most that the issuer may take.
+        ends: its deployments.
+        fee_ppm: the fee ceiling.
         service: http(s) address of its attestations.
-        verifier: who can break it, 32 bytes.
+        verifier: the party that secures it, 32 bytes.
         timing: advertised times.
         security: its class: one company signs.
     """
@@ -145,7 +145,7 @@ class Cctp(Ends[CctpEnd]):
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:
-        """Return the approval and the burn, which anybody may bring to its end."""
+        """Return the approval and the burn. Any account may deliver it."""
         del sender
         here, there = self._pair(crossing)
         allow = calldata("approve(address,uint256)", here.messenger, amount)
@@ -184,7 +184,7 @@ class Cctp(Ends[CctpEnd]):
         return tuple(found)
 
     def proof_url(self, transfer: Transfer) -> str:
-        """Return where the issuer says what it attests of a transfer."""
+        """Return the URL of a transfer's attestation."""
         domain = self._ends[transfer.crossing.origin].domain
         return (
             f"{self._service}/v2/messages/{domain}?transactionHash=0x{transfer.payload[:32].hex()}"
@@ -195,7 +195,7 @@ class Cctp(Ends[CctpEnd]):
 
         Args:
             transfer: as `sent` has it.
-            answer: the service's JSON, which is not believed: the contract checks the signatures.
+            answer: the service's JSON. It is untrusted; the contract checks the signatures.
         """
         logged = transfer.payload[32:]
         rows = answer.get("messages") if isinstance(answer, dict) else None
@@ -226,7 +226,7 @@ class Cctp(Ends[CctpEnd]):
         return BridgeCall(there.chain, there.transmitter, data)
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:
-        """Return where the issuer is asked to sign again, if the proof has run out, or nothing."""
+        """Return the URL that renews an expired attestation; empty for any other rejection."""
         nonce = decode(transfer.payload[32:]).nonce
         return f"{self._service}/v2/reattest/0x{nonce.hex()}" if _RUN_OUT in refusal else ""
 

@@ -18,12 +18,12 @@ _OPEN = (
     *(slice(12, 44), slice(144, 148)),
     *(slice(HEAD + 164, HEAD + 196), slice(HEAD + 196, HEAD + 228)),
 )
-"""What the issuer fills in."""
+"""The fields that Circle fills in."""
 
 
 @dataclass(frozen=True, slots=True)
 class Burn:
-    """What a message says of a burn; addresses are 32-byte words."""
+    """The fields of a burn message; addresses are 32-byte words."""
 
     source: int
     destination: int

@@ -4,11 +4,11 @@
     validators    sign the message's checkpoint        keeper/bridges/hyperlane/multisig.py
     destination   Mailbox.process(metadata, message) ─▶ ISM ─▶ router.handle: ReceivedTransferRemote
 
-A public route has validators of its own, which the operator trusts as he says: nothing is signed
-for it here, and newer routers may take a fee in the token.
+A public route has its own validators, whose risk class the operator sets. The keeper signs nothing
+for it, and newer routers may take a fee in the token.
 
-Routers are mutable, so their health is read: the remote router of each is the other one, and what
-checks a router's messages is the multisig this network knows, with its validators and threshold.
+Routers can be reconfigured, so each quote checks that they refer to each other, and that the
+security module is the multisig with the configured validators and threshold.
 Contracts: npm @hyperlane-xyz/core 5.11.5 (Apache-2.0), unmodified.
 """
 
@@ -53,7 +53,7 @@ class End:
         router: the token router, 20 bytes.
         mailbox, hook, ism: Mailbox, MerkleTreeHook and the multisig that checks what comes in.
         token: what the router holds as collateral, or empty where it mints and burns.
-        first_block: from which a courier reads the hook's leaves.
+        first_block: from which the relayer reads the hook's leaves.
     """
 
     chain: ChainId
@@ -96,7 +96,7 @@ class Hyperlane(Ends[End]):
         return here.token or here.router, there.token or there.router
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
-        """Return fee, remote ends, who checks on arrival, the collateral, and the tokens held."""
+        """Return reads of the fee, the remote routers, the security module and the collateral."""
         here, there = self._pair(crossing)
         reads = [
             BridgeRead(
@@ -123,7 +123,7 @@ class Hyperlane(Ends[End]):
         return tuple(reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
-        """Return the terms; a route that is not set up as this network knows it is at fault."""
+        """Return the terms, with a fault if the contracts differ from the configuration."""
         here, there = self._pair(crossing)
         kinds = (("uint256",), ("bytes32",), ("bytes32",), ("address",))
         try:
@@ -208,7 +208,7 @@ class Hyperlane(Ends[End]):
         return (BridgeRead(there.chain, call),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
-        """Return ARRIVED once the mailbox says so."""
+        """Return ARRIVED once the mailbox reports the message as delivered."""
         del transfer
         try:
             done = answers(("bool",), replies[0])[0]
@@ -241,7 +241,7 @@ class Hyperlane(Ends[End]):
 
 
 def _taken(reply: bytes) -> int:
-    """Return what a public route takes of what goes in, in ppm; older routers take nothing.
+    """Return a public route's fee in ppm of the input; older routers charge none.
 
     Raises:
         ValueError: the router answers something else.

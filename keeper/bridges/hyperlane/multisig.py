@@ -4,7 +4,7 @@
     final InsertedIntoTree(id, index) ─▶ own Merkle tree ─▶ root ─▶ sign the checkpoint ─▶ frame
     peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: metadata in the multisig's order
 
-Signed is only what is final on the origin, over a root this keeper computed itself: a false
+The validator signs only final messages, over a root that it computed itself, because a false
 checkpoint can be proven against its signer on the origin chain. Source: CheckpointLib, MerkleLib
 and AbstractMessageIdMultisigIsm of @hyperlane-xyz/core 5.11.5.
 """
@@ -61,7 +61,7 @@ class MessageTree:
 
 @dataclass(frozen=True, slots=True)
 class Bring:
-    """A message with its proof, and this keeper's place in the order of who delivers it first."""
+    """A message with its proof, and this keeper's position in the delivery order."""
 
     id: bytes
     turn: int
@@ -78,7 +78,7 @@ class _Waiting:
 
 
 class Validator:
-    """One keeper's part for the messages of one origin.
+    """One keeper's validator state for the messages of one origin.
 
     Invariants: at most `MAX_WAITING` messages and `MAX_EARLY` early frames per validator are kept;
     a message is signed once, and only when its dispatch and its leaf are both final.
@@ -120,7 +120,7 @@ class Validator:
         if message.origin != self._domain or not self._wanted(raw):
             return
         if len(self._waiting) >= MAX_WAITING:
-            # the oldest goes: one that nobody can deliver must not block those after it
+            # drop the oldest, so that an undeliverable message cannot block later ones
             del self._waiting[next(iter(self._waiting))]
         self._waiting.setdefault(message.id, _Waiting(raw))
 
@@ -187,7 +187,7 @@ class Validator:
         return tuple(waiting.message for waiting in self._waiting.values() if waiting.root)
 
     def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames of what has not arrived, for peers that missed them."""
+        """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(
             self._frame(name, waiting) for name, waiting in self._waiting.items() if waiting.root
         )
@@ -212,5 +212,5 @@ class Validator:
 
 
 def metadata_of(hook: bytes, root: bytes, index: int, signatures: list[bytes]) -> bytes:
-    """Return what the multisig takes; signatures are in its validators' order."""
+    """Return the multisig's metadata; the signatures are in its validators' order."""
     return hook.rjust(32, b"\0") + root + index.to_bytes(4, "big") + b"".join(signatures)

@@ -18,7 +18,7 @@ from keeper.common.units import BlockNumber, ChainId
 
 
 class WarpOrigin:
-    """One keeper's part for the warp messages of one chain.
+    """One keeper's validator for the warp messages of one chain.
 
     Args:
         routes: what is served; they share validators, and on each chain mailbox and hook.
@@ -78,7 +78,7 @@ class WarpOrigin:
         return self._validator.receive(frame)
 
     def ready(self) -> tuple[ReadyDelivery, ...]:
-        """Return what has enough signatures, oldest first."""
+        """Return the deliveries that have enough signatures, oldest first."""
         return tuple(
             ReadyDelivery(bring.id, bring.turn, self._delivery(bring))
             for bring in self._validator.ready()
@@ -89,7 +89,7 @@ class WarpOrigin:
         return tuple(map(self._transfer, self._validator.messages()))
 
     def frames(self) -> tuple[bytes, ...]:
-        """Return this keeper's frames of what has not arrived, for peers that missed them."""
+        """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return self._validator.frames()
 
     def arrived(self, name: bytes) -> None:
