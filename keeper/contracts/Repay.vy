@@ -4,20 +4,19 @@
 """
 @title Repay
 @license Apache-2.0
-@notice Repays variable debt at one Aave v3 pool for whoever is named: a leg of a flow is delivered
-    to it as into a vault.
+@notice Repays an address's variable debt at one Aave v3 pool. A flow's leg can name it as its vault.
 @dev
-    Escrow.pay ─▶ deposit_for ─▶ POOL.repay ─▶ what the debt did not need ─▶ the debtor
-                                └─ refused ─▶ all of it ─────────────────┘  └─ refused ─▶ owed
-                                                                            collect ◀───────┘
+    Escrow.pay ─▶ deposit_for ─▶ POOL.repay ─▶ the excess ─────▶ the debtor
+                                └─ rejected ─▶ everything ──┘   └─ rejected ─▶ owed ─▶ collect
 
-    A committed leg has to end, whatever third parties do, for its flow cannot be undone any more. So
-    only the taking of the tokens may fail here, as if the escrow's own transfer had failed. A pool
-    that is paused or knows no debt is passed by, and what the debtor's address cannot be sent is
-    owed to it. What was taken, repaid and sent is read from balances, never from an answer.
-    Whoever brings it must give enough gas for the pool: else a brought leg could be made to miss the
-    debt on purpose. A pool that forbids re-entry would refuse whoever pays a leg from inside a call
-    to it; Aave v3 does not. Nobody owns this contract.
+    A committed flow cannot be undone, so a leg should finish whatever third parties do. If the pool
+    is paused or knows no such debt, the tokens go to the debtor. If the token rejects the debtor,
+    they are recorded as owed. All amounts are read from balances, not from return values.
+
+    A caller must not be able to bypass the debt by sending too little gas. A pool call that fails
+    without a reason therefore counts as a rejection only if it used little of its gas; otherwise
+    the whole call reverts and can be retried. A pool with a reentrancy guard could be made to
+    reject a leg that is paid from inside a call to it; Aave v3 has none. There is no owner.
 """
 from ethereum.ercs import IERC20
 
@@ -27,20 +26,16 @@ event Repaid:
     repaid: uint256
     rest: uint256  # sent to the debtor, or owed
 
-event Owed:  # a token would not go where it should; absolute
+event Owed:  # the token rejected a payout; `amount` is the total that is owed
     who: indexed(address)
     token: indexed(address)
     amount: uint256
 
 VARIABLE: constant(uint256) = 2  # Aave's rate mode
-POOL_GAS: constant(uint256) = 1_000_000  # of a repayment: several times what it takes
-TOKEN_GAS: constant(uint256) = 300_000  # of an approval or a transfer: far more than it takes
-# a 64th stays behind in each call; two approvals and a transfer at most, and what is done here
-LEAST_GAS: constant(uint256) = POOL_GAS * 64 // 63 + 3 * TOKEN_GAS * 64 // 63 + 170_000
 
 POOL: immutable(address)
 
-owed: public(HashMap[address, HashMap[address, uint256]])  # who -> token
+owed: public(HashMap[address, HashMap[address, uint256]])  # creditor -> token -> amount
 
 
 @deploy
@@ -65,9 +60,9 @@ def pool() -> address:
 @nonreentrant
 def deposit_for(account: bytes32, token: address, amount: uint256):
     """
-    @notice Repay an address's variable debt in a token from approved tokens of the caller; what the
-        debt does not need is sent to that address.
-    @param account Whose debt: an address as a 32-byte word.
+    @notice Repay an address's variable debt with the caller's approved tokens, and send the excess
+        to that address.
+    @param account The debtor's address as a 32-byte word.
     """
     debtor: address = self._address(account)
     before: uint256 = self._held(token)
@@ -76,7 +71,6 @@ def deposit_for(account: bytes32, token: address, amount: uint256):
     ), "repay: token refused"
     came: uint256 = self._gain(token, before)
     assert came != 0, "repay: nothing came"
-    assert msg.gas >= LEAST_GAS, "repay: too little gas"
     self._repay(token, came, debtor)
     rest: uint256 = min(self._gain(token, before), came)
     if rest != 0:
@@ -91,7 +85,7 @@ def deposit_for(account: bytes32, token: address, amount: uint256):
 @nonreentrant
 def collect(who: address, token: address):
     """
-    @notice Send what is owed to somebody after all. Anyone may ask.
+    @notice Retry a payout that the token rejected. Anyone may call.
     """
     amount: uint256 = self.owed[who][token]
     assert amount != 0, "repay: nothing owed"
@@ -101,9 +95,12 @@ def collect(who: address, token: address):
 
 @internal
 def _repay(token: address, amount: uint256, debtor: address):
-    # the pool may refuse or take less: balances tell
+    # The pool may reject the call or take less; the caller compares balances.
     self._approve(token, amount)
-    _done: bool = raw_call(
+    offered: uint256 = msg.gas
+    done: bool = False
+    reason: Bytes[4] = b""
+    done, reason = raw_call(
         POOL,
         abi_encode(
             token,
@@ -112,18 +109,18 @@ def _repay(token: address, amount: uint256, debtor: address):
             debtor,
             method_id=method_id("repay(address,uint256,uint256,address)"),
         ),
-        gas=POOL_GAS,
+        max_outsize=4,
         revert_on_failure=False,
     )
+    assert done or len(reason) != 0 or offered - msg.gas < offered // 16, "repay: too little gas"
 
 
 @internal
 def _approve(token: address, amount: uint256):
-    # a token that does not let it only keeps the pool from taking
+    # A failed approval only makes the pool reject the repayment.
     _done: bool = raw_call(
         token,
         abi_encode(POOL, amount, method_id=method_id("approve(address,uint256)")),
-        gas=TOKEN_GAS,
         revert_on_failure=False,
     )
 
@@ -131,7 +128,7 @@ def _approve(token: address, amount: uint256):
 @internal
 def _send(token: address, to: address, amount: uint256) -> uint256:
     """
-    @return What did not go.
+    @return The amount that was not sent.
     """
     if amount == 0:
         return 0
@@ -139,7 +136,6 @@ def _send(token: address, to: address, amount: uint256) -> uint256:
     _done: bool = raw_call(
         token,
         abi_encode(to, amount, method_id=method_id("transfer(address,uint256)")),
-        gas=TOKEN_GAS,
         revert_on_failure=False,
     )
     after: uint256 = self._held(token)
@@ -169,7 +165,7 @@ def _gain(token: address, before: uint256) -> uint256:
 @internal
 @view
 def _address(word: bytes32) -> address:
-    # not this contract either: nothing could be sent on
+    # This contract cannot be the debtor, because it could not pass the excess on.
     number: uint256 = convert(word, uint256)
     assert number != 0 and number >> 160 == 0, "repay: not an address"
     found: address = convert(number, address)

@@ -316,7 +316,7 @@ class _Batch:
 
     def call(self, name: str, to: bytes, function: str, *args: object) -> None:
         """Add a call."""
-        self.sends.append(BatchCall(to, encode_call(name, function, *args), gas=500_000))
+        self.sends.append(BatchCall(to, encode_call(name, function, *args)))
 
 
 def _limit(
@@ -353,4 +353,4 @@ async def install_committee(
     for chain in chains:
         committee = chain.contract("Committee")
         data = encode_call("Committee", "genesis", epoch, group_key, config, list(members))
-        await wallets[chain.id].send(BatchCall(committee, data, gas=2_000_000))
+        await wallets[chain.id].send(BatchCall(committee, data))

@@ -1,13 +1,14 @@
-"""Measure the gas of the committed bytecode; `--docs` rewrites the table in the docs.
+"""Measure the gas of the committed bytecode under Osaka's and Amsterdam's prices.
 
-Overhead of the winner and of evidence have goals; k-of-n ECDSA in place of the seal is the peer.
+`--docs` rewrites the tables in docs/reference/gas.md. The goals apply under Osaka. The baseline for
+the seal is k-of-n ECDSA.
 """
 
 import sys
 
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._gas_committee import gas_figures
-from tests.support.contract_gas import measure, write_docs
+from tests.support.contract_gas import deployment_gas, measure, measure_amsterdam, write_docs
 
 
 def main() -> bool:
@@ -31,8 +32,11 @@ def main() -> bool:
             good.append(figure(name, value, "gas"))
         else:
             good.append(at_most(name, value, "gas", limit))
+    amsterdam, created = measure_amsterdam(), deployment_gas()
+    good += [figure(f"Amsterdam: {row.name}", row.gas, "gas") for row in amsterdam if row.gas]
+    good += [figure(f"Amsterdam: deploy {name}", gas[1], "gas") for name, gas in created.items()]
     if "--docs" in sys.argv:
-        write_docs(rows)
+        write_docs(rows, amsterdam, created)
     return all(good)
 
 

@@ -63,3 +63,8 @@ def test_the_deployer_keeps_no_right() -> None:
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)
 def test_no_source_delegates_creates_or_destroys(path: Path) -> None:
     assert [way for way in WAYS if way in path.read_text()] == []
+
+
+@pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)
+def test_no_source_limits_the_gas_of_a_call(path: Path) -> None:
+    assert "gas=" not in path.read_text()

@@ -7,15 +7,19 @@ transaction less one that would call the venue's `liquidate` and nothing else: w
 window, one execution per task, permission and events cost on top of the liquidation.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from keeper.common.abi import word
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.merkle import merkle_root
 from keeper.common.units import PPM
 from keeper.contracts import encode_call, leaves
+from keeper.contracts.order import filled_event
+from tests.contracts.test_contracts_intents import order as intent_order
+from tests.support.amsterdam import Machine, node_process
 from tests.support.contracts import (
     BREAKER_STEPS,
     BTC_USD,
@@ -57,6 +61,15 @@ MOST = 16_777_216
 """Gas of one transaction (EIP-7825)."""
 
 
+Evm = Callable[[int], World]
+"""Builds a world with this many committee members."""
+
+
+def osaka(operators: int) -> World:
+    """Return a world that reports py-evm's gas. Osaka changed no price that the contracts use."""
+    return build_world(exact=True, operators=operators)
+
+
 def quorum_of(operators: int) -> int:
     """Return how many votes such a committee needs."""
     return (operators + (operators - 1) // 3) // 2 + 1
@@ -71,9 +84,9 @@ class Row:
     limit: int | None = None
 
 
-def prepared(operators: int = 4) -> World:
+def prepared(evm: Evm, operators: int = 4) -> World:
     """Return a world in daily use: bonded keepers, a sick trader, warm purse and pot."""
-    world = build_world(exact=True, operators=operators)
+    world = evm(operators)
     for who in ("trader", "other", "keeper 0", "keeper 1"):
         fund(world, who, 5_000 * USD)
         give_credit(world, who, 3_000 * USD)
@@ -103,9 +116,9 @@ def awarded(world: World, task: bytes, **changes: Any) -> tuple[dict[str, Any], 
     return fields, world.seal(leaf, *FILLER), leaf
 
 
-def public_liquidation() -> int:
+def public_liquidation(evm: Evm) -> int:
     """Return the gas of the same liquidation without any certificate."""
-    world = prepared()
+    world = prepared(evm)
     lose_keepers(world)
     world.mine(21)
     account, purse = account_id(world.actor("trader")), account_id(world.actor("keeper 0"))
@@ -113,11 +126,13 @@ def public_liquidation() -> int:
     return world.call(*call, sender="keeper 0").gas
 
 
-def winner(operators: int) -> tuple[int, int]:
+def winner(evm: Evm, operators: int) -> tuple[int, int]:
     """Return (gas of the winner's one transaction by a seal, overhead of it)."""
-    world = prepared(operators)
+    world = prepared(evm, operators)
     fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
     done = execute(world, sealed, leaf, fields, sender="keeper 0")
+    if not done.inner:  # a mirror does not report the gas of inner calls
+        return done.gas, 0
     (venue,) = [gas for to, gas in done.inner if to == world.at["Perps"]]
     purse = account_id(world.actor("keeper 0"))
     target = (fields["task"], fields["account"], ETH_USD, 5 * E8, purse, fields["price"], PPM)
@@ -125,9 +140,9 @@ def winner(operators: int) -> tuple[int, int]:
     return done.gas, done.gas - bare
 
 
-def winner_by_votes(operators: int) -> int:
+def winner_by_votes(evm: Evm, operators: int) -> int:
     """Return the gas of the same by ECDSA: the certificate, then the award under the kept root."""
-    world = prepared(operators)
+    world = prepared(evm, operators)
     fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
     signers = range(quorum_of(operators))
     finality, sigs = voted(sealed.seal[2], view=world.view, signers=signers)
@@ -136,30 +151,30 @@ def winner_by_votes(operators: int) -> int:
     return kept + execute(world, bare, leaf, fields, sender="keeper 0").gas
 
 
-def fallback() -> int:
+def fallback(evm: Evm) -> int:
     """Return the gas of rank 1's transaction, which logs rank 0's no-show."""
-    world = prepared()
+    world = prepared(evm)
     fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
     world.mine(3)
     return execute(world, sealed, leaf, fields, sender="keeper 1").gas
 
 
-def execution_rows() -> Iterator[Row]:
+def execution_rows(evm: Evm) -> Iterator[Row]:
     """Yield what liquidations cost."""
-    yield Row("Perps.liquidate_public: no certificate, own check", public_liquidation())
+    yield Row("Perps.liquidate_public: no certificate, own check", public_liquidation(evm))
     for operators in (4, 31):
-        gas, overhead = winner(operators)
+        gas, overhead = winner(evm, operators)
         yield Row(f"Awards.execute: winner, n = {operators}", gas)
         yield Row(f"winner's overhead, n = {operators}", overhead, 60_000)
-    yield Row("Awards.execute: fallback", fallback())
+    yield Row("Awards.execute: fallback", fallback(evm))
     for operators, quorum in ((4, 3), (7, 5), (16, 11), (31, 21)):
         name = f"the winner by {quorum}-of-{operators} ECDSA instead of a seal"
-        yield Row(name, winner_by_votes(operators))
+        yield Row(name, winner_by_votes(evm, operators))
 
 
-def account_rows() -> Iterator[Row]:
+def account_rows(evm: Evm) -> Iterator[Row]:
     """Yield what accounts cost their owners, and those who bring decisions."""
-    world = prepared()
+    world = prepared(evm)
     token = world.at["DevToken"]
     for who in ("newcomer", "trader"):
         world.call("DevToken", "mint", world.actor(who), 2_000 * USD)
@@ -213,9 +228,9 @@ def withdrawal(world: World, nonce: int) -> tuple[Receipt, Receipt]:
     return asked, bring(world, "Vault", "release", leaf, fields)
 
 
-def succession_rows() -> Iterator[Row]:
+def succession_rows(evm: Evm) -> Iterator[Row]:
     """Yield what a vault's successor costs a member, and whoever moves a balance there."""
-    world = prepared()
+    world = prepared(evm)
     delays = (50, 200, HAND_OVER)
     successor = world.deploy("Vault", world.at["Snapshots"], *delays, [], [], alias="Next")
     for seat in range(2):
@@ -230,9 +245,9 @@ def succession_rows() -> Iterator[Row]:
     yield Row("Vault.move", moved.gas)
 
 
-def guard_rows() -> Iterator[Row]:
+def guard_rows(evm: Evm) -> Iterator[Row]:
     """Yield what a bound breaker adds, with no limit set and with both, from the second time on."""
-    world = prepared()
+    world = prepared(evm)
     token, vault = world.at["DevToken"], world.at["Vault"]
     breaker = world.deploy(
         "Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS
@@ -265,9 +280,9 @@ def bring(world: World, name: str, function: str, leaf: bytes, fields: dict[str,
     return world.call(name, function, sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def bond_rows() -> Iterator[Row]:
+def bond_rows(evm: Evm) -> Iterator[Row]:
     """Yield what bonds cost, after one earlier penalty."""
-    world = prepared()
+    world = prepared(evm)
     penalise(world, task=keccak(b"second"), amount=ETHER // 10, beneficiary=world.actor("keeper 1"))
     admin = world.actor("new admin")
     joined = world.call("Bonds", "join", admin, bytes(32), sender="new keeper", value=2 * ETHER)
@@ -301,9 +316,9 @@ def bond_rows() -> Iterator[Row]:
     yield Row("Bonds.withdraw", taken.gas)
 
 
-def seal_rows() -> Iterator[Row]:
+def seal_rows(evm: Evm) -> Iterator[Row]:
     """Yield what a seal costs by itself, execution only, beside k-of-n ECDSA."""
-    world = build_world(exact=True)
+    world = evm(4)
     sealed = world.seal()
     epoch, view, root, rx, ry, s = sealed.seal
     group_key = int.from_bytes(world.group.public_key.format()[1:], "big")
@@ -314,16 +329,16 @@ def seal_rows() -> Iterator[Row]:
     yield Row("seal, exec: with the epoch's key and expiry", known.execution, 9_200)
     for operators in (4, 7, 16, 31):
         quorum = quorum_of(operators)
-        world = build_world(exact=True, operators=operators)
+        world = evm(operators)
         fields, sigs = voted(keccak(b"root"), signers=range(quorum))
         spent = world.call("Committee", "verify_votes", *fields, sigs).execution
         yield Row(f"{quorum}-of-{operators} ECDSA votes, exec", spent)
 
 
-def committee_rows() -> Iterator[Row]:
+def committee_rows(evm: Evm) -> Iterator[Row]:
     """Yield what the largest committee costs: it must fit into a transaction (EIP-7825)."""
     operators = 64
-    world = build_world(exact=True, operators=operators)
+    world = evm(operators)
     quorum, filler = range(quorum_of(operators)), keccak(b"filler")
     fields, sigs = voted(keccak(b"root"), signers=quorum)
     kept = world.call("Snapshots", "ensure_votes", *fields, sigs)
@@ -348,35 +363,79 @@ def committee_rows() -> Iterator[Row]:
     yield Row("Committee.activate, n = 64", world.call("Committee", "activate", seats).gas, MOST)
 
 
-def measure() -> list[Row]:
-    """Return the whole table."""
-    accounts = [*account_rows(), *succession_rows(), *guard_rows()]
-    return [*seal_rows(), *committee_rows(), *execution_rows(), *accounts, *bond_rows()]
+def intent_rows(evm: Evm) -> Iterator[Row]:
+    """Yield the cost of an intent whose origin and destination are one chain."""
+    world = evm(4)
+    settler = world.deploy("Intents", world.at["Snapshots"], 86_400)
+    world.call("Intents", "bind", world.at["Vault"], sender="deployer")
+    for who in ("user", "filler"):
+        world.call("DevToken", "mint", world.actor(who), 1_000 * USD)
+        world.call("DevToken", "approve", settler, 1_000 * USD, sender=who)
+    opened = world.call("Intents", "open", intent_order((world, world)), sender="user")
+    yield Row("Intents.open", opened.gas)
+    (event,) = world.events(opened, "Intents", "Open")
+    order, data, payee = event["orderId"], event["resolvedOrder"][7][0][2], world.actor("filler")
+    filled = world.call("Intents", "fill", order, data, word(payee), sender="filler")
+    yield Row("Intents.fill", filled.gas)
+    attested = filled_event(order, keccak(data), word(payee))
+    leaf = leaves.ATTESTATION.leaf(*world.place("Intents"), attested)
+    claimed = bring(world, "Intents", "claim", leaf, {"order": order, "payee": payee})
+    yield Row("Intents.claim", claimed.gas)
 
 
-def table(rows: list[Row]) -> str:
-    """Return the table as Markdown."""
-    lines = ["| what | gas | at most |", "|---|---:|---:|"]
-    for row in rows:
-        limit = "" if row.limit is None else f"{row.limit:,}"
-        lines.append(f"| {row.name} | {row.gas:,} | {limit} |")
-    return "\n".join(lines)
+def measure(evm: Evm = osaka) -> list[Row]:
+    """Return all rows for one gas schedule."""
+    parts = (seal_rows, committee_rows, execution_rows, account_rows, succession_rows, guard_rows)
+    return [row for part in (*parts, intent_rows, bond_rows) for row in part(evm)]
 
 
-DOCS = Path(__file__).resolve().parents[2] / "docs" / "reference/contracts.md"
-BEGIN, END = "<!-- gas: begin -->\n", "\n<!-- gas: end -->"
+def measure_amsterdam() -> list[Row]:
+    """Return all rows under Amsterdam's prices. The goals are defined for Osaka only."""
+    with node_process() as process:
+        rows = measure(lambda size: build_world(True, size, mirror=Machine(process, "amsterdam")))
+    return [Row(row.name, row.gas) for row in rows]
+
+
+def deployment_gas() -> dict[str, tuple[int, ...]]:
+    """Return contract → the gas of its creation under (Osaka, Amsterdam)."""
+    columns = []
+    with node_process() as process:
+        for fork in ("osaka", "amsterdam"):
+            world = build_world(True, mirror=Machine(process, fork))
+            snapshots = world.at["Snapshots"]
+            world.deploy("Breaker", snapshots, world.actor("governor"), 100, *BREAKER_STEPS)
+            world.deploy("Intents", snapshots, 86_400)
+            world.deploy("House", snapshots)
+            columns.append(world.deployment_gas)
+    names = sorted(columns[0].keys() - {"ETH feed", "BTC feed", "DevToken"})
+    return {name: tuple(column[name] for column in columns) for name in names}
+
+
+DOCS = Path(__file__).resolve().parents[2] / "docs" / "reference/gas.md"
+
+
+def _section(text: str, name: str) -> slice:
+    begin = f"<!-- {name}: begin -->\n"
+    return slice(text.index(begin) + len(begin), text.index(f"\n<!-- {name}: end -->"))
 
 
 def documented() -> dict[str, int]:
-    """Return name → gas of the table that the documentation shows."""
+    """Return name → gas under Osaka, as the documentation shows it."""
     text = DOCS.read_text()
-    lines = text[text.index(BEGIN) + len(BEGIN) : text.index(END)].splitlines()[2:]
-    cells = [line.strip("| ").split(" | ") for line in lines]
+    cells = [line.strip("| ").split(" | ") for line in text[_section(text, "gas")].splitlines()[2:]]
     return {row[0].strip(): int(row[1].replace(",", "").strip()) for row in cells}
 
 
-def write_docs(rows: list[Row]) -> None:
-    """Put the table into the documentation."""
+def write_docs(rows: list[Row], amsterdam: list[Row], created: dict[str, tuple[int, ...]]) -> None:
+    """Write both tables into the documentation."""
+    calls = ["| Operation | Osaka | Amsterdam | Goal under Osaka |", "|---|---:|---:|---:|"]
+    for row, other in zip(rows, amsterdam, strict=True):
+        cells = (f"{gas:,}" if gas else "" for gas in (row.gas, other.gas, row.limit))
+        calls.append(f"| {row.name} | {' | '.join(cells)} |")
+    creations = ["| Contract | Osaka | Amsterdam |", "|---|---:|---:|"]
+    creations += [f"| {name} | {old:,} | {new:,} |" for name, (old, new) in created.items()]
     text = DOCS.read_text()
-    start, end = text.index(BEGIN) + len(BEGIN), text.index(END)
-    DOCS.write_text(text[:start] + table(rows) + text[end:])
+    for name, lines in (("gas", calls), ("deployment", creations)):
+        place = _section(text, name)
+        text = text[: place.start] + "\n".join(lines) + text[place.stop :]
+    DOCS.write_text(text)

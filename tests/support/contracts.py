@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import boa
 import pytest
@@ -26,6 +26,9 @@ from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import symbol
 from keeper.contracts import abi_type, artifact, deploy_data, leaves
 from p2p.types import block_digest
+
+if TYPE_CHECKING:
+    from tests.support.amsterdam import Machine, Result
 
 NETWORK = keccak(b"test network")
 EPOCH = 1
@@ -167,7 +170,10 @@ class World:
     abis: dict[str, tuple[Any, ...]] = field(default_factory=dict)
     group: PrivateKey = field(default_factory=lambda: PrivateKey(keccak(b"dealer")))
     view: int = 0
+    deployment_gas: dict[str, int] = field(default_factory=dict)
     exact: bool = False
+    mirror: "Machine | None" = None
+    """A second EVM that repeats every transaction. It must agree, and its gas is reported."""
 
     @contextmanager
     def anchor(self) -> Iterator[None]:
@@ -234,6 +240,9 @@ class World:
 
     def _deploy(self, alias: str, data: bytes, abi: tuple[Any, ...]) -> bytes:
         self._begin()
+        mirrored = self._mirrored(self.actor("deployer"), None, data, 0)
+        assert mirrored is None or not mirrored.error, f"{alias}: {mirrored.error}"
+        self.deployment_gas[alias] = mirrored.gas if mirrored else 0
         address, code = self.env.deploy_code(
             sender=hexed(self.actor("deployer")), bytecode=data, gas=50_000_000
         )
@@ -241,6 +250,14 @@ class World:
         self.at[alias] = bytes(address.canonical_address)
         self.abis[alias] = abi
         return self.at[alias]
+
+    def _mirrored(
+        self, sender: bytes, to: bytes | None, data: bytes, value: int
+    ) -> "Result | None":
+        if self.mirror is None:
+            return None
+        nonce = self.env.evm.vm.state.get_nonce(sender)
+        return self.mirror.send(sender, to, data, value, (nonce, self.block, self.now))
 
     def _begin(self, *warm: bytes) -> None:
         # a new transaction: values of slots so far are its originals, and nothing is warm
@@ -284,6 +301,11 @@ class World:
         inner = tuple(
             (bytes(call.msg.code_address), int(call.get_gas_used())) for call in result.children
         )
+        mirrored = self._mirrored(who, self.at[name], data, value)
+        if mirrored is not None:
+            same = (mirrored.error, mirrored.output, mirrored.logs)
+            assert same == ("", bytes(result.output), logs), f"{name}.{function} differs"
+            return Receipt(values, logs, mirrored.gas, mirrored.execution)
         return Receipt(values, logs, used, int(result.get_gas_used()), inner)
 
     @contextmanager
@@ -449,9 +471,14 @@ def penalise(world: World, *, votes: bool = True, **changes: Any) -> Receipt:
     return world.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def build_world(exact: bool = False, operators: int = MEMBERS, fill_fee: int = 0) -> World:
+def build_world(
+    exact: bool = False,
+    operators: int = MEMBERS,
+    fill_fee: int = 0,
+    mirror: "Machine | None" = None,
+) -> World:
     """Deploy a whole hub chain: committee, snapshots, bonds, awards, perps, vault, token, feeds."""
-    world = World(exact=exact)
+    world = World(exact=exact, mirror=mirror)
     world.env.evm.patch.block_number = 1_000
     world.env.evm.patch.timestamp = 1_700_000_000
     world.deploy("Committee", NETWORK, 10, 100)

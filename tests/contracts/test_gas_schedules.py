@@ -1,0 +1,62 @@
+"""The contracts behave the same under Osaka's and Amsterdam's gas prices.
+
+A mirrored world repeats every transaction on a second EVM and fails if result or logs differ.
+"""
+
+import pytest
+
+from keeper.contracts import artifact, deploy_data
+from tests.support.amsterdam import Machine, node_process
+from tests.support.contract_gas import fallback, intent_rows, osaka, withdrawal
+from tests.support.contracts import BREAKER_STEPS, HAND_OVER, USD, build_world, fund
+from tests.support.released_contracts import released_creation
+
+pytestmark = pytest.mark.npm
+
+
+@pytest.fixture(scope="module")
+def process():
+    with node_process() as running:
+        yield running
+
+
+def deposit_and_release(world):
+    """Deposit into a vault whose outflow limit was set while it was empty, then release."""
+    scope = world.at["DevToken"].rjust(32, b"\0")
+    world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
+    world.call("Vault", "bind", world.at["Breaker"], sender="deployer")
+    world.call("Breaker", "set_guard", world.at["Vault"], True, sender="governor")
+    world.call("Breaker", "set_outflow", scope, 3_600, 700_000, 10**11, 0, sender="governor")
+    fund(world, "trader", 150_000 * USD)
+    withdrawal(world, nonce=1)
+    return world.call("Breaker", "outflows", scope).value[5]
+
+
+@pytest.mark.parametrize("fork", ["osaka", "amsterdam"])
+def test_the_first_deposit_is_counted_and_can_be_released(process, fork):
+    world = build_world(exact=True, mirror=Machine(process, fork))
+    assert deposit_and_release(world) == 149_999 * USD
+
+
+def test_the_released_vault_fails_that_test_under_amsterdam(process):
+    world = build_world(exact=True, mirror=Machine(process, "amsterdam"))
+    data = deploy_data("Vault", world.at["Snapshots"], 50, 200, HAND_OVER, [], [])
+    data = data.replace(artifact("Vault").bytecode, released_creation("Vault", 2))
+    world._deploy("Vault", data, artifact("Vault").abi)
+    with pytest.raises(AssertionError, match=r"Vault\.release differs"):
+        deposit_and_release(world)
+
+
+def test_trades_a_liquidation_and_an_intent_work_under_amsterdam(process):
+    def amsterdam(size):
+        return build_world(True, size, mirror=Machine(process, "amsterdam"))
+
+    assert fallback(amsterdam) > 0
+    assert next(intent_rows(amsterdam)).gas > next(intent_rows(osaka)).gas
+    assert len(list(intent_rows(amsterdam))) == 3
+
+
+def test_both_evms_charge_the_same_under_osaka(process):
+    mirrored = intent_rows(lambda size: build_world(True, size, mirror=Machine(process, "osaka")))
+    for ours, theirs in zip(intent_rows(osaka), mirrored, strict=True):
+        assert ours.gas == pytest.approx(theirs.gas, abs=200)  # seals have random zero bytes

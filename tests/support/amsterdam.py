@@ -1,0 +1,156 @@
+"""An EVM with the gas prices of Osaka or Amsterdam: `@ethereumjs/vm`, pinned, in a node process.
+
+Neither py-evm nor anvil implements Amsterdam. Tests therefore repeat each transaction of such a
+chain here and require the same result and the same logs.
+"""
+
+import json
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from keeper.devnet.chains import Anvil
+
+VERSION = "10.1.3"
+PACKAGES = (
+    "binarytree",
+    "block",
+    "common",
+    "evm",
+    "mpt",
+    "rlp",
+    "statemanager",
+    "tx",
+    "util",
+    "vm",
+)
+HOME = Path(__file__).resolve().parents[2] / ".cache" / "npm" / f"ethereumjs-{VERSION}"
+CALL_GAS = 2**24
+"""The cap of EIP-7825. Gas above it would pay for storage from a separate reservoir (EIP-8037),
+which would hide any fixed gas limit inside a contract."""
+CREATE_GAS = 100_000_000
+_ETHER_LOG = "0x" + "ff" * 19 + "fe"
+"""Amsterdam logs every transfer of ether under this address (EIP-7708)."""
+
+Log = tuple[bytes, tuple[bytes, ...], bytes]
+
+
+@dataclass(frozen=True)
+class Transaction:
+    """A transaction and the block that it runs in. Addresses and data are hex strings."""
+
+    sender: str
+    to: str | None
+    data: str
+    value: int
+    nonce: int
+    number: int
+    time: int
+
+
+@dataclass(frozen=True)
+class Result:
+    """The outcome of a transaction; `error` is empty if it succeeded."""
+
+    error: str
+    output: bytes
+    gas: int
+    execution: int
+    logs: tuple[Log, ...]
+
+
+class Machine:
+    """One chain in the node process."""
+
+    _ids = count()
+
+    def __init__(self, process: subprocess.Popen[str], fork: str, chain: int = 1) -> None:
+        self._process, self._fork = process, fork
+        self._name = {"id": next(self._ids), "fork": fork, "chain": chain}
+
+    def send(
+        self, sender: bytes, to: bytes | None, data: bytes, value: int, at: tuple[int, int, int]
+    ) -> Result:
+        """Execute a transaction, given its (nonce, block number, time)."""
+        target = None if to is None else "0x" + to.hex()
+        return self.run(Transaction("0x" + sender.hex(), target, "0x" + data.hex(), value, *at))
+
+    def run(self, tx: Transaction, gas: int | None = None, keep: bool = True) -> Result:
+        """Execute a transaction; with `keep=False` its changes are discarded."""
+        large = tx.to is None and self._fork == "amsterdam"
+        request = asdict(tx) | self._name | {"from": tx.sender, "value": str(tx.value)}
+        request |= {"gas": gas or (CREATE_GAS if large else CALL_GAS), "keep": keep}
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        print(json.dumps(request), file=self._process.stdin, flush=True)
+        answer = json.loads(self._process.stdout.readline())
+        logs = tuple(_log(row) for row in answer["logs"] if row[0] != _ETHER_LOG)
+        output = bytes.fromhex(answer["output"][2:])
+        return Result(answer["error"], output, answer["gas"], answer["execution"], logs)
+
+
+def _log(row: Sequence[str]) -> Log:
+    at, *topics, data = (bytes.fromhex(text[2:]) for text in row)
+    return at, tuple(topics), data
+
+
+def _install() -> None:
+    if shutil.which("node") is None or shutil.which("npm") is None:
+        pytest.skip("needs node and npm")
+    if HOME.is_dir():
+        return
+    HOME.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=HOME.parent) as scratch:
+        folder = Path(scratch) / "package"
+        folder.mkdir()
+        (folder / "package.json").write_text('{"private": true, "type": "module"}')
+        names = [f"@ethereumjs/{name}@{VERSION}" for name in PACKAGES]
+        command = ["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", *names]
+        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+        if done.returncode:
+            pytest.skip(f"npm could not fetch @ethereumjs/vm: {done.stderr[-200:]}")
+        with suppress(OSError):  # another test process installed it first
+            folder.rename(HOME)
+
+
+@contextmanager
+def node_process() -> Iterator[subprocess.Popen[str]]:
+    """Run the node process, which ends when its input is closed."""
+    _install()
+    script = Path(__file__).with_suffix(".mjs").read_text()
+    command = ["node", "--input-type=module", "--eval", script]
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, cwd=HOME, text=True, **pipes) as process:
+        yield process
+
+
+async def replay(anvil: Anvil) -> dict[str, int]:
+    """Repeat a local chain's transactions under Amsterdam, and return transaction hash → gas."""
+    ask, used = anvil.rpc.call, {}
+    with node_process() as process:
+        machine = Machine(process, "amsterdam", int(await ask("eth_chainId"), 16))
+        for number in range(1, int(await ask("eth_blockNumber"), 16) + 1):
+            block = await ask("eth_getBlockByNumber", [hex(number), True])
+            for row in block["transactions"]:
+                numbers = (int(row["value"], 16), int(row["nonce"], 16), number)
+                time = int(block["timestamp"], 16)
+                receipt = await ask("eth_getTransactionReceipt", [row["hash"]])
+                creates = int(receipt["gasUsed"], 16) > 1_000_000  # such as a pool's factory
+                tx = Transaction(row["from"], row["to"], row["input"], *numbers, time)
+                result = machine.run(tx, CREATE_GAS if creates else None)
+                logs = [
+                    _log([log["address"], *log["topics"], log["data"]]) for log in receipt["logs"]
+                ]
+                where = f"block {number}, call {row['input'][:10]} to {row['to']}: {result.error}"
+                assert (not result.error) == (receipt["status"] == "0x1"), where
+                assert list(result.logs) == logs, where
+                used[row["hash"]] = result.gas
+    return used
