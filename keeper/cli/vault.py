@@ -127,7 +127,7 @@ class _Place:
             raise LocalError(
                 "a vault of release 0.1.0 hands over to nobody",
                 where="0x" + last.vault.hex(),
-                remedy="its owners withdraw: see docs/reference/contracts.md, networks of 0.1.0",
+                remedy="its owners withdraw: see docs/how-to/upgrade.md",
             )
         return last
 

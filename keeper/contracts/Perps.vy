@@ -38,7 +38,8 @@
     The pool needs credit too. Its risk in a market is larger side · price · gap, which assumes that
     no losing trader pays. Positions can grow only while the sum over all markets is within the
     pool's credit. Keepers renew that credit continually, so its expiry shows that they are gone:
-    then positions can only shrink, and public liquidation opens.
+    then positions can only shrink, and public liquidation opens. A seal alone can raise it to at
+    most twice the last credit that the members voted for.
 
     A flow's opening reserves credit when its leg is locked. Its order is filled regardless of later
     changes to credit, breakers or pool, because the flow's other legs are executed too. Keepers
@@ -209,6 +210,7 @@ orders: HashMap[bytes32, HashMap[uint256, uint256]]
 promised: HashMap[bytes32, uint256]  # µUSD of credit
 open_interest: HashMap[uint256, uint256]  # per market: sum of long and short sizes 128 | µUSD at risk 128
 at_risk: public(uint256)  # sum over the markets
+approved_pool_credit: uint256  # the pool's first credit, or the last one that members voted for
 
 # The order that `carry_out` is filling: its time (0: none), market and price.
 fill_at: transient(uint256)
@@ -480,6 +482,10 @@ def apply_credit(
         )
     )
     self._require(proofs._included(leaf, seal.root, proof), "perps: not in the root")
+    if account == HOUSE:  # its credit bounds the open interest that forged credits can reach
+        if seal.s == 0 or self.approved_pool_credit == 0:
+            self.approved_pool_credit = max(limit, 1)
+        self._require(limit <= 2 * self.approved_pool_credit, "seal: needs votes")
     if nonce == requested:
         self.mark[account] = max(self.request_mark[account], self.realised[account])
     credit.limit = limit

@@ -13,7 +13,7 @@ from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves
-from keeper.contracts.calls import BY_VOTES, bring, bring_by_votes, execute
+from keeper.contracts.calls import BY_VOTES, NEEDS_VOTES, bring, bring_by_votes, execute
 from keeper.contracts.port import Call
 from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.positions import house_account
@@ -175,9 +175,14 @@ class Net:
             fields, sigs = voted(sealed.seal[2], view=self.world.view)
             self.send(bring_by_votes(decision, (*fields, sigs), proof))
             return
-        if decision.kind == "Penalty" or not self.world.call("Committee", "group_key", EPOCH).value:
-            sealed = keep_root(self.world, sealed)
-        self.send(bring(decision, sealed.seal, proof))
+        if self.world.call("Committee", "group_key", EPOCH).value:
+            try:
+                self.send(bring(decision, sealed.seal, proof))
+                return
+            except Reverted as refused:
+                if str(refused) != NEEDS_VOTES:
+                    raise
+        self.send(bring(decision, keep_root(self.world, sealed).seal, proof))
 
     def settle(self) -> None:
         """Decide views until nothing is left to transfer."""
@@ -340,10 +345,12 @@ def test_a_fallback_counts_against_the_silent_winner(opened: Net) -> None:
         sealed = net.world.seal(award.leaf)
         purse, size = account_id(keepers[1]), net.competition.awards[0].task.size
         net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, purse), "keeper 1")
+        net.setting = replace(net.setting, rule_set=2)
         net.view()
         assert [(m.keeper, m.count) for m in net.competition.missed] == [(keepers[0], 1)]
+        net.bring(net.only("Penalty"))
         stakes = bonds(net.network.chain(net.chain), net.table)
-        assert stakes[keepers[0]].amount == 100 * ETHER, "only a penalty with votes takes a bond"
+        assert stakes[keepers[0]].amount == 100 * ETHER - award.fields[12]
 
 
 def test_healed_task_is_voided_by_attestation(opened: Net) -> None:

@@ -23,6 +23,7 @@ from tests.support.contracts import (
     give_credit,
     keep_root,
     penalise,
+    perps_args,
     seat,
 )
 
@@ -99,6 +100,22 @@ def test_a_credit_lasts_one_day_at_most_and_leaves_nonces_to_replace_it(world):
         credit(world, 10**9 * USD, LAST, LAST)
     assert credit(world, 10**9 * USD, STEP, LAST)["expiry"] == world.now + DAY
     assert credit(world, USD, STEP + 1, world.now + 600)["expiry"] == world.now + 600
+
+
+def test_a_seal_can_double_the_pools_credit_once_and_votes_can_set_any(world):
+    world.deploy("Perps", *perps_args(world))
+
+    def pool_credit(limit, nonce, votes=False):
+        fields = (world.call("Perps", "house").value, limit, nonce, LAST)
+        leaf = leaves.CREDIT.leaf(*world.place("Perps"), *fields)
+        submit(world, "Perps", "apply_credit", leaf, *fields, votes=votes)
+
+    for nonce, limit in enumerate((100, 200, 0, 200), 1):
+        pool_credit(limit, nonce)
+    with world.reverts(NEEDS_VOTES):
+        pool_credit(201, 5)
+    pool_credit(1_000, 5, votes=True)
+    pool_credit(2_000, 6)
 
 
 def test_the_owner_cannot_block_the_cancellation_of_its_credit(world):

@@ -5,6 +5,7 @@ archive, newest book ─▶ decisions that no chain has shown yet ─▶ seal an
 Members of the committee bring them by themselves. This is for when they do not, or not fast enough.
 """
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -20,8 +21,9 @@ from keeper.cli.common.output import (
     print_table,
     until,
 )
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, LocalError
 from keeper.common.store import Store
+from keeper.contracts import encode_call
 from keeper.flows.certified_state import open_archive
 from keeper.node.duties.authorization import call_of, needs_votes
 from keeper.node.duties.relayer import CARRIED
@@ -46,6 +48,9 @@ def waiting(archive: Archive) -> list[Decision]:
 def bring(
     name: Annotated[str, typer.Argument(help="A decision's leaf, or how it begins.")] = "",
     key: Annotated[Path | None, typer.Option(help="Key file of whoever pays the gas.")] = None,
+    votes: Annotated[
+        bool, typer.Option("--votes", help='Submit the members\' votes, after "seal: needs votes".')
+    ] = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -66,7 +71,7 @@ def bring(
             remedy="keeper snapshot bring, without a key, lists them",
         )
     (decision,) = found
-    view = _view(settings, spec, archive, decision)
+    view = _view(settings, spec, archive, decision, votes)
     if view is None:
         raise ConfigError(
             "no seal or votes for it are here yet",
@@ -74,7 +79,13 @@ def bring(
             remedy="wait for it: keeper status",
         )
     call = call_of(spec, decision, view)
-    sent = send(settings, call.chain, read_secret(key), [BatchCall(call.to, call.data, gas=GAS)])
+    calls = [BatchCall(call.to, call.data, gas=GAS)]
+    snapshots = spec.chain(call.chain).contract("Snapshots")
+    if view.votes is not None and snapshots is not None and not needs_votes(spec, decision):
+        store = BatchCall(snapshots, encode_call("Snapshots", "ensure_votes", *view.votes))
+        with suppress(LocalError):  # it reverts if a member has already stored the root
+            send(settings, call.chain, read_secret(key), [store])
+    sent = send(settings, call.chain, read_secret(key), calls)
     if as_json:
         print_json({"leaf": decision.leaf, "transactions": sent})
         return
@@ -82,10 +93,10 @@ def bring(
 
 
 def _view(
-    settings: Config, spec: NetworkSpec, archive: Archive, decision: Decision
+    settings: Config, spec: NetworkSpec, archive: Archive, decision: Decision, votes: bool
 ) -> SealedView | None:
     """Return a view that decided this, with what its contract asks for."""
-    if needs_votes(spec, decision):
+    if votes or needs_votes(spec, decision):
         log = StoreLog(Store(settings.store_file, read_only=True))
         return voted_view(spec.id, archive, log, decision.leaf)
     archived = archive.find_leaf(decision.leaf, 0)

@@ -8,7 +8,7 @@ from keeper.node.doctor.finding import Finding, odd
 
 AMSTERDAM_FIELD = "blockAccessListHash"
 """A header field that the Amsterdam fork adds (EIP-7928)."""
-_PAGE = "docs/how-to/upgrade-contracts.md"
+_PAGE = "docs/how-to/upgrade.md"
 _AMSTERDAM_SAFE = 3
 """The first vault version that reports deposits to the breaker without a gas limit."""
 
