@@ -36,4 +36,4 @@ def test_every_guarantee_names_the_test_that_holds_it() -> None:
 def test_the_check_notices_a_test_that_is_gone() -> None:
     text = PAGE.read_text()
     assert faults(text.replace("::test_the_vault_owes", "::test_the_vault_has")) != []
-    assert faults(text.replace("| Escrow | the first", "| Vault | the first")) != []
+    assert faults(text.replace("| Escrow | ", "| Vault | ")) != []
