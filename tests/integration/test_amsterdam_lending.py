@@ -1,4 +1,4 @@
-"""`Close`, `Unwind`, `UnwindV2` and `Repay` work on Aave v3 and Uniswap v3 under both gas schedules.
+"""The lending helper contracts work on Aave v3 and Uniswap v3 under both gas schedules.
 
 The calls run on anvil under Osaka. The whole chain is then replayed under Amsterdam.
 """
