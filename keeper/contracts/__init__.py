@@ -2,7 +2,7 @@
 
     *.vy ──scripts/compile-contracts──▶ artifacts/NAME.json ──artifact(NAME)──▶ ABI, bytecode
 
-`scripts/compile-contracts --check` proves that the committed artefacts are those of the sources.
+`scripts/compile-contracts --check` verifies that the committed artifacts match the sources.
 Calls are encoded here with eth-abi, structs as tuples in field order.
 """
 
@@ -97,11 +97,11 @@ def encode_call(name: str, function: str, *args: object) -> bytes:
 
 
 _GROWN = {("Perps", "market")}
-"""Answers, of numbers alone, that became longer since the first release."""
+"""Results, of static types only, that have more fields than in contract version 1."""
 
 
 def decode_result(name: str, function: str, data: bytes) -> tuple[Any, ...]:
-    """Return the values a call answered; what a contract of the first release did not say is 0."""
+    """Return a call's results. Fields that contract version 1 does not return are 0."""
     types = _function(name, function)[2]
     if data and (name, function) in _GROWN:
         data = data.ljust(32 * len(",".join(types).split(",")), b"\0")

@@ -1,12 +1,12 @@
-"""Deploys a network's contracts on every chain from the committed artefacts.
+"""Deploy a network's contracts on every chain from the committed artifacts.
 
     hub chain     Committee Snapshots Breaker Bonds Awards Vault       Escrow Intents feeds
     venue chains  Committee Snapshots Breaker       Awards Vault Perps House Escrow Intents feeds
 
-All creations of a chain go out in one batch: addresses follow from the deployer and its nonces, so
-constructors can name contracts that come later in the same batch. The deployer keeps no right over
-what holds value: Committee.genesis and the binds work once. It stays the breaker's governor, and as
-such limits in the same batch what each vault lets out.
+Addresses follow from the deployer and its nonces, so a chain's transactions are planned as one
+list, and an interrupted deployment can resume. The deployer keeps no right over contracts that hold
+value: `Committee.genesis` and each `bind` work once. It remains the breaker's governor, and sets
+each vault's outflow limits in the same list.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,7 +20,7 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, created
 
 HOURLY = 10_000_000 * 10**6
-"""µUSD of a token that may leave a vault, and that may move in it, in an hour without waiting."""
+"""A vault's hourly limit per token in µUSD, for releases and separately for transfers."""
 HOUR_S = 3_600
 ESCAPE_S = 7 * 86_400
 MIN_BOND_WEI = 10**18
@@ -28,17 +28,17 @@ UNBONDING_S, JAIL_S, LOCK_LIFE_S = 14 * 86_400, 600, 7 * 86_400
 REPORTER_PPM = 100_000
 BREAKER_GRACE_S = 60
 FEED_AGE_S = 3_600
-"""A venue takes a feed for silent after its heartbeat and this time."""
+"""A venue treats a price as stale this long after the heartbeat of its feed."""
 FEE_PPM, MAX_FUNDING_PPM = 500, 10_000
 SKEW_SCALE = 10**14
 FILL_FEE = 100_000
-"""µUSD for whoever fills an order: a few times what that costs on a rollup."""
+"""µUSD paid to the filler of an order: a few times its gas cost on a rollup."""
 GAP_PPM = 500_000
-"""Jump of the price that a house must survive, where nobody says another: more than a large market
-has made in the minutes that it takes to close positions."""
+"""Default price jump that a liquidity pool must cover. It exceeds what a large market has moved in
+the minutes that it takes to close positions."""
 MOST_GAP_PPM = 10 * PPM
 THRESHOLD_PPM = 5_000
-"""Move of the price at which a feed publishes, where nobody says another."""
+"""Default deviation threshold of a feed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +48,9 @@ class NewMarket:
     Args:
         symbol: 32 bytes.
         price_e8: first price of a feed that is deployed with it, 10**-8 USD.
-        threshold_ppm: move of the price at which its feed publishes.
-        gap_ppm: jump of the price that the house must survive.
-        heartbeat_s: of its feed, which publishes again after this time at the latest.
+        threshold_ppm: deviation threshold of its feed.
+        gap_ppm: price jump that the liquidity pool must cover.
+        heartbeat_s: longest time between two updates of its feed.
     """
 
     symbol: bytes
@@ -62,15 +62,15 @@ class NewMarket:
 
 @dataclass(frozen=True, slots=True)
 class Delays:
-    """What contracts wait for, in seconds; a devnet's by default.
+    """The contracts' delays in seconds. The defaults suit a devnet.
 
     Args:
-        big: a decision beyond `HOURLY`, before it is carried out.
-        exit: an owner's way out without keepers.
-        escape: a locked flow, before it can be taken back.
-        timelock: a change of committee.
-        grace: how long the old key is taken beside the new: a chain that stands still for less
-            takes no working seal away from the others. Who leaves is at stake for longer.
+        big: queue delay of a decision above the hourly limit.
+        exit: delay of a withdrawal without keepers.
+        escape: time without an outcome after which a flow is refunded.
+        timelock: delay of a committee change.
+        grace: how long the old key stays valid once the next epoch is in use. It is shorter
+            than unbonding.
         hand_over_s: seconds from the votes for a new vault until balances may be moved there.
     """
 
@@ -91,7 +91,7 @@ class Delays:
 
 @dataclass(frozen=True, slots=True)
 class ExistingContracts:
-    """What a chain has already: tokens, their prices (10**-8 USD) in the same order, and feeds."""
+    """A chain's existing tokens, their prices (10**-8 USD) in the same order, and its feeds."""
 
     tokens: tuple[Token, ...]
     prices: tuple[int, ...]
@@ -108,12 +108,12 @@ class DeploymentStart:
 
 @dataclass(frozen=True, slots=True)
 class VaultRules:
-    """What a vault is deployed with.
+    """A vault's constructor arguments and its breaker.
 
     Args:
-        big, exit, hand_over: seconds that a big decision, an exit and a successor wait.
-        sums: token → what goes out, and what moves, in an hour without waiting.
-        breaker: who holds releases back.
+        big, exit, hand_over: delays of a queued decision, an exit and a successor, in seconds.
+        sums: token → hourly limit.
+        breaker: address of the circuit breaker, or zero.
     """
 
     big: int
@@ -175,19 +175,19 @@ async def deploy_chain(
     Args:
         wallet: the deployer, funded.
         network: 32-byte network id.
-        parameters: what governance set; the venue's margin ratios follow it.
+        parameters: the network's parameters, which set the venue's margin ratios.
         hub: whether bonds live here.
         venue: whether a Perps venue is deployed here.
         markets: perp markets with first prices.
         assets: (symbol, price in 10**-8 USD) of the tokens to make, six decimals each.
         receivers: accounts of insurance, committee, consistency pool and protocol.
-        delays: what the contracts wait for.
-        given: tokens and feeds that are there already, instead of new ones to play with.
-        begun: an earlier try, whose transactions are not sent again.
+        delays: the contracts' delays.
+        given: existing tokens and feeds to use instead of test contracts.
+        begun: the start of an interrupted deployment, whose transactions are not sent again.
         finality_depth: how far below the head the chain's final block usually lies.
         sequencer: a rollup's uptime feed.
-        fill_fee: µUSD that an order pays to whoever fills it.
-        hourly: µUSD of a token that the vault lets out in an hour without waiting.
+        fill_fee: µUSD that an order pays its filler.
+        hourly: the vault's hourly limit per token, in µUSD.
         min_bond: the smallest bond that the hub accepts, in wei.
     """
     next_nonce = await wallet.nonce()
@@ -326,7 +326,7 @@ def _limit(
     parameters: Parameters,
     tokens: Sequence[tuple[Token, int]],
 ) -> None:
-    """Make an empty vault a guard, and give its (token, price) pairs a bucket and a net outflow."""
+    """Make an empty vault a guard, and set a rate limit and an outflow limit for each token."""
     limits = parameters.breakers
     batch.call("Breaker", breaker, "set_guard", vault, True)
     for token, price_e8 in tokens:
