@@ -36,6 +36,7 @@ _REFUSALS = {
     "expired": "the order has expired",
     "cancelled": "the owner cancelled or replaced the order",
     "not ordered": "the contract does not accept the order's signature",
+    "GS0": "the contract does not accept the order's signature",  # the error codes of a Safe
     "invalid signature": "the contract does not accept the order's signature",
 }
 
@@ -176,8 +177,10 @@ async def _quote(
     valid, allowed, factory, wrapped, router02, *permit = await chain.calls(reads, at)
     refusal = next((text for key, text in _REFUSALS.items() if key in valid.reason), "")
     remaining = UNLIMITED if order.version == 1 else quoted(valid.output) if valid.ok else 0
-    if refusal or (order.version > 1 and not valid.ok):
-        return replace(quote, reason=refusal or f"the contract rejects the order: {valid.reason}")
+    if order.version > 1 and not valid.ok:  # a contract wallet may revert with its own error
+        refusal = refusal or f"{_REFUSALS['invalid signature']}: {valid.reason}"
+    if refusal:
+        return replace(quote, reason=refusal)
     if not remaining:
         return replace(quote, reason="the order's maximum amount is used up")
     allowance = quoted(allowed.output)

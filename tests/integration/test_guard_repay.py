@@ -4,12 +4,19 @@ from pathlib import Path
 
 import pytest
 
+from keeper.bridges.across.lane import Across, AcrossEnd
+from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
+from keeper.bridges.quotes import RouteQuote
 from keeper.chain.evm.connect import over
+from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
-from keeper.devnet.contract_harness import MOST
+from keeper.common.units import symbol
+from keeper.devnet.contract_harness import MOST, ContractHarness
 from keeper.devnet.morpho import deploy_morpho
 from keeper.guard import repay_helper
 from keeper.venues.port import outputs
+from tests.support.across_contracts import fill, make, spoke
+from tests.support.anvil import chain_of
 from tests.support.lending import CACHE, ETHER, USD, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
@@ -77,3 +84,37 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         assert (await morpho.blue.call("position", morpho.id, owner))[1] == 0
         for spender in (world.aave.pool, morpho.blue):
             assert await usdc.call("allowance", helper, spender.address) == 0
+
+
+@pytest.mark.parametrize("price", [1_700, 2_000])
+async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
+    anvil_binary: Path, price: int
+) -> None:
+    async with lending(anvil_binary) as world, chain_of(anvil_binary, 31502) as other:
+        here, there, chain = world.shop, ContractHarness(other), world.shop.anvil.chain
+        owner, keeper, amount = here.people[1], here.people[6], 2_000 * USD
+        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
+        await world.fall(price)
+        deploy = repay_helper.deploy_call(chain)
+        await here.send("0x" + deploy.to.hex(), "0x" + deploy.data.hex())
+        token, handler = await there.token("USDC", 6), await make(here, "MulticallHandler")
+        origin, target = await spoke(there), await spoke(here)
+        ends = [
+            AcrossEnd(chain, target.raw, world.usdc.raw, handler.raw),
+            AcrossEnd(other.chain, origin.raw, token.raw),
+        ]
+        bridge = Across(symbol("USDC"), ends, 0, 0, 600, verifier=b"", timing=LaneTiming(1, 1))
+        repay = repay_helper.repay_aave(
+            chain, world.aave.pool.raw, bytes.fromhex(owner[2:]), world.usdc.raw, amount, BOUND
+        )
+        approve = calldata("approve(address,uint256)", repay.to, amount)
+        crossing = Crossing(other.chain, chain, bridge.asset)
+        quote = RouteQuote(bridge, crossing, bytes.fromhex(keeper[2:]), LaneTerms(), 1)
+        await token.tx("mint", keeper, amount)
+        for call in quote.sends(amount, [(world.usdc.raw, approve), (repay.to, repay.data)]):
+            await there.send("0x" + call.to.hex(), "0x" + call.data.hex(), keeper)
+        await fill(there, origin, target, world.usdc, here.people[5])
+        needed = price == 1_700
+        owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 10**8
+        assert owed == (10_000 if needed else 12_000)
+        assert await world.usdc.call("balanceOf", keeper) == (0 if needed else amount)

@@ -14,7 +14,6 @@ from vyper import compile_code
 from keeper.chain.evm.connect import over
 from keeper.cli.common import wallet
 from keeper.cli.guard.context import GuardContext
-from keeper.common.hashing import keccak
 from keeper.devnet.chains import free_port
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import helper_data
@@ -26,6 +25,7 @@ from tests.integration.test_guard_cli import keeper, made
 from tests.support.browser import chromium
 from tests.support.guard_chains import order_of, refusal, signed_by, undone
 from tests.support.lending import E8, ETHER, USD, lending
+from tests.support.safe import deploy_safe, safe_signature
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER, GUARD, STRANGER = 1, 6, 7
@@ -164,7 +164,8 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
 async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as world:
         shop, home = world.shop, made(world, tmp_path / "home")
-        owner, safe = shop.people[OWNER], shop.people[2]
+        contract = await deploy_safe(shop, (2, 3))
+        owner, safe = shop.people[OWNER], contract.address
 
         async def run(*words):
             return await trio.to_thread.run_sync(lambda: keeper(home, *words))
@@ -203,20 +204,16 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         assert {stored(owner).signature[64], stored(owner).permit[64]} <= {27, 28}
         assert (await printed(*words))["order"]["message"]["nonce"] == message["nonce"] + 1
 
-        source = (HOSTILE / "ContractWallet.vy").read_text()
-        code = compile_code(source, output_formats=("abi", "bytecode"))
-        contract = await shop.copied(await shop.deploy(code["abi"], code["bytecode"]), safe)
         words = ("order", safe, "--collateral", "WETH", "--debt", "USDC", "--below", "auto")
         typed = await printed(*words)
         assert typed["order"]["message"]["below"] == 110 * 10**16
-        again = (*words, "--until", str(typed["until"]), "--signature", "01" * 65)
-        assert "does not accept the order's signature" in await run(*again)
-        signable = encode_typed_data(full_message=typed["order"])
-        await contract.tx("approve_digest", keccak(b"\x19\x01" + signable.header + signable.body))
-        assert typed["approve"]["data"] in await run(*again)
+        again = (*words, "--until", str(typed["until"]), "--signature")
+        half, whole = (safe_signature(contract, who, typed["order"]) for who in ((2,), (2, 3)))
+        assert "does not accept the order's signature" in await run(*again, half.hex())
+        assert typed["approve"]["data"] in await run(*again, whole.hex())
         await shop.send(typed["approve"]["to"], typed["approve"]["data"], safe)
-        assert "the order stands" in await run(*again)
-        assert stored(safe).signature == b"\x01" * 65
+        assert "the order stands" in await run(*again, whole.hex())
+        assert stored(safe).signature == whole
 
 
 WALLET = """

@@ -73,7 +73,10 @@ def send_test_transfer(
     record = settings.home / f"bridge-test-{ends[0]}-{ends[1]}-{label}.json"
     if record.exists():
         sent = read_json(record)
-        console(err=True).print(f"finishing the earlier transfer {sent['transaction']}")
+        console(err=True).print(
+            f"finishing the transfer {sent['transaction']}; delete {record} to abandon it",
+            markup=False,
+        )
     else:
 
         def check(units: int) -> RouteQuote:
