@@ -1,37 +1,50 @@
-"""A long campaign over all contracts and the real rules: how often what must hold did not.
+"""Play the randomised campaign over all contracts and the real rules, and count violations.
 
-`PYTHONPATH=. python scripts/benches/campaign.py STEPS FIRST_SEED` plays more, or others.
+`PYTHONPATH=. python scripts/benches/campaign.py [MOVES [FIRST_SEED [COMMIT]]]`. With a commit it
+plays that release's contracts under rule set 1, and must find the known kinds of defect.
 """
 
 import sys
 import time
 from collections import Counter
 
+from keeper.settings.network import RULE_SETS
 from scripts.benches._figure import at_least, figure
 from tests.support.campaign import Campaign
+from tests.support.campaign_invariants import Violation
+from tests.support.campaign_thief import KINDS
 
-STEPS, OF_ONE = 200_000, 1_000
+MOVES, MOVES_PER_SEED = 200_000, 500
 
 
-def main(steps: int = STEPS, seed: int = 0) -> None:
-    """Play seed after seed, each from new chains; name the seeds in which something broke."""
-    total: Counter[str] = Counter()
-    played, broken, begun = 0, 0, time.process_time()
-    while played < steps:
-        run, most = Campaign(seed), min(OF_ONE, steps - played)
+def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
+    """Play seed after seed, each on new chains, and name the seeds that violate an invariant."""
+    total, violated, begun = Counter[str](), Counter[str](), time.process_time()
+    while total["moves"] < moves:
+        run = Campaign(seed, 1 if commit else RULE_SETS[-1], commit)
         try:
-            run.play(most)
-        except AssertionError as fault:
-            broken += 1
-            sys.stderr.write(f"seed {seed}: {fault}\n")
-        played, seed, total = played + most, seed + 1, total + run.counts
-    at_least("campaign.steps", played, "steps", steps)
-    figure("campaign.pace", played / (time.process_time() - begun), "steps/s")
-    at_least("campaign.thefts", total["thefts"], "stolen keys, all shut off", steps // 1_000)
-    at_least("campaign.forged", total["forged"], "decisions", steps // 1_000)
-    at_least("campaign.answered", total["answered"], "withdrawals", steps // 1_000)
-    figure("campaign.broken", broken, "runs", "== 0", broken == 0)
+            run.play(min(MOVES_PER_SEED, moves - total["moves"]))
+        except Violation as violation:
+            violated[violation.invariant] += 1
+            run.counts["moves"] += 1
+            sys.stderr.write(f"seed {seed}, move {run.counts['moves']}: {violation}\n")
+        seed, total = seed + 1, total + run.counts
+    at_least("campaign.steps", total["moves"], "steps", moves)
+    figure("campaign.pace", total["moves"] / (time.process_time() - begun), "steps/s")
+    if commit:
+        for invariant, count in sorted(violated.items()):
+            figure(f"campaign.{commit}.{invariant}", count, "runs")
+        at_least(f"campaign.{commit}.invariants", len(violated), "violated", 6)
+        return
+    at_least("campaign.thefts", total["thefts"], "stolen keys, all revoked", moves // 1_000)
+    at_least("campaign.forged", total["forged"], "decisions", moves // 1_000)
+    at_least("campaign.answered", total["answered"], "withdrawals", moves // 1_000)
+    for name in ("written off", "flagged", "coin payments across a rotation", "dusted"):
+        figure(f"campaign.{name.replace(' ', '_')}", total[name], "times")
+    for kind in KINDS:
+        figure(f"campaign.forged.{kind}", total[f"forged {kind}"], "accepted")
+    figure("campaign.broken", violated.total(), "runs", "== 0", not violated)
 
 
 if __name__ == "__main__":
-    main(*(int(word) for word in sys.argv[1:]))
+    main(*(int(word) for word in sys.argv[1:3]), *sys.argv[3:])  # type: ignore[arg-type]

@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -23,7 +24,7 @@ from keeper.margin.tree import STATE_TYPE, Tree
 from keeper.node.epoch.member import rules
 from scripts.benches import _books
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support.clearing_model import ETH, USD, A, B, World, address, trader
+from tests.support.clearing_model import ETH, USD, USDC, A, B, World, address, trader
 from tests.support.margin_books import state_leaves
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -214,28 +215,43 @@ def agreed_view(count: int = 4_000) -> None:
     figure("snapshot.agreed_view", count / best_cpu(crowd(count).view, 4), "accounts/s")
 
 
-def resting(count: int = 10_000) -> None:
-    """What accounts with a single unit of a token add to a view with 60 traders."""
+def dust(count: int = 20_000) -> None:
+    """Compare the CPU time of a view with 60 traders, with and without dust accounts."""
     nets = crowd(60), crowd(60, count)
 
-    def moved(net: World) -> None:
+    def price(net: World) -> None:
         net.prices[ETH] += 10**7
-        net.view()
 
-    def changed(net: World) -> None:
-        amount = 1_000 * USD + net.number
-        net.chains[A].table = net.chains[A].table.apply([coin(net, 1, amount)])
-        moved(net)
+    def stablecoin(net: World) -> None:
+        net.prices[USDC] += 100
 
-    for name, turn in (("quiet", World.view), ("price", moved), ("change", changed)):
-        without, with_them = (best_cpu(partial(turn, net), 12) * 1_000 for net in nets)
-        figure(f"snapshot.resting.{name}.none", without, "ms")
-        figure(f"snapshot.resting.{name}.{count}", with_them, "ms")
+    def deposit(number: int, amount: int, net: World) -> None:
+        net.chains[A].table = net.chains[A].table.apply([coin(net, number + net.number, amount)])
+
+    changes: dict[str, Callable[[World], None]] = {
+        "quiet": lambda net: None,
+        "price": price,
+        "stablecoin": stablecoin,
+        "new_account": partial(deposit, 100_000, 1_000 * USD),
+        "new_dust": partial(deposit, 200_000, 1),
+    }
+    for name, change in changes.items():
+        took = [float("inf")] * 2
+        for _ in range(12):
+            for at, net in enumerate(nets):
+                change(net)
+                took[at] = min(took[at], 1_000 * best_cpu(net.view, 1))
+        figure(f"snapshot.dust.{name}.none", took[0], "ms")
+        figure(f"snapshot.dust.{name}.{count}", took[1], "ms")
+        if name in ("stablecoin", "new_account"):
+            at_most(f"snapshot.dust.{name}.ratio", took[1] / took[0], "x", 2.0)
+    sizes = [len(net.snapshot.book.encode()) for net in nets]
+    at_most("snapshot.dust.added_state", sizes[1] - sizes[0], "bytes", 0)
 
 
 if __name__ == "__main__":
     sys.stderr.write(f"keccak: {BACKEND}\n")
     peers()
     agreed_view()
-    resting()
+    dust()
     incremental()

@@ -10,6 +10,7 @@ from keeper.contracts.records.house import Lender, PoolShares
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
 from keeper.contracts.records.positions import LEDGER_STATE, house_account
+from tests.support.campaign_invariants import require
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
@@ -46,7 +47,8 @@ class Lenders:
             spec, table = run.chains[at].spec, run.chains[at].table
             shares = houses.get(spec.id, PoolShares())
             held = shares.lenders.get(run.id(who), Lender(0))
-            if shares.answered > since and not held.leaving:
+            queued = any(wish.account == run.id(who) for wish in shares.committed)
+            if shares.answered > since and not held.leaving and not queued:
                 del self.leaving[at, who]
                 self.held_until.pop((at, who), None)
                 run.counts["left"] += 1
@@ -54,4 +56,5 @@ class Lenders:
                 self.held_until[at, who] = run.now
             else:
                 waited = run.now - max(since, run.calm_since, self.held_until.get((at, who), 0))
-                assert waited <= self.answer_s, f"{who} waits for {waited} s to leave a house"
+                late = f"{who} has waited {waited} s to leave a house"
+                require(waited <= self.answer_s, "service", late)

@@ -1,10 +1,12 @@
-"""The committee of a campaign over its epochs: four operators, their group's keys, their votes.
+"""The committee of a campaign over its epochs: the operators, the group keys, and the votes.
 
 council.seal(view, root) ─▶ seal of this epoch        council.votes(…) ─▶ finality certificate
 rotation calls a ceremony ─▶ council.named(…) ─▶ CommitteeChange ─▶ every chain ─▶ succeed()
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any
 
 from coincurve import PrivateKey
@@ -13,13 +15,16 @@ from keeper.chain.index.observation import NextKey
 from keeper.common.hashing import keccak
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.rotation import Rotation
+from p2p.consensus.quorum import quorum
 from p2p.identity import peer_id_of
 from p2p.types import block_digest
 from tests.support.contracts import ETHER, World, address_of, compact, make_seal, vote_digest
 
-SIZE, QUORUM, FAULTS = 4, 3, 1
+FOUNDERS = sorted((f"operator {i}" for i in range(4)), key=lambda who: address_of(World.key(who)))
+FOUNDER_BOND = 500 * ETHER
 
 
+@cache
 def group_key(epoch: int) -> PrivateKey:
     """Return the key of an epoch's group: one stands for all shares."""
     return PrivateKey(keccak(b"group of epoch %d" % epoch))
@@ -36,11 +41,14 @@ class Council:
 
     epoch: int = 1
     configs: dict[int, bytes] = field(default_factory=lambda: {1: keccak(b"config")})
-    names: list[str] = field(
-        default_factory=lambda: sorted(
-            (f"operator {i}" for i in range(SIZE)), key=lambda who: address_of(World.key(who))
-        )
-    )
+    rosters: dict[int, list[str]] = field(default_factory=lambda: {1: FOUNDERS})
+    bonded: dict[bytes, str] = field(default_factory=dict)
+    """Address → name of every keeper that has posted a bond."""
+
+    @property
+    def names(self) -> list[str]:
+        """The current members in order."""
+        return self.rosters[self.epoch]
 
     @property
     def members(self) -> tuple[bytes, ...]:
@@ -53,13 +61,14 @@ class Council:
         world.call("Committee", "genesis", *first, sender="deployer")
 
     def bond(self, world: World) -> list[Any]:
-        """Bond every member on the hub; return what it logs."""
-        logs: list[Any] = []
-        for name in self.names:
-            peer = peer_id_of(world.actor(name).rjust(32, b"\1"))
-            join = ("Bonds", "join", world.actor("admin"), peer)
-            logs += world.call(*join, sender=name, value=2 * ETHER).logs
-        return logs
+        """Bond every founder on the hub; return the logs."""
+        return [log for name in self.names for log in self.join(world, name, FOUNDER_BOND)]
+
+    def join(self, world: World, name: str, wei: int) -> Any:
+        """Bond one keeper on the hub; return the logs."""
+        self.bonded[world.actor(name)] = name
+        peer = peer_id_of(world.actor(name).rjust(32, b"\1"))
+        return world.call("Bonds", "join", world.actor("admin"), peer, sender=name, value=wei).logs
 
     def seal(self, view: int, root: bytes) -> Any:
         """Return the seal of a view of this epoch."""
@@ -70,8 +79,9 @@ class Council:
         parent, body = keccak(b"parent"), keccak(b"body")
         block = block_digest(view - 1, parent, 7, body, root)
         digest = vote_digest(epoch, self.configs[epoch], 3, view, block)
-        sigs = [compact(World.key(name), digest) for name in self.names[:QUORUM]]
-        return (epoch, view, root, view - 1, parent, 7, body, 2**QUORUM - 1, sigs)
+        names = self.rosters[epoch]
+        sigs = [compact(World.key(name), digest) for name in names[: quorum(len(names))]]
+        return (epoch, view, root, view - 1, parent, 7, body, 2 ** len(sigs) - 1, sigs)
 
     def named(self, network: NetworkSpec, rotation: Rotation | None, tick: int) -> NextKey | None:
         """Return what members say of the next key once they have made it."""
@@ -80,7 +90,8 @@ class Council:
         config = rotation.next_committee(network).config
         return NextKey(config, x_of(group_key(self.epoch + 1)))
 
-    def succeed(self, config: bytes) -> None:
+    def succeed(self, config: bytes, members: Sequence[bytes]) -> None:
         """Begin the next epoch."""
         self.epoch += 1
         self.configs[self.epoch] = config
+        self.rosters[self.epoch] = [self.bonded[member] for member in members]

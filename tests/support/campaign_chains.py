@@ -1,0 +1,152 @@
+"""The campaign's EVM chains: the contracts as bytecode on revm, and their delayed finality."""
+
+import json
+import subprocess
+from dataclasses import dataclass, field
+from fractions import Fraction
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from eth_abi.abi import encode
+
+from keeper.chain.index.table import FOLDING, IndexedLog, Table
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId, symbol
+from keeper.contracts import abi_type
+from keeper.settings.network import ChainSpec, Feed, Token
+from keeper.snapshot.decisions import CutBlock
+from keeper.transactions.batch_sender import created
+from tests.support.contracts import BREAKER_STEPS, E8, ETH_USD, NETWORK, USD, ZERO, account_id
+from tests.support.solo_committee import Council
+from tests.support.swift import Swift
+
+START, HOUR = 1_700_000_000, 3_600
+CAP = 20_000 * USD
+"""The hourly limit of what a seal alone may move in one contract."""
+EXIT_S, BIG_S, PUBLIC_S = 72 * HOUR, 2 * HOUR, HOUR
+USDC = symbol("USDC")
+
+
+@cache
+def _artifact_at(commit: str, name: str) -> Any:
+    command = ["git", "show", f"{commit}:keeper/contracts/artifacts/{name}.json"]
+    return json.loads(subprocess.check_output(command, cwd=Path(__file__).parent))
+
+
+@dataclass
+class ReleaseChain(Swift):
+    """A chain that deploys the contracts of a commit, or of the working tree if none is given."""
+
+    commit: str = ""
+
+    def deploy(self, name: str, *args: object, alias: str | None = None) -> bytes:
+        if not self.commit:
+            return super().deploy(name, *args, alias=alias)
+        old = _artifact_at(self.commit, name)
+        constructor = next(entry for entry in old["abi"] if entry["type"] == "constructor")
+        data = encode([abi_type(one) for one in constructor["inputs"]], args)
+        code = bytes.fromhex(old["bytecode"][2:])
+        return self._deploy(alias or name, code + data, tuple(old["abi"]))
+
+    def bind(self, name: str, other: str) -> None:
+        """Bind one contract to another, if this release of it has such a binding."""
+        if any(entry.get("name") == "bind" for entry in self.abis.get(name, ())):
+            self.call(name, "bind", self.at[other], sender="deployer")
+
+
+def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, ChainSpec]:
+    """Return a chain with every contract that holds or moves money; chain 1 is the hub."""
+    world, hub = ReleaseChain(id=chain, time=START, commit=commit), chain == 1
+    for _ in range(chain):  # addresses differ between chains
+        world.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
+    world.deploy("Committee", NETWORK, 2 * HOUR, 168 * HOUR)
+    Council().found(world)
+    snapshots = world.deploy("Snapshots", world.at["Committee"])
+    deployer = world.actor("deployer")
+    world.deploy("Breaker", snapshots, deployer, 60, *BREAKER_STEPS)
+    bonds = ZERO
+    if hub:
+        day = 24 * HOUR
+        bonds = world.deploy("Bonds", snapshots, deployer, 10**18, 14 * day, day, 7 * day, 10**5)
+    awards = world.deploy("Awards", snapshots, bonds)
+    world.deploy("Escrow", snapshots, 168 * HOUR)
+    world.deploy("Intents", snapshots, 168 * HOUR)
+    world.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
+    receivers = [account_id(bytes(19) + bytes([at])) for at in range(4)]
+    house = account_id(created(deployer, world.nonce(deployer)))
+    rates = (50_000, 30_000, 500, 25_000, 10_000, 10**14, 5_000, 500_000)
+    market = (ETH_USD, world.at["ETH feed"], HOUR, 8, *rates)
+    place = (snapshots, awards, world.at["Escrow"], house, receivers)
+    world.deploy("Perps", *place, PUBLIC_S, ZERO, 0, [market])
+    world.deploy("House", snapshots)
+    token = world.deploy("DevToken", "Dollar", "USDC", 6)
+    delays = (BIG_S, EXIT_S, 14 * 24 * HOUR)
+    world.deploy("Vault", snapshots, *delays, [(token, CAP)], [world.at["Perps"]])
+    for name in ("Vault", "Perps"):
+        world.bind(name, "Breaker")
+    for name in ("Escrow", "Intents"):
+        world.bind(name, "Vault")
+    world.bind("Bonds", "Awards")
+    names = ["Committee", "Snapshots", "Breaker", "Awards", "Escrow", "Intents", "House", "Perps"]
+    contracts = sorted((name, world.at[name]) for name in [*names, "Vault"] + ["Bonds"] * hub)
+    feeds = tuple(Feed(one, world.at["ETH feed"]) for one in sorted(markets))
+    tokens = (Token(USDC, token, 6),)
+    return world, ChainSpec(ChainId(chain), tuple(contracts), tokens, feeds, folds=True)
+
+
+@dataclass
+class Chain:
+    """A chain as keepers follow it: they see a block when it is final."""
+
+    world: Swift
+    spec: ChainSpec
+    block_s: Fraction
+    final_s: int
+    table: Table = FOLDING
+    blocks: list[tuple[CutBlock, Table]] = field(default_factory=list)
+    halted_until: int = 0
+    out: list[tuple[int, int]] = field(default_factory=list)
+    """(time, amount) that a seal released from the vault at once; deposits are negative."""
+    revoked: set[int] = field(default_factory=set)
+    """Epochs whose seals it no longer accepts."""
+    voted: set[bytes] = field(default_factory=set)
+    """Roots that were stored here by votes."""
+    exposed_s: int = 0
+    """Seconds in which a stolen key worked here, over all thefts and without halts."""
+
+    @property
+    def halted(self) -> bool:
+        """Whether it makes no blocks; its clock stands still too."""
+        return self.halted_until > 0
+
+    def index(self, logs: Any) -> None:
+        """Add the logs of a transaction to the account table."""
+        block = self.world.block
+        self.table = self.table.apply(
+            IndexedLog(at, topics, data, block) for at, topics, data in logs
+        )
+
+    def close(self) -> None:
+        """Record the block that is being made."""
+        number, root = self.world.block, self.table.root
+        salt = keccak(self.spec.id.to_bytes(8, "big") + number.to_bytes(8, "big") + root)
+        block = CutBlock(self.spec.id, number, salt, root, self.world.now)
+        self.blocks.append((block, self.table))
+
+    def go_on(self, now: int) -> None:
+        """Begin the block of a time."""
+        if now >= self.halted_until:
+            self.halted_until = 0
+        if self.halted or now <= self.world.now:
+            return
+        self.close()
+        at = int((now - START) / self.block_s)
+        made = max(1, START // 1_000 + at - self.world.block)
+        self.world.mine(made, int(START + at * self.block_s) - self.world.now)
+
+    def final(self, now: int) -> CutBlock:
+        """Return the newest recorded block that is final."""
+        while len(self.blocks) > 1 and self.blocks[1][0].timestamp <= now - self.final_s:
+            del self.blocks[0]
+        return self.blocks[0][0]
