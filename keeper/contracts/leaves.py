@@ -91,7 +91,7 @@ def _hashed(kind: str, value: object) -> object:
 CREDIT = LeafKind(
     "Credit", "apply_credit", "bytes32 account,uint256 limit,uint64 nonce,uint64 expiry"
 )
-"""An absolute limit in µUSD, until `expiry` by its chain's clock."""
+"""An absolute credit limit in µUSD, valid until `expiry` by the target chain's clock."""
 RELEASE = LeafKind(
     "Release",
     "release",
@@ -111,10 +111,10 @@ FIRST_AWARD = LeafKind(
     "address[] ranks,uint64 start,uint64 exclusive,uint64 step,uint64 openAt,uint64 last,"
     "uint256 lock",
 )
-"""An award as contracts of the first generation take it: their venue pays its own bonus."""
+"""An award for contract version 1, whose venue pays a fixed bonus."""
 AWARD = LeafKind("Award", "execute", FIRST_AWARD.fields + ",uint256 bonusPpm")
-"""Who may liquidate. Windows are by its chain's clock, the price is in µUSD, the bonus in ppm of
-what is closed."""
+"""The right to liquidate. Windows use the target chain's clock. The price is in µUSD, and the bonus
+in ppm of the closed notional."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort; a bit per leg that is late."""
 ATTESTATION = LeafKind("Attestation", "void", "bytes32 eventHash")
@@ -133,13 +133,13 @@ COMMITTEE_CHANGE = LeafKind(
 """The next committee; `groupKey` is the x coordinate of its key. Contracts of generation 2 take it
 by votes alone."""
 REVOCATION = LeafKind("Revocation", "revoke", "uint32 revoked")
-"""The group key of an epoch was stolen: its seals end. By votes alone."""
+"""Revokes an epoch's stolen group key. It needs the members' votes."""
 PENALTY = LeafKind(
     "Penalty",
     "penalise",
     "bytes32 task,address keeper,uint256 amount,address beneficiary,uint64 nonce,uint64 expiry",
 )
-"""Takes part of a keeper's bond, until `expiry` by the hub's clock."""
+"""Slashes part of a bond. Valid until `expiry` by the hub's clock; needs votes from version 3."""
 
 
 def seal_message(network: bytes, epoch: int, view: int, root: bytes) -> bytes:

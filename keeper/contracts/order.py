@@ -55,7 +55,7 @@ def _types(type_string: str) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What must arrive where for what; fields and order are those of the order type."""
+    """An order's input, output and destination, with the fields of the order type."""
 
     input_token: bytes
     input_amount: int
@@ -176,7 +176,7 @@ class Output:
 
 @dataclass(frozen=True, slots=True)
 class FillInstruction:
-    """Where and with what a filler calls `fill`."""
+    """The chain, settler and origin data of a filler's call to `fill`."""
 
     destination_chain: int
     destination_settler: bytes
@@ -252,7 +252,7 @@ def resolve(
         network: 32-byte id.
         chain: where it is opened.
         settler: contract that opens it.
-        user: who gives the input.
+        user: the address that provides the input.
         nonce: the user's count of orders opened, or the nonce of a signed order.
         order: deadline and order data.
         open_deadline: of a signed order; None for one that its user opens.

@@ -1,4 +1,4 @@
-"""What a venue adapter does: account tables in, legs out; decisions and plan steps in, calls out.
+"""The interface of a venue adapter: it reads legs from records and encodes decisions as calls.
 
     Records (one chain at one block) ──▶ VenueReader.legs ──▶ account → legs
     Decision under a seal, plan step ──▶ calls.py ──────────▶ Call (address, data)
@@ -30,7 +30,7 @@ class Records(Protocol):
     def pieces(
         self, address: bytes, topic: bytes
     ) -> Iterable[Sequence[tuple[tuple[bytes, ...], bytes]]]:
-        """Return the same in pieces: what is made of one can be kept while it is there."""
+        """Return the same records in immutable pieces, so that results can be cached per piece."""
         ...
 
 

@@ -1,7 +1,7 @@
-"""How tasks ended: `Awards` records of a venue chain.
+"""Outcomes of liquidation tasks: `Awards` records of a venue chain.
 
-Executed(task, account, keeper, rank, market, size, bonus, spent)   done, by whom, at what cost
-NoShow(task, keeper, amount)                                   rank 0 let its window pass
+Executed(task, account, keeper, rank, market, size, bonus, spent)   executed
+NoShow(task, keeper, amount)                                   another keeper executed first
 Voided(task)                                                   the account had healed
 """
 
@@ -36,7 +36,7 @@ class Execution:
 
 @dataclass(frozen=True, slots=True)
 class Absence:
-    """A keeper that did not deliver, and what it loses, µUSD."""
+    """A winner that did not execute, and the part of its bond that is at stake."""
 
     chain: ChainId
     task: bytes
@@ -58,5 +58,5 @@ def absences(spec: ChainSpec, records: Records) -> Iterator[Absence]:
 
 
 def voided(spec: ChainSpec, records: Records) -> frozenset[bytes]:
-    """Return the tasks that ended without anybody's fault."""
+    """Return the tasks that ended without a penalty."""
     return frozenset(task for (task,), _ in rows(records, spec.contract("Awards"), VOIDED, 1, 0))

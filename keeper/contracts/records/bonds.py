@@ -1,4 +1,4 @@
-"""Who has what at stake: `Bonds` records of the hub chain.
+"""The keepers' bonds: `Bonds` records of the hub chain.
 
 Bond(keeper, amount, locked, status)     status 1 active, 2 leaving, 3 jailed, 4 tombstoned
 Peer(keeper, peer)                       libp2p peer id
@@ -21,7 +21,7 @@ MAX_PEER_BYTES = 128
 
 
 class BondStatus(IntEnum):
-    """What became of a bond.
+    """The status of a bond.
 
     A contract of generation 1 jails a keeper after three no-shows of all time. Its bond is at stake
     as before, and the contract lets it carry out what it is awarded: only `Awards` of the hub
@@ -36,7 +36,7 @@ class BondStatus(IntEnum):
 
     @property
     def stays(self) -> bool:
-        """Whether the bond is at stake for good: such a keeper competes and may be seated."""
+        """Whether the bond is neither unbonding nor tombstoned, so the keeper can compete."""
         return self in (BondStatus.ACTIVE, BondStatus.JAILED)
 
 
@@ -53,7 +53,7 @@ class BondRecord:
     def free(self) -> int:
         """Return what awards may lock; nothing if the keeper is leaving.
 
-        What the hub shows as locked does not count: anybody may bring an old award there.
+        The hub's locked amount is ignored, because anyone can submit an old award there.
         """
         return self.amount if self.status.stays else 0
 

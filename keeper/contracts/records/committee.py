@@ -1,10 +1,10 @@
-"""Who may sit in a committee, and which committees are registered: records of the chains.
+"""Committee candidates and registered committees, read from the chains' records.
 
-Bonds records (hub) ──▶ bonded peers ──▶ who may be called
+Bonds records (hub) ──▶ bonded peers ──▶ candidates
 Committee records ──▶ EpochInstalled on every chain alike ──▶ a registered epoch
                   ──▶ ChangeProposed ──▶ a change behind its timelock
                   ──▶ EpochExpires ──▶ when an old key ends
-                  ──▶ KeyRevoked ──▶ whose seals have ended at once
+                  ──▶ KeyRevoked ──▶ revoked keys
 """
 
 from collections.abc import Collection, Mapping
@@ -31,7 +31,7 @@ FIRST_EPOCH = 1
 """The epoch a deployer installs: it begins at the empty state, every later one at a snapshot."""
 
 RULES_AHEAD = 32
-"""So many sets newer than this release are told from another descriptor: years of releases."""
+"""Number of future rule sets that are recognised in a config: enough for years of releases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,11 +76,11 @@ def bonded_peers(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> fro
 def one_a_peer(
     found: Mapping[bytes, tuple[int, bytes]], *first: Collection[bytes]
 ) -> dict[bytes, tuple[int, bytes]]:
-    """Return bonded keepers without those whose peer id is another's: anybody may register any.
+    """Return bonded keepers without those whose peer id is duplicated: anyone can register any id.
 
     Args:
         found: as `bonded` returns them.
-        first: keepers whose word counts before that of the next; then the largest stake's does.
+        first: keepers with priority for a duplicated id; otherwise the largest stake wins.
     """
 
     def rank(keeper: bytes) -> tuple[tuple[bool, ...], int, bytes]:
@@ -156,7 +156,7 @@ def last_moment(spec: ChainSpec, records: Records, epoch: int) -> int | None:
 
 
 def revoked(spec: ChainSpec, records: Records) -> frozenset[int]:
-    """Return the epochs whose seals a chain takes no more, because members voted so."""
+    """Return the epochs whose keys are revoked on a chain."""
     found = rows(records, spec.contract("Committee"), KEY_REVOKED, 1, 0)
     return frozenset(int.from_bytes(epoch, "big") for (epoch,), _ in found)
 

@@ -1,6 +1,6 @@
 """Atomic flows: `Escrow` records of one chain → the legs there and the outcome it knows.
 
-Prepared(flow, index, leg…, terms…, stage)               the last one says how far a leg is
+Prepared(flow, index, leg…, terms…, stage)               the latest one holds the leg's stage
 Settled(flow, outcome, late)                             the flow's one outcome has come here
 Paid(flow, index, to, token, amount)                     the leg has left, by an outcome or escape
 Refunded(flow, index, amount)                            and then its deposit
@@ -44,7 +44,7 @@ class FlowTerms:
 
     Args:
         epoch: committee epoch in which it is opened.
-        number: tells flows with the very same legs apart.
+        number: distinguishes flows with identical legs.
         arm_by: last second, by each chain's clock, for a deposit; 0 for a flow without deposits.
         lock_by: last second for a lock.
     """
@@ -73,14 +73,15 @@ class FlowTerms:
 
 @dataclass(frozen=True, slots=True)
 class FlowLeg:
-    """Who locks how much of what on which chain, for whom; as `Escrow.Leg`.
+    """One payer's part of a flow on one chain, as in `Escrow.Leg`.
 
     A leg is a payment, or where it names a market a change of its payer's position there.
 
     Args:
         chain, escrow: where.
-        payer, token, amount: who gives what; in a trade `amount` is the size to close or open.
-        receiver: 32 bytes: an address, or whom `vault` credits; in a trade which of the payer's
+        payer, token, amount: the payment; in a trade `amount` is the size to close or open.
+        receiver: 32 bytes: an address, or the account that `vault` credits; in a trade which of the
+            payer's
             margin accounts, as a number, with the side that it opens above.
         deposit: of the token, lost by a payer that does not lock.
         vault: where the amount is deposited, or `NOWHERE`; in a trade the venue.
@@ -101,7 +102,7 @@ class FlowLeg:
 
     @property
     def trades(self) -> bool:
-        """Whether it changes a position, and pays nobody."""
+        """Whether it changes a position, instead of making a payment."""
         return self.market != NOTHING
 
     @property
@@ -230,13 +231,13 @@ def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: byte
 
 
 def outcomes(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
-    """Return flow → (1 commit or 2 abort, who was late) of every flow that a chain has settled."""
+    """Return flow → (1 commit or 2 abort, late legs) of every flow that a chain has settled."""
     found = rows(records, spec.contract("Escrow"), SETTLED, 1, 2)
     return {flow: (unsigned(data, 0), unsigned(data, 1)) for (flow,), data in found}
 
 
 def outcome(spec: ChainSpec, records: Records, flow: bytes) -> tuple[int, int]:
-    """Return what a chain knows of a flow: 1 commit, 2 abort, 0 none yet; and who was late."""
+    """Return a flow's outcome on a chain (1 commit, 2 abort, 0 none yet) and its late legs."""
     escrow = spec.contract("Escrow")
     data = None if escrow is None else records.get(escrow, SETTLED, flow)
     return (0, 0) if data is None else (unsigned(data, 0), unsigned(data, 1))

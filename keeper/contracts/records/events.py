@@ -17,13 +17,13 @@ _SIGN = 1 << 255
 
 LEAF_USED = type_hash("LeafUsed(bytes32)")
 GIVEN = type_hash("Given(bytes32,bytes32,uint32,bytes32,address,uint256)")
-"""What a used decision gave to whom."""
+"""Logged when a sealed decision takes effect; see contracts/proofs.vy."""
 
 
 Row = tuple[tuple[bytes, ...], bytes]
 """Indexed arguments, and data."""
 Piece = Sequence[Row]
-"""Of the records of one event: the same object as long as nothing in it changes."""
+"""A part of one event's records. It stays the same object until a record in it changes."""
 
 
 def unsigned(data: bytes, index: int) -> int:

@@ -37,7 +37,7 @@ class OpenOrder:
     Args:
         id: order id.
         origin: chain whose settler holds the input.
-        user: who gets the input back when nobody fills.
+        user: the address that is refunded if the order is not filled.
         destination, settler: chain and 32-byte settler of the fill instruction.
         data: the fill instruction's origin data; its hash names the fill.
         fill_deadline: last second of a fill, by the destination's clock.
@@ -61,7 +61,7 @@ class OpenOrder:
 
     @property
     def data_hash(self) -> bytes:
-        """What a fill of this order is known by, with its id."""
+        """Identifies a fill of this order, together with the order's id."""
         return keccak(self.data)
 
 

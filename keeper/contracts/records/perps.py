@@ -6,7 +6,7 @@ CreditSet(account, limit, nonce, expiry)           the limit in force
 Ordered(account, number, …)                        an order that waits
 Filled(account, number, …)                         orders up to this one are over
 Promised(account, amount)                          credit that a flow's leg holds
-AtRisk(amount)                                     what a jump of the prices could take
+AtRisk(amount)                                     the pool's loss in a price jump
 Realised(account, total)                           cumulative µUSD; Σ over accounts is 0
 Funding(market, index)                             10**-12
 """
@@ -25,7 +25,7 @@ from keeper.contracts.records.events import Piece, rows, signed, unsigned, whole
 from keeper.settings.network import ChainSpec
 
 VENUES_HELD, PIECES_HELD = 64, 1024
-"""Venues whose credit is kept read, and pieces of each one's records."""
+"""Cache sizes for decoded credits: venues, and record pieces per venue."""
 
 MEMBER_FEE_PERCENT = 20
 """Share of each trading fee that Perps.vy credits to the committee's pool, from version 3 on."""
@@ -144,7 +144,7 @@ def promised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
 
 
 def at_risk(spec: ChainSpec, records: Records) -> int:
-    """Return what a jump of the prices could take from the house of this chain's venue, µUSD."""
+    """Return the loss of this chain's liquidity pool if all prices jump by their gap, in µUSD."""
     return unsigned(records.get(spec.contract("Perps") or b"", AT_RISK) or b"", 0)
 
 

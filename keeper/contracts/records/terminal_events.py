@@ -1,6 +1,6 @@
-"""Which events say that something is over, and whose records end with them.
+"""Terminal events, and the records that are pruned with them.
 
-    LeafUsed, Executed, Slashed, …      told once, and read when it comes: no later one replaces it
+    LeafUsed, Executed, Slashed, …      logged once and never replaced
     Finished(leaf)  ─▶ Queued(leaf, …)     Closed(order) ─▶ Open(order)
     Settled(flow)   ─▶ Prepared(flow, …)   Paid(flow, i) ─▶ Prepared(flow, i)
 
@@ -36,4 +36,4 @@ ENDS: Mapping[bytes, bytes] = {
 ENDINGS = HEADS | ENDS.keys() | {
     LEAF_USED, GIVEN, EXECUTED, NO_SHOW, VOIDED, SLASHED, FALSE_HEAD, REFUNDED, COMPENSATED,
 }  # fmt: skip
-"""Events that say that something is done for good."""
+"""All terminal events."""

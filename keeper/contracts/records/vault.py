@@ -2,7 +2,7 @@
 
 Balance(account, token, amount)                          collateral leg of the token's asset
 WithdrawRequested(account, token, amount, to, nonce)     what a Release may answer
-AccountOwner(account, owner)                             who may ask
+AccountOwner(account, owner)                             the account's owner
 Succeeded(successor)                                     from here on balances are there, too
 
 A vault may have handed over to another one. What an account has then lies in either, never in both:
@@ -47,7 +47,7 @@ class WithdrawRequest:
 
 
 class Events(Protocol):
-    """Whatever finds the last events of a contract; `Records` does."""
+    """A source of a contract's latest events, such as `Records`."""
 
     def records(self, address: bytes, topic: bytes) -> Iterator[tuple[tuple[bytes, ...], bytes]]:
         """Yield (indexed topics after the first, data) of one event of one contract, sorted."""
@@ -102,7 +102,7 @@ def withdraw_requests(
 
 
 def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, bytes, int]]:
-    """Return leaf → (account, token, amount) of the big decisions that still wait, sorted."""
+    """Return leaf → (account, token, amount) of the queued decisions, sorted."""
     found = {}
     for (leaf, account), data in rows(records, vault, QUEUED, 2, 3):
         ended = (records.get(vault, topic, leaf) for topic in (FINISHED, STOPPED))
@@ -112,14 +112,14 @@ def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, by
 
 
 def ripe_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:
-    """Return the big decisions that have waited long enough at a time, sorted."""
+    """Return the queued decisions for which `finish` can be called at this time, sorted."""
     waiting = queued_leaves(records, vault)
     found = rows(records, vault, QUEUED, 2, 3)
     return [leaf for (leaf, _), data in found if leaf in waiting and unsigned(data, 2) <= now]
 
 
 def exiting(spec: ChainSpec, records: Records, account: bytes) -> bool:
-    """Return whether an account is on its way out of a vault there without any keeper."""
+    """Return whether an account has started an exit from one of the chain's vaults."""
     every = [vault.vault for vault in vaults(spec, records)]
     found = [records.get(vault, EXIT, account) for vault in every]
     return any(data is not None and unsigned(data, 0) != 0 for data in found)
@@ -133,12 +133,12 @@ def exits(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, int]]:
 
 
 def handing_over(spec: ChainSpec, records: Records, now: int) -> Iterator[ChainSpec]:
-    """Yield the chain with each vault whose balances anybody may move to a successor.
+    """Yield the chain with each vault whose balances anyone can move to a successor.
 
     Args:
         spec: the chain.
         records: its records.
-        now: its time, as its contracts tell it.
+        now: the time by the chain's clock.
     """
     for vault in vaults(spec, records):
         named = [unsigned(data, 0) for _, data in rows(records, vault.vault, SUCCESSOR, 1, 1)]
