@@ -21,7 +21,7 @@ from keeper.guard.unwind_order import UNLIMITED, SignedOrder, normalized, permit
 from keeper.venues.port import outputs
 from keeper.venues.uniswap_v3 import Dex, candidates, quoted, router_read
 
-GAS = 900_000
+GAS = 1_000_000
 """Gas budget for an unwind that could not be simulated."""
 _DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""

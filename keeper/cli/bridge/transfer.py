@@ -35,8 +35,6 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Sender
 
 POLL_S = 1.0
-_GAS = 500_000
-"""Gas limit of a deposit that cannot be estimated before its approval is mined."""
 Route = tuple[str, Bridge, Crossing]
 
 
@@ -164,8 +162,10 @@ def _send(
         question = f"Send {amount} {asset} for a fee of at most {fee} {asset}, plus gas?"
         typer.confirm(question, abort=True, err=True)
     began_ms = int(time.time() * 1000)
+    # One at a time, because the deposit's gas can be estimated only after its approval is mined.
+    sent = [send(settings, quote.crossing.origin, sender, [call])[0] for call in calls]
     return {
-        "transaction": send(settings, quote.crossing.origin, sender, calls)[-1],
+        "transaction": sent[-1],
         "asset": asset,
         "amount": amount,
         "max_fee": fee,
@@ -175,7 +175,7 @@ def _send(
 
 
 def _batched(call: BridgeCall) -> BatchCall:
-    return BatchCall(call.to, call.data, call.value, _GAS)
+    return BatchCall(call.to, call.data, call.value)
 
 
 async def _follow(
