@@ -84,8 +84,7 @@ def _layout(creation: bytes) -> tuple[bytes, int]:
     length, at = _unsigned(creation, at + hashed)
     sections, at = _unsigned(creation, at)
     for _ in range(sections):
-        size, at = _unsigned(creation, at)
-        length += size
+        at = _unsigned(creation, at)[1]  # the code size includes the data sections
     return creation[end - length : end], _unsigned(creation, at)[0]
 
 

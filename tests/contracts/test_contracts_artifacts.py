@@ -9,7 +9,9 @@ import pytest
 
 from keeper.common.hashing import type_hash
 from keeper.contracts import artifact, decode_result, deploy_data, encode_call, topic
+from keeper.contracts.releases import CURRENT, release_of
 from tests.support.contracts import World, hexed
+from tests.support.released_contracts import released_creation
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "keeper" / "contracts"
@@ -71,6 +73,20 @@ def test_deployed_code_leaves_room_below_the_limit(world: World) -> None:
     """EIP-170; what a venue knows of its markets is in its code, too."""
     sizes = {name: len(world.env.get_code(hexed(at))) for name, at in world.at.items()}
     assert max(sizes.values()) < 24_576 - 2_000, sizes
+
+
+def test_really_deployed_code_is_recognised(world: World) -> None:
+    for name in set(NAMES) & set(world.at):
+        assert release_of(name, world.env.get_code(hexed(world.at[name]))) == CURRENT, name
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_a_really_deployed_contract_of_an_older_release_is_recognised(
+    world: World, version
+) -> None:
+    arguments = deploy_data("Committee", b"1" * 32, 10, 100)[-96:]
+    _, code = world.env.deploy_code(bytecode=released_creation("Committee", version) + arguments)
+    assert release_of("Committee", code) == version
 
 
 def test_calls_are_encoded_by_name() -> None:
