@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from keeper.contracts import leaves
-from keeper.margin.rate_limits import NetOutflow, NotTaken, TokenBucket
+from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.parameters import Parameters
 from tests.support.contracts import (
     BREAKER_STEPS,
@@ -24,6 +24,7 @@ from tests.support.contracts import (
     account_id,
     fund,
 )
+from tests.support.token_bucket import NotTaken, TokenBucket
 
 HOSTILE = Path(__file__).parent / "hostile"
 CAPACITY, RATE = 50_000 * USD, 10 * USD

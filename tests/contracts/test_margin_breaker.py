@@ -11,11 +11,12 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves, topic
 from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel, chain_scope
-from keeper.margin.rate_limits import NetOutflow, NotTaken, TokenBucket
+from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import breaker_levels, governance
 from tests.support.contracts import Receipt, World
+from tests.support.token_bucket import NotTaken, TokenBucket
 
 GRACE = 300
 STEP, DELAY, EXPIRY = 100_000, 3_600, 7_200

@@ -7,13 +7,34 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg as FloorLeg
 from keeper.common.legs import LegKind, legs_hash
 from keeper.common.plan import StepKind
-from keeper.common.units import PPM, ChainId
-from keeper.margin.liquidation import close_to_target, repay_to_target
+from keeper.common.units import PPM, ChainId, ceil_div
+from keeper.margin.liquidation import close_to_target
 from policies import api
 from policies.lib import sizing
 
 MONEY = st.integers(0, 10**15)
 RATE = st.integers(1, 300_000)
+
+
+def repay_to_target(
+    debt: int, collateral: int, threshold_ppm: int, bonus: int, target_ppm: int
+) -> int | None:
+    """Return the least repayment that reaches the target, or None if toxic: a second opinion.
+
+    Args:
+        debt: µUSD at the mark.
+        collateral: µUSD at the mark.
+        threshold_ppm: LT, the collateral's weight.
+        bonus: ppm.
+        target_ppm: h.
+    """
+    factor = threshold_ppm * (PPM + bonus)  # k in 10^-12
+    if collateral * threshold_ppm * PPM <= factor * debt:  # health ≤ k: repaying does not help
+        return None
+    if collateral * threshold_ppm >= target_ppm * debt:
+        return 0
+    missing = (target_ppm * debt - threshold_ppm * collateral) * PPM
+    return ceil_div(missing, target_ppm * PPM - factor)
 
 
 @given(MONEY, MONEY, st.integers(1, 990_000), RATE, st.integers(PPM, 2 * PPM))

@@ -13,7 +13,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, symbol
-from keeper.margin.adl import absorb
+from keeper.margin.adl import pro_rata
 from keeper.margin.latency import latency_haircut
 from keeper.settings.parameters import Parameters
 from tests.support.shared import shared_path
@@ -152,17 +152,17 @@ def test_a_book_under_minus_thirty_percent_accounts_for_every_unit(
     assert sum(desk.cash.values()) == desk.deposits + bad_debt  # the hole is exactly the bad debt
 
     profits = {a: desk.pnl(a, crashed) for a in desk.size}
-    done = absorb(bad_debt, desk.cash[b"insurance"], profits)
-    desk.cash[b"insurance"] -= done.insurance
-    for account, share in done.shares:
+    insured = min(bad_debt, desk.cash[b"insurance"])
+    shares = pro_rata(bad_debt - insured, profits)
+    desk.cash[b"insurance"] -= insured
+    for account, share in shares.items():
         desk.move(account, profits[account])
         desk.cash[account] -= share
         del desk.size[account]
-    shared = sum(share for _, share in done.shares)
+    uncovered = bad_debt - insured - sum(shares.values())
     assert bad_debt > 2_000_000 * PPM
-    assert done.uncovered == bad_debt - done.insurance - shared
-    assert (done.uncovered > 0) == (sides == (1, 1, -1))  # winners too few for so many losers
-    desk.cash[b"venue"] -= done.uncovered  # the venue's own account is the other side of the rest
+    assert (uncovered > 0) == (sides == (1, 1, -1))  # winners too few for so many losers
+    desk.cash[b"venue"] -= uncovered  # the venue's own account is the other side of the rest
     assert sum(desk.cash.values()) == desk.deposits
     for account in sorted(desk.size):
         desk.move(account, desk.pnl(account, crashed))

@@ -21,7 +21,7 @@ from keeper.margin.breaker import (
     next_board,
     scope_text,
 )
-from keeper.margin.rate_limits import NetOutflow, NotTaken, TokenBucket
+from keeper.margin.rate_limits import NetOutflow
 from keeper.margin.readings import (
     AgeReading,
     CascadeReading,
@@ -37,6 +37,7 @@ from keeper.margin.readings import (
     Unpaused,
 )
 from keeper.settings.parameters import Parameters
+from tests.support.token_bucket import NotTaken, TokenBucket
 
 LIMITS = Parameters.devnet().breakers
 ETH = symbol("ETH-USD")
