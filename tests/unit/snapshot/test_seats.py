@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.snapshot.rotation import next_members
-from keeper.snapshot.seats import seat_price, takeover_cost
+from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
 from tests.properties.test_rotation_laws import context
 
 FOUNDERS = tuple(bytes([number]) * 20 for number in range(1, 5))
@@ -40,3 +40,8 @@ def test_takeover_cost_by_rule_set_and_free_seats():
     assert takeover_cost([10_000] * 4, 31, 1, 1) == 2
     assert takeover_cost([10_000] * 4, 31, 1, 2) == 10_000
     assert takeover_cost([10_000] * 4, 4, 1, 1) == 20_002
+
+
+def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
+    text = describe_takeover(4, 31, 10**18)
+    assert text == "2 in bonds if each founder posts the minimum of 1, and 100 if each posts 100"
