@@ -16,7 +16,7 @@ __all__ = ["Results", "run", "sweep"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import the workbench when it is asked for: a policy's own process needs none of it."""
+    """Import the backtest API lazily, because a policy's own process does not need it."""
     if name not in __all__:
         raise AttributeError(f"module 'policies' has no attribute {name!r}")
     from importlib import import_module

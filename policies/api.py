@@ -1,14 +1,14 @@
-"""What a policy author imports: the typed, versioned, pure contract between a keeper and a policy.
+"""The typed, versioned interface between a keeper and a policy. Policy authors import only this.
 
     certified snapshot ──▶ MarketView ──▶ Policy.decide(view, state) ──▶ decisions, next state
-                                          │ no clock but now_ms, no chance but seed,
+                                          │ no clock but now_ms, no randomness but seed,
                                           │ no key, no socket, no file
 
-A policy is a pure function of agreed data, so any peer can replay it and a backtest runs the very
-code that trades. Everything is an integer or bytes: money in µUSD, prices in 10**-8 USD, sizes in
+A policy is a pure function of agreed data, so any peer can replay it and a backtest runs the same
+code that trades. All values are integers or bytes: money in µUSD, prices in 10**-8 USD, sizes in
 10**-decimals of their asset, rates in ppm. Amounts that may exceed 64 bits are `Wide`. Frames are
-msgpack; the layout of this file is version `API`, and a change of it is a change of that number: a
-last field with a default is none, as older frames and records still decode.
+msgpack, and their layout has the version `API`. Appending a field with a default does not change
+the version, because older frames and records still decode.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,17 +22,17 @@ if TYPE_CHECKING:  # the child needs no plans, and dataclasses would add 15 ms t
 
 API = "1"
 MAX_ACCOUNTS = 20_000
-"""Accounts of one view: at 1 µs each to encode, more would hold the event loop over 20 ms."""
+"""Accounts in one view. Each takes 1 µs to encode, so more would block the event loop for 20 ms."""
 MAX_STATE_BYTES = 1 << 20
-"""State a policy may carry from view to view: it crosses the pipe twice for each view."""
+"""Size limit of a policy's state, which crosses the pipe twice for each view."""
 MAX_DECISIONS = 25_000
 MAX_DECISION_BYTES = 16 << 10
-"""Of one decision, 16 steps of a kilobyte: decoding it holds the event loop for 7 ms at most."""
+"""Size limit of one decision: 16 steps of a kilobyte. Decoding it takes at most 7 ms."""
 MAX_STEPS = 16
 MAX_ALL_STEPS = 4_096
-"""Steps of all decisions on one view: more would hold the event loop while they are collected."""
+"""Steps in all decisions on one view. More would block the event loop during garbage collection."""
 MAX_NAMES = 12
-"""Named numbers, and named bytes, of one step."""
+"""Limit of the named numbers, and of the named byte strings, in one step."""
 LEG_BYTES = 109
 
 
@@ -43,7 +43,7 @@ class Wide(int):
 
 
 class Kind(StrEnum):
-    """What a policy decides about."""
+    """The kinds of policy."""
 
     LIQUIDATION = "liquidation"
     ROUTING = "routing"
@@ -85,7 +85,7 @@ class Account(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Price(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The agreed price of a market or asset and how old its oldest accepted source is."""
+    """The agreed price of a market or asset, and the age of its oldest accepted source."""
 
     market: bytes
     price: int
@@ -93,11 +93,11 @@ class Price(msgspec.Struct, frozen=True, array_like=True, gc=False):
     age_ms: int
     confidence_ppm: int = 0
     coin: bytes = b""
-    """What it is a price of, where several markets and assets follow one coin; empty: itself."""
+    """The underlying asset, if several markets and tokens track the same one; empty: itself."""
 
 
 class Depth(msgspec.Struct, frozen=True, array_like=True):
-    """What selling costs: (size in 10**-decimals, impact in ppm) rising in both."""
+    """The price impact of a sale: points of (size in 10**-decimals, impact in ppm), both rising."""
 
     chain: int
     venue: bytes
@@ -108,7 +108,7 @@ class Depth(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gas(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Price of gas on a chain, and of its native coin in 10**-8 USD."""
+    """The gas price of a chain, and the price of its native token in 10**-8 USD."""
 
     chain: int
     price_wei: int
@@ -124,15 +124,14 @@ class Holding(msgspec.Struct, frozen=True, array_like=True, gc=False):
     in_flight: Wide = Wide(0)
     reserved: Wide = Wide(0)
     own: Wide | None = None
-    """What own transfers brought here since the view before, less what they took; None: not known,
-    as in the first view of a node's life."""
+    """Net inflow from this keeper's own transfers since the last view; None: unknown."""
 
 
 class BridgeQuote(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one lane of one bridge asks: fee, latency quantiles, security class, room left.
+    """One lane of a bridge: its fee, latency quantiles, security class and remaining capacity.
 
-    `fee_ppm` and `fee_fixed` are taken from what goes in; `coin_cost` is gas and what the bridge
-    asks in coin, worth so much of the asset.
+    `fee_ppm` and `fee_fixed` are deducted from the amount sent. `coin_cost` is the gas and the
+    bridge's fee in the native token, converted to the asset's unit.
     """
 
     bridge: bytes
@@ -162,30 +161,31 @@ class Breaker(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Term(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a venue pays for closing against one asset, and how much of it counts.
+    """A venue's liquidation terms for one collateral asset or perpetual market.
 
-    `threshold_ppm` is a collateral's liquidation threshold, or the requirement that a perp's
-    notional adds; a perp task whose size was agreed by all keepers leaves it at its default.
+    `threshold_ppm` is the collateral's liquidation threshold, or the maintenance margin rate of a
+    perpetual. It keeps its default in a perpetual task whose size all keepers agreed on.
     """
 
     asset: bytes
     bonus_ppm: int
     threshold_ppm: int = 1_000_000
     fee_ppm: int = 0
-    """The venue's own share of the bonus: whoever closes is paid the rest."""
+    """The venue's share of the bonus. The liquidator receives the rest."""
     min_left: Wide = Wide(0)
-    """Leave at least that of the collateral, or take it whole; in its unit."""
+    """Dust limit in the collateral's unit: leave at least this much, or seize all of it."""
     room: Wide | None = None
-    """The most of it that the venue can hand out now; None: all of it."""
+    """The most collateral that the venue can pay out now; None: no limit."""
     cover: Wide | None = None
-    """The most that one call may repay against it, in the task's unit; None: what the task says."""
+    """The most that one call may repay against it, in the task's unit; None: the task's limit."""
 
 
 class Task(msgspec.Struct, frozen=True, array_like=True):
-    """An open task, derived alike by every keeper from the sealed snapshot.
+    """An open liquidation task. Every keeper derives the same tasks from the sealed snapshot.
 
-    `max_size` bounds what one execution may close, in the market's unit; `min_left` is the dust
-    bound: leave at least that, or close it whole. `reserve`, `lock` and `fee` are µUSD.
+    `max_size` is the most that one execution may close, in the market's unit. `min_left` is the
+    dust limit: leave at least that much, or close the whole position. `reserve` and `lock` are
+    µUSD.
     """
 
     task: bytes
@@ -203,13 +203,13 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     close_ppm: int = 1_000_000
     """Close factor: the largest share the venue lets one call close."""
     loan: Wide = Wide(0)
-    """What can be borrowed within the transaction to repay with; 0: own funds only."""
+    """The available flash loan; 0: only own funds can repay."""
     loan_ppm: int = 0
-    """What such a loan costs."""
+    """The flash loan's fee."""
 
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
-    """An open order that whoever delivers it is paid for, as the sealed view shows it.
+    """An open cross-chain order in the sealed view. The keeper that fills it is paid.
 
     Assets are symbols; `given` is paid on the origin for what is `asked` at the destination.
     """
@@ -218,7 +218,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     origin: int
     destination: int
     settler: bytes
-    """Who takes the delivery at the destination, 20 bytes."""
+    """The 20-byte address of the settler contract on the destination chain."""
     given: bytes
     given_amount: Wide
     asked: bytes
@@ -226,9 +226,9 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     deadline_ms: int
     """The last moment to deliver, by the destination's clock."""
     needed_ms: int = 0
-    """Until when the margin account it goes into surely holds; 0: it goes elsewhere, or is well."""
+    """Until when the receiving margin account is surely safe; 0: it is healthy, or is none."""
     turn_ms: int = 0
-    """When it is this keeper's turn: an earlier delivery would only race the others' gas."""
+    """The start of this keeper's turn. An earlier fill would race other keepers and waste gas."""
 
 
 class Venue(msgspec.Struct, frozen=True, array_like=True):
@@ -244,23 +244,23 @@ class Venue(msgspec.Struct, frozen=True, array_like=True):
     """When that credit ends."""
     fee_ppm: int
     fee_fixed: int
-    """µUSD of an order, whatever its size; gas comes on top."""
+    """Fee per order in µUSD, excluding gas."""
     funding_ppm: int
-    """What longs pay a day; below 0, what they are paid. Shorts have the other side of it."""
+    """Daily funding rate that longs pay to shorts. If it is negative, shorts pay."""
     latency_ms: int
-    """From a decision to the trade, mostly."""
+    """The typical time from a decision to the trade."""
     waiting: Wide = Wide(0)
-    """What orders that are not filled yet add to the position."""
+    """The net size of pending orders."""
 
 
 class MarketView(msgspec.Struct, frozen=True, array_like=True):
-    """Everything a policy may know: the sealed snapshot, and this keeper's own books."""
+    """Everything that a policy may know: the sealed snapshot and this keeper's own funds."""
 
     view: int
     now_ms: int
     """The only clock."""
     seed: int
-    """The only source of chance."""
+    """The only source of randomness."""
     accounts: tuple[Account, ...] = ()
     prices: tuple[Price, ...] = ()
     depth: tuple[Depth, ...] = ()
@@ -306,7 +306,7 @@ class PlanStep(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Act(msgspec.Struct, frozen=True, tag="act"):
-    """Do it: bid `price` µUSD for the task and, if awarded, run the steps."""
+    """Bid `price` µUSD for the task, and run the steps if the bid wins."""
 
     task: bytes
     price: int
@@ -314,19 +314,19 @@ class Act(msgspec.Struct, frozen=True, tag="act"):
     ttl_ms: int
     why: str
     profit: int = 0
-    """µUSD expected after every cost but `price`."""
+    """Expected profit in µUSD after every cost except `price`."""
     steps: Annotated[tuple[PlanStep, ...], msgspec.Meta(max_length=MAX_STEPS)] = ()
 
 
 class Skip(msgspec.Struct, frozen=True, tag="skip"):
-    """Leave it, and say why."""
+    """Decline the task, with a reason."""
 
     task: bytes
     why: str
 
 
 class Defer(msgspec.Struct, frozen=True, tag="defer"):
-    """Leave it for now: it may be worth it from `until_ms` of the view's clock on."""
+    """Decline the task for now. It may be worthwhile from `until_ms` on the view's clock."""
 
     task: bytes
     until_ms: int
@@ -337,7 +337,7 @@ Decision = Act | Skip | Defer
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """What a policy says of itself; read in its own process.
+    """A policy's description of itself, which is read in the policy's own process.
 
     `config` is a frozen msgspec struct whose fields carry ranges and descriptions; a field whose
     `extra_json_schema` has `updatable: true` changes without a restart of the node.
@@ -352,10 +352,10 @@ class Manifest(msgspec.Struct, frozen=True):
 
 
 class Policy(Protocol):
-    """The contract.
+    """The interface that every policy implements.
 
-    `state` is the only memory: it comes back with the next view, also after a restart, so a policy
-    keeps nothing in itself.
+    `state` is the only memory. It is passed back with the next view, also after a restart, so a
+    policy must keep nothing in its attributes.
     """
 
     manifest: ClassVar[Manifest]
@@ -392,7 +392,7 @@ class Answer(msgspec.Struct, frozen=True, tag="answer"):
 
 
 class Fault(msgspec.Struct, frozen=True, tag="fault"):
-    """Child to host: what the plug-in did, by name; the child ends after it."""
+    """Child to host: the cause of a failure. The child exits after sending it."""
 
     cause: str
     detail: str
@@ -438,7 +438,7 @@ def legs_of(account: Account) -> tuple[Leg, ...]:
 
 
 def leg_at(packed: bytes, at: int) -> Leg:
-    """Return the leg whose packed form starts at a place."""
+    """Return the leg whose packed form starts at an offset."""
     number = int.from_bytes
     return Leg(
         number(packed[at : at + 8], "big"),

@@ -1,10 +1,10 @@
-"""The built-in policy that earns most: close whatever the venue lets, and bid what it is worth.
+"""The most profitable built-in policy: liquidate as much as allowed, and bid nearly the profit.
 
-It sizes and guards like `liquidation`, with two other answers. It closes as much as pays, where
-that one stops at the account's target health: in lending its bids are then no match for a rival's.
-And it bids nearly all of the profit: the price is the next best bid, so a lower one saves nothing
-and loses tasks. What it keeps back pays for estimates being wrong, and is what is left to earn
-where every keeper bids alike.
+It uses the sizing and checks of `liquidation`, with two differences. First, it closes as much as is
+profitable. `liquidation` stops at the target health, so its bids on loans cannot match a rival's.
+Second, it bids nearly the whole profit. The winner pays the second-best bid, so a lower bid saves
+nothing and loses tasks. The remainder covers estimation errors, and is the profit when all keepers
+bid alike.
 """
 
 from typing import Annotated, ClassVar
@@ -16,7 +16,7 @@ from policies.liquidation import Liquidation, LiquidationConfig
 
 
 class CloserConfig(LiquidationConfig, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set: the same as of `liquidation`, with other defaults."""
+    """The settings of `liquidation`, with different defaults."""
 
     close_most: Annotated[
         bool,
@@ -37,7 +37,7 @@ class CloserConfig(LiquidationConfig, frozen=True, forbid_unknown_fields=True):
 
 
 class Closer(Liquidation):
-    """Closes whatever pays, and bids nearly all that it is worth."""
+    """Liquidates as much as is profitable, and bids nearly the whole profit."""
 
     manifest: ClassVar[Manifest] = Manifest(
         kind=Kind.LIQUIDATION, config=CloserConfig, wants=Liquidation.manifest.wants

@@ -1,10 +1,10 @@
-"""The built-in deleverage policy: shrink an account one trusts it with, before others may.
+"""The built-in deleverage policy: reduce an account's positions before it can be liquidated.
 
     requirement ≤ equity < start ─▶ reduce the perp leg that frees most per unit closed
     no leg restores the target alone ─▶ reduce several, largest relief first
 
-It acts only on accounts named in its configuration: reducing is a right the owner gave this keeper.
-It opens nothing, moves no collateral and bids for nothing, so it is safe to leave running.
+It acts only on the accounts in its configuration, whose owners have authorised this keeper. It
+opens no position, moves no collateral and makes no bid, so it is safe to leave running.
 """
 
 import hashlib
@@ -33,7 +33,7 @@ from policies.lib.view_index import ViewIndex
 
 
 class DeleverageConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set."""
+    """The operator's settings."""
 
     accounts: Annotated[
         tuple[str, ...],
@@ -61,7 +61,7 @@ class DeleverageConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def task_of(account: bytes) -> bytes:
-    """Return the id under which an account's reduction is asked for: one is open at a time."""
+    """Return the task id of an account's reduction. Only one is open at a time."""
     return hashlib.blake2b(b"deleverage" + account, digest_size=32).digest()
 
 
@@ -79,7 +79,7 @@ class Deleverage:
         )
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
-        """Return one decision per trusted account that is below the start."""
+        """Return one decision per configured account whose health is below the start level."""
         books = ViewIndex(view)
         found: list[Decision] = [
             self._reduce(books, account)

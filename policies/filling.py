@@ -1,11 +1,11 @@
-"""The built-in filling policy: deliver orders that pay more than they cost.
+"""The built-in filling policy: fill orders that pay more than they cost.
 
     orders ─▶ in time? enough here? priced? ─▶ given − asked − gas − way back − time ─▶ worth it?
     those that an account needs soon come first, and are done for less
 
-An order locks what it gives on its origin; whoever delivers what it asks for at the destination is
-paid that by the keepers' attestation. So a filler needs funds at the destination, gets others at
-the origin a little later, and has to bring them back: a fee of the cheapest lane.
+An order locks its payment on the origin chain. The keepers' attestation releases it to the filler
+that delivered on the destination chain. A filler therefore needs funds at the destination, is paid
+at the origin a little later, and pays the cheapest lane's fee to move the payment back.
 """
 
 from collections.abc import Sequence
@@ -33,7 +33,7 @@ STOP = 2
 
 
 class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set."""
+    """The operator's settings."""
 
     least_profit: Annotated[
         int, msgspec.Meta(ge=0, description="Least profit of a delivery, in µUSD.")
@@ -76,7 +76,7 @@ class Filling:
         self.config = config or FillingConfig()
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
-        """Return a decision on every order, what is needed soonest first; it keeps no state."""
+        """Return a decision on every order, the most urgent first. The policy keeps no state."""
         left = {
             (row.chain, row.asset): max(0, int(row.available) - int(row.reserved))
             for row in view.inventory
@@ -139,7 +139,7 @@ class Filling:
         return sizing.value_ceil(one.asked_amount, asked.price, asked.decimals)
 
     def _profit(self, view: MarketView, one: Order) -> int | None:
-        """Return µUSD left of what is given after all costs, rounded against this keeper."""
+        """Return the payment in µUSD after all costs, rounded against this keeper."""
         given = next((row for row in view.prices if row.market == one.given), None)
         gas = next((row for row in view.gas if row.chain == one.destination), None)
         value = self._value(view, one)

@@ -1,11 +1,12 @@
-"""The built-in hedging policy: what accounts and funds hold of a coin adds up to little.
+"""The built-in hedging policy: keep the net exposure to each asset small.
 
     positions, collateral, debts, own funds, waiting orders ─▶ net of each coin, over all chains
     beyond the start of its band ─▶ the cheapest trades back to the target
                                     fee, gas, depth, funding, time to wait
 
-One decision trades one way only: it closes positions of the other side. In a basis, long here and
-short there, the smaller side grows instead: what is closed would be opened again.
+A decision trades in one direction and first closes positions on the opposite side. In a basis
+trade, which is long on one venue and short on another, it grows the smaller side instead, because a
+closed leg would have to be reopened.
 """
 
 import hashlib
@@ -36,9 +37,9 @@ from policies.lib.view_index import INCREASE, REDUCE, ViewIndex
 USD = 10**6
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 BASIS = 4
-"""A long and a short are a basis where neither is more than so many times the other."""
+"""A long and a short form a basis trade if neither exceeds the other by more than this factor."""
 MOST_TRADES = 4
-"""Trades of one decision: what four venues do not take waits for the next view."""
+"""Trades in one decision. Any remainder waits for the next view."""
 Place = tuple[bytes, int, bytes, bytes]
 """(account, chain, venue, market)."""
 
@@ -52,7 +53,7 @@ def _number(text: str) -> msgspec.Meta:
 
 
 class HedgingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set."""
+    """The operator's settings."""
 
     accounts: Annotated[
         tuple[str, ...],
@@ -88,7 +89,7 @@ class HedgingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class HedgeOption(msgspec.Struct, frozen=True):
-    """A trade that could be made at a venue: at most so much, at such a cost."""
+    """A possible trade at a venue, with its maximum size and its cost."""
 
     venue: Venue
     closes: bool
@@ -98,7 +99,7 @@ class HedgeOption(msgspec.Struct, frozen=True):
 
 
 class Exposure:
-    """What counts of a view: the net worth of each coin in µUSD, and positions by place."""
+    """The net exposure to each asset in µUSD, and the positions by account, venue and market."""
 
     def __init__(self, view: MarketView, accounts: frozenset[bytes], inventory: bool) -> None:
         self.prices = {price.market: price for price in view.prices}
@@ -106,7 +107,7 @@ class Exposure:
         self.sizes: dict[Place, int] = {}
         self.waiting: dict[Place, int] = {}
         self.unknown: set[bytes] = set()
-        """Held without a price: then nobody knows which coin it follows."""
+        """Holdings without a price, whose underlying asset is therefore unknown."""
         self.counted = accounts or frozenset(venue.account for venue in view.venues)
         for account in view.accounts:
             if account.account not in self.counted:
@@ -135,11 +136,11 @@ class Exposure:
         self.net[coin] = self.net.get(coin, 0) + worth
 
     def size_at(self, venue: Venue) -> int:
-        """Return the position at a place, waiting orders carried out."""
+        """Return a position as it will be once its pending orders are filled."""
         return self.sizes.get(place_of(venue), 0)
 
     def crossed(self, venue: Venue, side: int) -> bool:
-        """Return whether a trade would meet a counted account's own position or order there."""
+        """Return whether a trade would match a position or order of one of the hedged accounts."""
         here = place_of(venue)
         return any(
             sizes.get(place, 0) * side < 0 and place[1:] == here[1:] and place != skipped
@@ -149,17 +150,17 @@ class Exposure:
 
 
 def place_of(venue: Venue) -> Place:
-    """Return where a position is."""
+    """Return the key of a position."""
     return venue.account, venue.chain, venue.venue, venue.market
 
 
 def coin_of(price: Price) -> bytes:
-    """Return the coin that a price follows."""
+    """Return the underlying asset of a price."""
     return price.coin or price.market
 
 
 def task_of(coin: bytes) -> bytes:
-    """Return the id under which a coin's trades are asked for: one decision is open at a time."""
+    """Return the task id of an asset's trades. Only one decision is open at a time."""
     return hashlib.blake2b(b"hedging" + coin, digest_size=32).digest()
 
 
@@ -168,7 +169,7 @@ def _usd(micro: int) -> str:
 
 
 class Hedging:
-    """Keeps the net of every coin within a band."""
+    """Keeps the net exposure to every asset within a band."""
 
     manifest: ClassVar[Manifest] = Manifest(
         kind=Kind.HEDGING,
@@ -183,7 +184,7 @@ class Hedging:
         )
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
-        """Return a decision per coin that some venue trades; it keeps no state."""
+        """Return a decision per asset that some venue trades. The policy keeps no state."""
         books, held = ViewIndex(view), Exposure(view, self._accounts, self.config.inventory)
         coins: dict[bytes, list[Venue]] = {}
         for venue in view.venues:
@@ -192,7 +193,7 @@ class Hedging:
         return [self._coin(books, held, coin, coins[coin]) for coin in sorted(coins)], state
 
     def _coin(self, books: ViewIndex, held: Exposure, coin: bytes, venues: list[Venue]) -> Decision:
-        """Return what to trade of a coin, or why nothing."""
+        """Return the trades for an asset, or the reason for making none."""
         config, task, name = self.config, task_of(coin), symbol_text(coin)
         fault = books.price_fault(
             {venue.market for venue in venues} | held.unknown, config.max_age_ms
@@ -256,7 +257,7 @@ class Hedging:
         *,
         twice: bool,
     ) -> HedgeOption | str:
-        """Return what could be traded at a venue and what it costs, or why nothing.
+        """Return the possible trade at a venue with its cost, or the reason why there is none.
 
         The fee counts `twice` where a trade is to be undone one day: a basis that is left, or a
         position beside one of the other side that could be closed.
@@ -294,7 +295,7 @@ class Hedging:
         return HedgeOption(venue, closes, most, cost)
 
     def _impact(self, books: ViewIndex, venue: Venue, size: int) -> int | None:
-        """Return how far a trade moves the price, ppm; a venue without a curve trades at one."""
+        """Return a trade's price impact in ppm. A venue without a depth curve has none."""
         curves = [
             depth
             for depth in books.depth.get((venue.chain, venue.market), ())
@@ -325,7 +326,7 @@ def _step(
 
 
 def _said(choice: HedgeOption, worth: int, side: int) -> str:
-    """Return a trade in words, with what its cost is made of."""
+    """Describe a trade and the parts of its cost."""
     venue = choice.venue
     does = "close" if choice.closes else "open"
     which = "short" if (side < 0) != choice.closes else "long"

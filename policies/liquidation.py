@@ -1,13 +1,13 @@
-"""The built-in liquidation policy: close as little as restores health, pay what it is worth.
+"""The built-in liquidation policy: close just enough to restore health, and bid on the profit.
 
     task ─▶ guards ─▶ size for target health ─▶ caps ─▶ cost ─▶ Act(price) | Skip(why)
             price known and fresh    close factor, dust,   gas, slippage,
             breaker closed           depth, volume,        expected slash
             bond and funds free      inventory
 
-The bid is a share of the expected profit. Awards are second price, so a high share costs little;
-what is kept back pays for the estimates being wrong. Venues differ only in their terms: a perp
-pays its bonus on the closed notional, a lending market pays in collateral that has to be sold.
+The bid is a share of the expected profit. Auctions are second-price, so a high share costs little.
+The remainder covers estimation errors. Venues differ only in their terms: a perpetual pays a bonus
+on the closed notional, and a lending market pays in collateral that must be sold.
 """
 
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ def _least(text: str) -> msgspec.Meta:
 
 
 class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set; fields marked updatable change without a restart."""
+    """The operator's settings. Fields marked updatable change without a restart."""
 
     target_ppm: Annotated[
         int,
@@ -65,7 +65,7 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class Spending:
-    """What earlier decisions on this view, and of this window, already claim."""
+    """The funds and volume that earlier decisions in this view and time window have claimed."""
 
     def __init__(self, state: bytes, since_ms: int, bond: int) -> None:
         rows: list[tuple[bytes, int, int]] = (
@@ -139,7 +139,7 @@ class Liquidation:
         return Act(task.task, price, Wide(offer.size), self.config.ttl_ms, why, profit, offer.steps)
 
     def _offer(self, books: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:
-        """Return the best offer, or the first guard that refuses."""
+        """Return the best offer, or the reason of the first check that fails."""
         account = books.accounts.get(task.account)
         if account is None:
             return "the account is not in the view"

@@ -1,6 +1,6 @@
-"""The safe built-in: it looks, says what it saw, and asks for nothing.
+"""The safe built-in policy, which reports what it sees and never acts.
 
-It is what the host falls back to while another policy is down, and what a new node runs first.
+The host falls back to it while another policy is down, and a new node runs it first.
 """
 
 from collections.abc import Sequence

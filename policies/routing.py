@@ -42,7 +42,7 @@ _MOST = (1 << 126) - 1
 
 
 class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set."""
+    """The operator's settings."""
 
     floor: Annotated[
         int, msgspec.Meta(ge=0, description="Least to keep of every asset at every place.")
@@ -73,7 +73,7 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Seen(msgspec.Struct, frozen=True, array_like=True):
-    """One place in the view before: what was there, and the outflow estimated until then."""
+    """One place in the previous view: its funds and its outflow forecast."""
 
     chain: int
     asset: bytes
@@ -95,7 +95,7 @@ class Sent(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Memory(msgspec.Struct, frozen=True, array_like=True):
-    """What is remembered from view to view."""
+    """The state that is carried from view to view."""
 
     now_ms: int
     seen: tuple[Seen, ...]
@@ -141,7 +141,7 @@ class Routing:
         return Levels(max(found.low, reserve), max(found.high, min(2 * reserve, even)))
 
     def _lanes(self, view: MarketView) -> list[BridgeQuote]:
-        """Return the lanes to count on; one that is full now still says how long it takes."""
+        """Return the usable lanes. A full lane is included, because its latency is still known."""
         stopped = {row.scope for row in view.breakers if row.level >= 2}
         return [
             lane
@@ -225,7 +225,7 @@ def _lasts_ms(row: Holding, demand: Demand) -> int:
 
 
 def _own_moves(memory: Memory, holdings: dict[Key, Holding]) -> dict[Key, int]:
-    """Return what this keeper's own moves took from places: those whose target has more coming."""
+    """Estimate the keeper's own outflows from the proposed moves that now appear in flight."""
     coming = {(seen.chain, seen.asset): int(seen.in_flight) for seen in memory.seen}
     moved: dict[Key, int] = {}
     for sending in memory.sent:
@@ -238,7 +238,7 @@ def _own_moves(memory: Memory, holdings: dict[Key, Holding]) -> dict[Key, int]:
 
 
 def _remembered(state: bytes) -> Memory | None:
-    """Return what was packed, or nothing: an older version's memory is worth no fault."""
+    """Decode the state. An unreadable state, such as an older version's, is ignored."""
     if not state:
         return None
     try:
@@ -277,7 +277,7 @@ def _pack(
 
 
 def _kept(rate: int) -> Wide:
-    """Return a rate as it fits into memory: what is larger has no meaning as money."""
+    """Clamp a rate to what the state can hold. Larger values are not realistic amounts."""
     return Wide(max(min(rate, _MOST), -_MOST))
 
 

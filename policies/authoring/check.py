@@ -1,18 +1,18 @@
-"""Whether a policy may be trusted to decide: pure, blind to the future, quick, well described.
+"""Check that a policy is deterministic, free of look-ahead, fast and documented.
 
     run A  hash seed 1                  the reference
-    run B  hash seed 1 again            differs: it reads a clock or draws chance
+    run B  hash seed 1 again            differs: it reads a clock or a random generator
     run C  hash seed 2                  differs: it iterates over a set
     run D  restarted in the middle      differs: it hides state outside `state`
     run E  the clock and views shifted  differs: it knows the record (look-ahead)
     run F  accounts and tasks shuffled  differs: it depends on how they are listed
 
-The reference's acts are looked at too: whether they could be carried out at all.
+The reference run's actions are also checked for whether a node could execute them.
 
-Each run is a child process of its own, fed the same views one at a time. Later runs are judged only
-if the earlier ones agree, so a finding names its cause and not its consequences. The source is read
-as well, for a clock coarser than the runs are apart. A view's time is the least of the equal runs,
-so that a busy machine is not the policy's fault.
+Each run is a separate child process that receives the same views. A check runs only if the earlier
+ones passed, so that a finding names a cause and not its consequences. The source is also searched
+for clocks that are too coarse to differ between runs. A view's time is the minimum over the
+identical runs, so that a busy machine does not count against the policy.
 """
 
 import ast
@@ -48,7 +48,7 @@ Progress = Callable[[str, int, int], None]
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """One question and its answer; `ok` is None where an earlier failure leaves it open."""
+    """The result of one check. `ok` is None if it was skipped after an earlier failure."""
 
     name: str
     ok: bool | None
@@ -70,7 +70,7 @@ class CheckReport:
 
     @property
     def ok(self) -> bool:
-        """Whether every question was answered with yes."""
+        """Whether every check passed."""
         return all(finding.ok for finding in self.findings)
 
 
@@ -186,7 +186,7 @@ def shuffled(view: api.MarketView) -> api.MarketView:
 
 
 def _essence(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
-    """Return what a decision asks for: without its words, on the unshifted clock."""
+    """Return a decision without its reason, and with its time shifted back."""
     match decision:
         case api.Act():
             return (decision.task, "act", decision.price, int(decision.size), decision.steps)
@@ -206,7 +206,7 @@ def _differs(one: _Run, other: _Run, shift_ms: int) -> int | None:
 
 
 def extremes(view: api.MarketView) -> list[api.MarketView]:
-    """Return views a policy must survive: empty, priceless, penniless, huge, and zero."""
+    """Return views that a policy must survive: empty, without prices or funds, huge, and zero."""
     change = msgspec.structs.replace
     huge = tuple(
         change(account, equity=-(1 << 62), requirement=1 << 62, mmr=1 << 62, imr=1 << 62)
@@ -228,7 +228,7 @@ def extremes(view: api.MarketView) -> list[api.MarketView]:
 
 
 def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
-    """Return which act on a view no node could carry out, and why, or an empty text."""
+    """Return which action no node could execute and why, or an empty text."""
     known = {task.task for task in view.tasks} | {order.order for order in view.orders}
     bids = kind in (api.Kind.LIQUIDATION, api.Kind.FILLING)
     for act in answer.decisions:
@@ -249,10 +249,10 @@ def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
 
 
 def clocks_in(source: str | bytes) -> list[str]:
-    """Return calls of clocks and of chance in a source text, with their lines."""
+    """Return the calls of clocks and random generators in a source text, with their lines."""
     tree = ast.parse(source)
     known: dict[str, str] = {}
-    """What a name was imported as."""
+    """The full name behind each imported name."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             known |= {one.asname: one.name for one in node.names if one.asname}
@@ -409,7 +409,7 @@ async def check_policy(
 
 
 def _nothing() -> None:
-    """Count no view."""
+    """Ignore progress."""
 
 
 def _at(views: Sequence[api.MarketView], index: int | None) -> str:
@@ -417,5 +417,5 @@ def _at(views: Sequence[api.MarketView], index: int | None) -> str:
 
 
 def _least(runs: Sequence[Sequence[int]]) -> list[int]:
-    """Return each view's least time over equal runs: what the policy takes, not the machine."""
+    """Return each view's minimum time over identical runs, which excludes the machine's load."""
     return [min(times) for times in zip(*runs, strict=True)]

@@ -1,4 +1,4 @@
-"""What `keeper policy new` writes: a package that works, is tested, and passes its own checks.
+"""The package that `keeper policy new` writes. It works, has a test, and passes the checks.
 
 NAME/pyproject.toml          entry point in `keeper.policies`
 NAME/NAME.py                 a policy of the wished kind
@@ -193,7 +193,7 @@ _IMPORTED = {
 
 
 def _words(kind: Kind) -> dict[str, str]:
-    """Return what a kind's template says: built on the policy of that kind, where there is one."""
+    """Return the template of a kind, based on the built-in policy of that kind if there is one."""
     if kind is Kind.LIQUIDATION:
         return {
             "imports": "Act, Decision, Kind, Manifest, MarketView, Skip",

@@ -3,9 +3,9 @@
 size · price as Horner's rule over limbs of base 10**5, floored at every limb = floored once
 equity, requirement, debt, worth per account = segment sums over its legs
 
-Most accounts are far from their limit, and stay so while prices move little. So a tick looks only
-at those that could come near it within `BAND_PPM` of the prices where the choice was made; the
-bounds are exact too, so nobody is missed.
+Most accounts are far from liquidation, and stay so while prices move little. A tick therefore
+computes only the accounts that could come close within `BAND_PPM` of the prices at which they were
+selected. The bounds are exact, so no account is missed.
 """
 
 from collections.abc import Sequence

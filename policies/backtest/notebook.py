@@ -1,9 +1,9 @@
-"""Backtests in a line, for commands and notebooks: what to run over, whom to run, what came of it.
+"""Run a backtest in one call, from a command or a notebook.
 
     run(source, policy, …) ─▶ Results ─▶ print, tables for pandas and polars, one HTML page
 
-The source is a record, a node's folder of records, a price file, or the name of a day
-(policies/data/sources.py). Nothing here draws or counts: that is report.py and score.py.
+The source is a record, a node's folder of records, a price file, or a named day
+(policies/data/sources.py). report.py formats the results, and score.py computes them.
 """
 
 import threading
@@ -36,17 +36,17 @@ from policies.sandbox.host import PolicySpec
 
 T = TypeVar("T")
 Progress = Callable[[str, int, int], None]
-"""Told (policy, ticks done, ticks in all)."""
+"""Receives (policy, ticks done, total ticks)."""
 MAX_SEEDS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class Results:
-    """What came of a backtest: for each policy a score per seed."""
+    """The results of a backtest: one score per policy and seed."""
 
     source: str
     settings: Settings | None
-    """Of the world; None for a node's record, which is what happened."""
+    """The simulator's settings, or None for a node's record."""
     scores: tuple[tuple[Score, ...], ...]
     notes: tuple[str, ...] = ()
     """Corrections to the prices and accounts, and warnings about them."""
@@ -134,24 +134,24 @@ def run(
     on: str = "",
     progress: Progress = lambda _name, _done, _all: None,
 ) -> Results:
-    """Run policies over a record or prices, and return what came of each.
+    """Run policies over a record or a price file, and return their results.
 
     Args:
-        source: a record, a price file, or the name of a day such as sample.
-        policies: names, `module:Class` or `file.py:Class`, with `@close_most=true` settings behind.
+        source: a record, a price file, or a named day such as sample.
+        policies: names, `module:Class` or `file.py:Class`, optionally with `@close_most=true`.
         config: settings of the first policy.
         rivals: `one`, `crowd`, or a JSON file.
-        seeds: worlds with rivals and misses of their own, counted up from the settings' seed.
-        settings: of the world.
-        decisions: keep every decision, not only closes.
-        how: what a price file leaves open.
-        opening: the accounts opened at its first price.
-        data: the folder with the files of real days; none: the current one.
-        accounts: how many to open, or a file with one's own; 0: as the source has it.
+        seeds: the number of runs with different rivals' bids, starting at the settings' seed.
+        settings: the simulator's settings.
+        decisions: keep every decision, not only the liquidations.
+        how: resolves ambiguities of a price file.
+        opening: the accounts that are opened at its first price.
+        data: the folder with the files of real days; empty: the current one.
+        accounts: a number of random accounts, or a file of accounts; 0: the source's.
         random_path: draw the path inside each candle from the settings' seed.
-        desk: venue of a node's record; empty: the network's own tasks.
-        on: a Ray cluster's address.
-        progress: told how far each policy is.
+        desk: a venue in a node's record; empty: the network's own tasks.
+        on: the address of a Ray cluster.
+        progress: receives the progress of each policy.
 
     Raises:
         LookupError: there is no such policy.
@@ -206,7 +206,7 @@ def run(
 
 
 def kind_of(kinds: Sequence[str]) -> Kind:
-    """Return the kind of world that policies need; an observer fits into any.
+    """Return the kind of simulator that the policies need. An observer runs in any.
 
     Raises:
         ValueError: they need different ones.
@@ -218,7 +218,7 @@ def kind_of(kinds: Sequence[str]) -> Kind:
 
 
 def need_use(accounts: int | Path | str, kind: Kind) -> None:
-    """Refuse accounts where a policy looks at none.
+    """Refuse `accounts` for a kind of policy that uses none.
 
     Raises:
         ValueError: it moves or delivers own funds.
@@ -229,7 +229,7 @@ def need_use(accounts: int | Path | str, kind: Kind) -> None:
 
 
 def with_accounts(spec: PolicySpec, about: Mapping[str, Any], record: Path) -> PolicySpec:
-    """Return a policy that looks after accounts with those of the record, where it has none."""
+    """Give a deleverage policy the record's accounts, unless its settings name some."""
     if about["kind"] != Kind.DELEVERAGE or "accounts" not in fields_of(about["schema"]):
         return spec
     own = [account.hex() for account in own_accounts(load(record)[0])]

@@ -1,9 +1,9 @@
-"""Many trials at once: over the cores of this machine, or unchanged over a Ray cluster.
+"""Run many backtests in parallel, on this machine's cores or on a Ray cluster.
 
     runs ─▶ a process each, as many as there are cores ─▶ scores, in the order of the runs
          └▶ `on` an address: Ray carries record and policy there (the extra `cluster`)
 
-A score follows from record, policy and settings alone, so it is the same wherever it was found.
+A score depends only on the record, the policy and the settings, so it is the same on any machine.
 """
 
 import os
@@ -26,13 +26,13 @@ from policies.backtest.worker import TrialFinished
 from policies.sandbox.process import PolicyFault, PolicySpec
 
 Progress = Callable[[int, int], None]
-"""Told (place of a run, ticks done)."""
+"""Receives (index of a run, ticks done)."""
 MAX_SOURCE = 4 << 20
-"""Bytes of a policy's folder that are carried to a cluster."""
+"""Size limit of the Python files that are sent to a cluster with a policy."""
 
 
 class Run(msgspec.Struct, frozen=True):
-    """One policy in one world."""
+    """One policy with one set of simulator settings."""
 
     policy: PolicySpec
     settings: Settings = Settings()
@@ -56,17 +56,17 @@ async def play(
     closes: bool = True,
     decisions: bool = False,
 ) -> None:
-    """Run trials on this machine and hand over each score with the place of its run.
+    """Run backtests on this machine, and pass each score to `found` with the index of its run.
 
     Args:
-        runs: any number.
-        record: converted from prices.
-        ticks: how many it has.
-        found: told of each score as it is there, in no fixed order.
-        at_once: processes; 0: one a core.
-        progress: told how far each run is.
-        closes: keep every close and what was printed, and tell the progress.
-        decisions: keep every decision too.
+        runs: the backtests.
+        record: a record converted from prices.
+        ticks: its number of ticks.
+        found: receives each score when it is ready, in no fixed order.
+        at_once: the number of processes; 0: one per core.
+        progress: receives the progress of each run.
+        closes: keep every liquidation and the policy's prints, and report progress.
+        decisions: also keep every decision.
 
     Raises:
         PolicyFault: a policy broke its contract.

@@ -1,12 +1,12 @@
-"""Runs policies over what a node recorded: the views it saw, the bids and awards that followed.
+"""Run policies over a node's record: its views, and the bids and awards that followed.
 
     Viewed ─▶ child process ─▶ Act(price)     Bid, Awarded ─▶ would it have won, at what price?
 
-A record of a node holds what happened, not a world that answers: so nothing the policy does changes
-the views after it, and a task it would have won is closed when the record says it was awarded. It
-wins with at least the best price another keeper revealed (the award's own price where no bid was
-heard), and pays that; its profit is its own prediction at the view it bid on. On a venue without
-awards (`desk`) the first act on a task counts, at no price.
+A node's record is history, so the policy's decisions do not change later views. The policy wins a
+task if it bids at least the best price that another keeper revealed, or the award's price if no bid
+was received. It pays that price at the time of the recorded award, and is credited the profit that
+it predicted. On a venue without auctions (`desk`), the first action on a task counts and costs
+nothing.
 """
 
 import hashlib
@@ -66,7 +66,7 @@ def need_decisions(path: Path | str, *, awaited: bool = False) -> None:
 
 
 def entries_of(path: Path | str, desk: str, most: int | None = None) -> Iterator[Entry]:
-    """Yield the views of a desk, and all bids and awards, among the first entries."""
+    """Yield a venue's views, and all bids and awards, among the first entries."""
     for entry in islice(entries_in(path), most):
         if isinstance(entry, (RecordedBid, Awarded)) or (
             isinstance(entry, Viewed) and entry.desk == desk
@@ -75,7 +75,7 @@ def entries_of(path: Path | str, desk: str, most: int | None = None) -> Iterator
 
 
 def length_of(path: Path | str, desk: str) -> tuple[int, int]:
-    """Return how many views of a desk a record has, and how many entries in all, checking them.
+    """Verify a record, and return its number of views of a venue and its number of entries.
 
     Raises:
         RecordError: it is damaged, or has no such view.
@@ -116,7 +116,7 @@ def best_of(view: MarketView, account: Account | None, task: Task) -> int:
 
 @dataclass(slots=True)
 class Ledger:
-    """One policy's books over a record.
+    """The accounting of one policy over a record.
 
     Invariants: a task is won or lost once; nothing is booked for a task that was never shown.
     """
@@ -166,7 +166,7 @@ class Ledger:
             self.bids[bid.task] = max(bid.price, self.bids.get(bid.task, 0))
 
     def award(self, award: Awarded) -> None:
-        """Settle a task the way its award says, had this policy bid too."""
+        """Settle a task by its recorded award, as if this policy had also bid."""
         task, act = self.shown.get(award.task), self.acts.pop(award.task, None)
         rival = self.bids.pop(award.task, award.price)
         if task is None:

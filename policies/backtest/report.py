@@ -1,4 +1,4 @@
-"""A backtest's report: rows for a table, JSON for a program, one HTML page for a person.
+"""Format a backtest's results as table rows, as JSON, or as one HTML page.
 
 The page holds its plots as inline SVG and loads nothing, so it can be mailed, archived, and read
 without a network.
@@ -78,7 +78,7 @@ OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("return_ppm", "return on own funds", share),
     ("drawdown", "deepest fall of the profit", money),
 )
-"""Of policies that bid for nothing."""
+"""The rows for policies that do not bid."""
 
 
 HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
@@ -168,7 +168,7 @@ def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[
 def as_json(
     scores: Sequence[Sequence[Score]], settings: Settings | None, record: str
 ) -> dict[str, Any]:
-    """Return the report as plain data; a node's record has no settings of a world."""
+    """Return the report as plain data. A node's record has no simulator settings."""
     policies = []
     for seeds in scores:
         row = seeds[0].table()
@@ -212,7 +212,7 @@ def plot(title: str, curves: Sequence[tuple[str, Sequence[int]]], times: Sequenc
 
 
 def _dates(times: Sequence[int]) -> list[str]:
-    """Return when the record begins, is half over, and ends."""
+    """Return axis labels for the start, middle and end of the record."""
     marks = []
     for part, anchor in ((0, "start"), (1, "middle"), (2, "end")):
         at = LEFT + (WIDTH - LEFT) * part // 2

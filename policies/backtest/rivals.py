@@ -1,9 +1,9 @@
-"""Who else bids in a backtest: each rival with its own price, delay and attention.
+"""The rival bidders of a backtest, each with its own bids, delay and rate of missed tasks.
 
     a task opens ─▶ drawn for each rival: does it see it, how late, what share of the profit it bids
 
-What is drawn follows from seed, rival and task alone, so two policies meet the same rivals on the
-same task, whatever either did before. `fit` reads how the keepers of a real network bid out of a
+The random draws depend only on the seed, the rival and the task. Two policies therefore meet the
+same rivals on the same task, whatever they did before. `fit` estimates rivals from the bids in a
 node's record.
 """
 
@@ -46,7 +46,7 @@ CROWD = (
     Rival("usual", 600_000, 200_000, 3, 100_000),
     Rival("patient", 850_000, 100_000, 10, 200_000),
 )
-"""A market with a spread: who bids at once pays least, and who waits meets the highest bid."""
+"""Varied rivals: an early bidder pays least, and a late one meets the highest bid."""
 MAX_RIVALS = 100
 
 
@@ -90,7 +90,7 @@ class Field:
         self._plans: dict[bytes, tuple[tuple[int, int, str], ...]] = {}
 
     def bid(self, task: Task, most: int, tick: int) -> tuple[int, str] | None:
-        """Return the highest bid on a task that could bring `most` now, and whose it is."""
+        """Return the highest bid and its bidder on a task whose profit is now at most `most`."""
         plans = self._plans.get(task.task)
         if plans is None:
             plans = tuple(self._plan(rival, task.task, tick) for rival in self._rivals)

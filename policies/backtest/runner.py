@@ -1,9 +1,9 @@
 """Run policies over recorded market data, each in its own simulator (`worker.py`).
 
-    run_policy ── Job ──▶ child: World, rivals, policy      ◀── Rows … Done, or Fault
+    run_policy ── Job ──▶ child: simulator, rivals, policy      ◀── Rows … Done, or Fault
 
-The code that decides is the code that trades: the same child, the same limits. Same record, same
-policy, same settings: same report, byte for byte.
+A backtest runs the policy's real code in the same sandbox as a node does. The same record, policy
+and settings give an identical report.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -43,11 +43,11 @@ async def run_policy(
     Args:
         spec: the policy.
         path: the record.
-        settings: of the world.
-        ticks: how many the record has, to space the curves.
-        progress: told (policy, ticks done).
-        closes: keep every close, and tell the progress; a sweep needs neither.
-        decisions: keep every decision with its reason, not only what was closed.
+        settings: the simulator's settings.
+        ticks: the record's number of ticks, which spaces the points of the curves.
+        progress: receives (policy, ticks done).
+        closes: keep every liquidation and report progress; a sweep needs neither.
+        decisions: keep every decision with its reason.
 
     Raises:
         PolicyFault: it broke its contract.
@@ -72,7 +72,7 @@ async def run_policy(
 async def run_row(
     jobs: Iterator[tuple[int, PolicySpec, TrialJob]], found: Callable[[int, Score], None]
 ) -> None:
-    """Run trials one after another in one process, and hand over each score with its place.
+    """Run backtests in sequence in one process, and pass each score to `found` with its index.
 
     Raises:
         PolicyFault: a policy broke its contract.
@@ -100,7 +100,7 @@ def job_of(
     closes: bool = False,
     decisions: bool = False,
 ) -> TrialJob:
-    """Return what a trial's process is asked; see `run_policy`."""
+    """Return the request for a backtest's process; see `run_policy`."""
     return TrialJob(
         spec.name,
         spec.target,
@@ -130,7 +130,7 @@ async def _played(
 async def _followed(
     child: Child, progress: Callable[[int], None]
 ) -> Score | PolicyFault | RecordError:
-    """Return what a trial came to, with all rows that it sent on the way, or why it ended."""
+    """Return a backtest's score with all rows that it sent, or the error that ended it."""
     rows = TrialProgress(0, [], [])
     while True:
         try:

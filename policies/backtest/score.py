@@ -1,4 +1,4 @@
-"""What a backtest found out: one row per policy, one per close, one per decision; money in µUSD."""
+"""The results of a backtest, per policy, liquidation and decision. Money is in µUSD."""
 
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -8,7 +8,7 @@ import msgspec
 from keeper.common.units import PPM
 
 MAX_POINTS = 600
-"""Points of a plotted curve: more than a page has pixels helps nobody."""
+"""Points of a plotted curve, about one per pixel."""
 CURVES = ("at_ms", "price", "profit", "bad_debt", "regret", "equity")
 
 
@@ -26,14 +26,14 @@ class AwardResult(msgspec.Struct, frozen=True, array_like=True):
     by: str
     """The policy, or the rival that won."""
     volume: int = 0
-    """What was closed."""
+    """The value that was liquidated."""
     bid: int = 0
-    """What the policy offered; 0 where it did not bid."""
+    """The policy's bid, or 0 without one."""
     price: int = 0
-    """What the winner pays; of a rival, what it bid."""
+    """The price that the policy pays, or the winning rival's bid."""
     gas: int = 0
     profit: int = 0
-    """After every cost."""
+    """The profit after every cost."""
     predicted: int = 0
     why: str = ""
 
@@ -53,7 +53,7 @@ class ReportedDecision(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class MarketScore:
-    """One kind of venue and market: what it offered, and what the policy made of it."""
+    """The tasks of one venue type and market, and the policy's results on them."""
 
     tasks: int = 0
     executed: int = 0
@@ -61,12 +61,12 @@ class MarketScore:
     volume: int = 0
     net: int = 0
     possible: int = 0
-    """What the best moments of its tasks would have brought at the reserve."""
+    """The profit of all its tasks at their best moments and at the reserve price."""
 
 
 @dataclass(slots=True)
 class Score:
-    """What one policy came to, µUSD."""
+    """The totals of one policy, in µUSD."""
 
     policy: str
     ticks: int = 0
@@ -87,11 +87,11 @@ class Score:
     max_inventory: int = 0
     regret: int = 0
     gas: int = 0
-    """Of executed and reverted closes; `gross` is after it."""
+    """Gas of executed and reverted liquidations. It is already deducted from `gross`."""
     capital: int = 0
     """Own funds at the start; 0 where they are not known."""
     drawdown: int = 0
-    """The deepest fall of the net profit from a peak before."""
+    """The maximum drawdown of the net profit."""
     win_ppm: int = 0
     """Awards won, of all that were given."""
     return_ppm: int = 0
@@ -99,13 +99,13 @@ class Score:
     per_close: int = 0
     """Net profit over closes executed."""
     funding: int = 0
-    """Earned on positions, less what they paid."""
+    """Net funding received on positions."""
     inside_ppm: int = 0
-    """Views without an announced stop in which a coin's net was within its band."""
+    """The share of views, outside announced stops, in which the exposure was within its band."""
     exposure: int = 0
-    """What the net of a coin was worth on average, long or short."""
+    """The average absolute exposure to an asset."""
     tracking: int = 0
-    """Tracking error: the root of the squared results of what stayed open, view by view."""
+    """Tracking error: the root of the summed squares of the unhedged result in each view."""
     reverted: int = 0
     """Liquidations that paid gas for nothing, because their sale would have lost money."""
     places: dict[str, MarketScore] = field(default_factory=dict)
@@ -119,7 +119,7 @@ class Score:
     _peak: int = 0
 
     def table(self) -> dict[str, Any]:
-        """Return the numbers that follow from record, policy and settings: no curve, no time."""
+        """Return the deterministic totals, without curves and timings."""
         row = asdict(self)
         for name in ("curves", "decide_p50_us", "decide_p99_us", "closes", "said", "prints"):
             del row[name]
@@ -133,7 +133,7 @@ class Score:
         self.drawdown = max(self.drawdown, self._peak - self.net)
 
     def conclude(self) -> None:
-        """Work out the shares once all is booked."""
+        """Compute the ratios at the end of a run."""
         awards = self.executed + self.lost + self.void + self.no_shows + self.reverted
         self.win_ppm = (awards - self.lost) * PPM // awards if awards else 0
         self.per_close = self.net // self.executed if self.executed else 0

@@ -1,10 +1,10 @@
-"""Which settings earn most: every combination, or chance ones, tried over seeds and stretches.
+"""Search for the most profitable settings, on a grid or at random, over seeds and periods.
 
     settings × stretches × seeds ─▶ runs ─▶ OUT.part, a line a run ─▶ OUT, in the order of the runs
 
-A sweep that was interrupted goes on where it was: what OUT.part holds is not run again. OUT has the
-same bytes whether one machine or a cluster made it. Walking forward splits the record into
-stretches, and judges the settings that were best on one by what they earn on the next.
+An interrupted sweep resumes, and does not repeat the runs in OUT.part. OUT has the same bytes
+whether one machine or a cluster wrote it. A walk-forward test splits the record into periods, and
+scores the best settings of each period on the next.
 """
 
 import hashlib
@@ -52,7 +52,7 @@ class SettingRange:
     high: int = 0
 
     def drawn(self, chance: random.Random) -> Any:
-        """Return one of them by chance."""
+        """Return a random value."""
         return chance.choice(self.values) if self.values else chance.randint(self.low, self.high)
 
 
@@ -104,7 +104,7 @@ def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list
 
 @dataclass(frozen=True, slots=True)
 class Sweep:
-    """What a sweep found: a row per run, in order, and what walking forward says of them."""
+    """The results of a sweep, with one row per run."""
 
     rows: tuple[Row, ...]
     names: tuple[str, ...]
@@ -135,7 +135,7 @@ class Sweep:
         return sorted(found, key=lambda row: -row["net"])
 
     def forward(self) -> list[Row]:
-        """Return, per stretch but the first, what the best settings of the one before earned."""
+        """Return what the best settings of each period earned in the next one."""
         last = max(row["stretch"] for row in self.rows)
         found = []
         for stretch in range(last):
@@ -172,23 +172,23 @@ def sweep(
     """Run a policy with many settings and return what each earned.
 
     Args:
-        source: a record of prices, a price file, or the name of a day.
+        source: a record of prices, a price file, or a named day.
         policy: a name, `module:Class` or `file.py:Class`.
-        choices: values per setting.
-        draw: how many combinations to draw; 0: all of them.
-        seeds: worlds per combination.
-        stretches: equal parts of the record, each a run of its own.
+        choices: the values of each setting.
+        draw: the number of random combinations; 0: all combinations.
+        seeds: runs per combination.
+        stretches: the number of equal periods of the record, each run separately.
         rivals: `one`, `crowd`, or a JSON file.
-        settings: of the world.
-        opening: the accounts opened at a price file's first price.
-        how: what a price file leaves open.
-        data: the folder with the files of real days; none: the current one.
-        accounts: how many to open, or a file with one's own; 0: as the source has it.
+        settings: the simulator's settings.
+        opening: the accounts that are opened at a price file's first price.
+        how: resolves ambiguities of a price file.
+        data: the folder with the files of real days; empty: the current one.
+        accounts: a number of random accounts, or a file of accounts; 0: the source's.
         random_path: draw the path inside each candle from the settings' seed.
-        out: file of the rows (.csv, .parquet); with it an interrupted sweep goes on.
-        on: a Ray cluster's address, or `ray` for one started here.
-        at_once: processes on this machine; 0: one a core.
-        progress: told (runs done, runs in all).
+        out: a .csv or .parquet file for the rows, which also lets the sweep resume.
+        on: the address of a Ray cluster, or `ray` to start one here.
+        at_once: processes on this machine; 0: one per core.
+        progress: receives (runs done, total runs).
 
     Raises:
         LookupError: there is no such policy, or it has no such setting.
@@ -258,7 +258,7 @@ def sweep(
 
 
 def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:
-    """Return what a sweep is: the same record, policy and runs, decided and judged by one code."""
+    """Return a hash of the record, the code and the runs, which must match to resume a sweep."""
     digest = hashlib.blake2b(digest_size=16)
     with record.open("rb") as file:
         while part := file.read(1 << 20):
@@ -275,7 +275,7 @@ def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:
 
 
 class _Kept:
-    """Rows as they are found, on disk beside the result until all are there."""
+    """The finished rows, saved beside the output file until the sweep is complete."""
 
     def __init__(self, out: Path | None, digest: str) -> None:
         self.rows: dict[int, Row] = {}

@@ -1,11 +1,11 @@
-"""One policy in one world of its own, against the same rivals as every other.
+"""The backtest of one liquidation policy, in its own simulator and against seeded rivals.
 
-    record ─▶ World.tick ─▶ view ─▶ decide ─▶ Act(price)
+    record ─▶ price tick ─▶ view ─▶ decide ─▶ Act(price)
                  ▲                               │ sealed bids, second price
                  └── settle after `delay` ticks ◀── winner (or a rival, or a no-show)
 
-Rivals take what the policy leaves, so one that bids too little or too late loses tasks. Regret is
-measured per task: what its best moment would have brought at the reserve, less what was earned.
+Rivals take the tasks that the policy leaves, so a low or late bid loses them. The regret of a task
+is its profit at its best moment and at the reserve price, less what the policy earned.
 """
 
 import random
@@ -36,7 +36,7 @@ from policies.records.format import (
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """How the world answers.
+    """The simulator's settings.
 
     Args:
         delay: ticks from bid to execution.
@@ -47,7 +47,7 @@ class Settings(msgspec.Struct, frozen=True):
         funds: own funds in µUSD; 0: those of the record.
         first: ticks of the record to leave out; accounts are opened anew after them.
         ticks: how many to play; 0: all that follow.
-        kind: what the policies decide about, and so what the world asks of them.
+        kind: the kind of policy, which selects the simulator.
         chain: a name in `costs.CHAINS`. Gas and depth then respond to a crash and to sales.
         gas_wei: the gas price in a calm market; 0: the chain's.
         crash_gas_wei: the gas price in a full crash; 0: the chain's.
@@ -133,7 +133,7 @@ def _worth_funds(funds: int, price: Price) -> Wide:
 
 
 class Trial:
-    """One policy in one world.
+    """One policy in one simulated market.
 
     Invariants: a task is awarded once at a time; what is booked follows from record, decisions and
     settings alone.
@@ -148,7 +148,7 @@ class Trial:
         self._chance = random.Random(settings.seed)
         self._pending: dict[bytes, _Pending] = {}
         self._most: dict[bytes, int] = {}
-        """What each open task could bring now."""
+        """The maximum profit of each open task at the current prices."""
         self._best: dict[bytes, int] = {}
         self._earned: dict[bytes, int] = {}
         self._places: dict[bytes, MarketScore] = {}
@@ -312,7 +312,7 @@ class Trial:
         )
 
     def finish(self) -> Score:
-        """Close the books and return the score."""
+        """Return the final score."""
         score = self.score
         score.bad_debt = self.world.bad_debt
         score.regret = self._regret()
@@ -323,7 +323,7 @@ class Trial:
 def possible(view: MarketView, decisions: tuple[api.Decision, ...]) -> tuple[dict[bytes, Act], int]:
     """Return the acts that a node would try, and how many it would refuse.
 
-    It tries one a task, and together they repay no more than the own funds.
+    A node tries one action per task, and all of them together repay no more than its funds.
     """
     if not decisions:
         return {}, 0

@@ -1,11 +1,11 @@
-"""The process of trials: the world and the policy side by side, rows and a score to the host.
+"""The child process of backtests, which runs the simulator and the policy together.
 
-    Job ─▶ Arena.view ─▶ decide ─▶ Arena.award, tick by tick ─▶ Rows … Done, or Fault
+    Job ─▶ Simulator.view ─▶ decide ─▶ Simulator.award ─▶ TrialProgress … TrialFinished
 
-Each trial is a fork: it begins as the first one did, whatever a policy kept in its module, and a
-thousand short ones load numpy and the world's code once. It runs under the same limits as a policy
-on a node. No view crosses a pipe, which makes it some times faster; decisions are still encoded and
-checked as frames are.
+Each backtest is a fork. It starts from a clean state, whatever an earlier policy kept in its
+module, and numpy and the simulator are loaded only once. It runs in the same sandbox as a policy on
+a node. Views do not cross a pipe, which is several times faster, but decisions are still encoded
+and validated like frames.
 """
 
 import gc
@@ -37,24 +37,24 @@ BATCH = 2_000
 
 
 class TrialJob(msgspec.Struct, frozen=True):
-    """What the host asks of a trial's process."""
+    """The host's request for one backtest."""
 
     name: str
     target: str
     path: str
-    """Where it is looked for, as `sys.path`."""
+    """The policy's import path."""
     config: str
-    """Of the policy, as JSON."""
+    """The policy's settings as JSON."""
     memory: int
-    """Bytes that the policy may add to what the world takes."""
+    """Bytes that the policy may use in addition to the simulator."""
     alarm_s: float
     """A view that takes longer ends the process."""
     record: str
     settings: Settings
     ticks: int
-    """Of the record, to space the curves."""
+    """The record's number of ticks, which spaces the points of the curves."""
     closes: bool
-    """Whether closes are sent back, and how far it is; else only the score."""
+    """Whether liquidations and progress are sent back in addition to the score."""
     decisions: bool
     """Whether every decision is sent back too."""
 
@@ -74,7 +74,7 @@ class TrialFinished(msgspec.Struct, frozen=True, tag="done"):
 
 
 class Simulator(Protocol):
-    """A world that a policy of some kind plays in."""
+    """The interface of the simulators, of which each kind of policy has one."""
 
     score: Score
 
@@ -91,12 +91,12 @@ class Simulator(Protocol):
         ...
 
     def finish(self) -> Score:
-        """Close the books and return the score."""
+        """Return the final score."""
         ...
 
 
 def arena_of(name: str, start: MarketView, settings: Settings) -> Simulator:
-    """Return the world that policies of a kind need."""
+    """Return the simulator for a kind of policy."""
     match settings.kind:
         case api.Kind.ROUTING | api.Kind.FILLING:
             return InventorySimulator(name, start, settings.kind, settings.seed, settings.costs())
@@ -139,7 +139,7 @@ class _Sized(msgspec.Struct, frozen=True, tag="answer"):
 
 
 class _Player:
-    """Asks a policy in this process as a node would over the pipe: same bytes, same refusals."""
+    """Calls a policy in this process, and validates its answers as a node does."""
 
     def __init__(self, policy: api.Policy, wire: worker.TripWire) -> None:
         self._policy, self._wire, self._state = policy, wire, b""

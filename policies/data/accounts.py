@@ -1,11 +1,11 @@
-"""Accounts of one's own out of a file: who holds, owes and has opened what.
+"""Read the accounts of a backtest from a file.
 
     CSV, parquet   a row per holding: account, asset, kind, amount, and of a perp its entry price
     JSON           the same rows, or holdings within their account
     a record       of a node: every account that it saw near its limit, as it was then
 
-Where a file says what an asset was worth, its sizes are carried over by worth (`book_with`): an
-account begins as healthy as it was.
+If a file gives an asset's price, `book_with` scales its sizes to keep their value, so an account
+starts as healthy as it was.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -32,12 +32,12 @@ from policies.data.initial_state import (
 from policies.records.format import MAGIC, StartingBook, Viewed, entries_in
 
 MAX_ACCOUNTS = 200_000
-"""Of a file: each is some 300 bytes of every world, and worlds run side by side."""
+"""Limit of accounts. Each takes about 300 bytes in each of the parallel simulators."""
 
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """The accounts of a file, by its name."""
+    """The holdings in a file, with the file's name."""
 
     name: str
     held: Sequence[AccountHolding]

@@ -34,9 +34,9 @@ from policies.records.format import (
 )
 
 ACCOUNT_BYTES = 64
-"""Of an account in a record, without its legs."""
+"""Bytes of an account in a record, without its legs."""
 MAX_TICKS = 20_000_000
-"""Of a record, some 2 GB: six years at ten seconds. More is a wrong time or too short a step."""
+"""About 2 GB, or six years at ten seconds. More indicates a wrong time or too short a step."""
 
 
 def bars_of(path: Path) -> Iterator[Bar]:
@@ -90,7 +90,7 @@ def path_of(
 def ticks_of(
     series: Sequence[Series], step_ms: int, seed: int | None = None
 ) -> Iterator[RecordedMarket]:
-    """Yield the prices of all markets at every time one of them has a new one, and none a gap."""
+    """Yield the prices of all markets whenever one of them changes and none is in a gap."""
     starts, ends = zip(*(_span(one) for one in series), strict=True)
     start, end = max(starts), min(ends)
     paths = [
@@ -148,7 +148,7 @@ def _day(at_ms: int) -> str:
 
 
 def notes_of(series: Sequence[Series]) -> list[str]:
-    """Return what was mended in the series, and which gaps are cut out."""
+    """Return the corrections and warnings of the series, and the gaps that are cut out."""
     notes = []
     for one in series:
         apart, lengths = np.diff(one.rows[:, 0]), _lengths(one.rows)[:-1]

@@ -1,9 +1,9 @@
-"""Days of prices that have a name: `sample`, made here, and real ones out of a public source.
+"""Named days of prices: the synthetic `sample`, and real days from a public source.
 
     name ─▶ minutes made from a seed ────────────────────────────────┐
          └▶ a file of SOURCE in the folder that its owner names ─────┴▶ Series
 
-Real prices are not part of Flowkeeper: whoever wants them saves the file, packed or not.
+Real prices are not part of Flowkeeper. The user downloads the file, compressed or not.
 """
 
 import random
@@ -88,11 +88,11 @@ def series_of(name: str, data: Path | str = "") -> Series:
 
 
 _TURNS = ((0, 2_000), (720, 1_990), (728, 1_750), (960, 1_880), (1_440, 1_900))
-"""(minute, USD) of the made day: a calm morning, a crash, a recovery; straight in between."""
+"""(minute, USD) corners of the synthetic day: a calm morning, a crash and a recovery."""
 
 
 def sample() -> Series:
-    """Return a day of minutes that never was: its prices are invented, the same every time."""
+    """Return a synthetic day of one-minute candles, which is the same every time."""
     chance = random.Random(1)
     start = int(datetime(2000, 1, 1, tzinfo=UTC).timestamp()) * 1000
     rows, before = [], _TURNS[0][1] * PRICE_UNIT

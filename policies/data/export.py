@@ -1,4 +1,4 @@
-"""Rows as columns, which pandas and polars take as they are, and as CSV or parquet files."""
+"""Export results as columns for pandas and polars, or as CSV and Parquet files."""
 
 import csv
 from collections.abc import Iterable, Mapping, Sequence
@@ -44,7 +44,7 @@ def _table(scores: Sequence[Score], kind: type[msgspec.Struct], name: str) -> Co
 
 
 def check_path(path: Path) -> None:
-    """Look whether a table can be written there, before there is one.
+    """Check that a table can be written to a path, before the work that produces it starts.
 
     Raises:
         OSError: the folder is not there, or the file cannot be written.

@@ -1,4 +1,4 @@
-"""What people's files say of accounts: a row per holding, in the words of exchanges and wallets.
+"""Read holdings from a file, with the column names that exchanges and wallets use.
 
 account, asset, kind, amount          a deposit, a debt, or a perp with its entry price
 collateral asset, amount, debt …      a loan whole
@@ -22,7 +22,7 @@ from policies.data.parsing import MARKS, decimal_mark, number
 from policies.data.table import TextTable, cell_text, cells_of, check_size
 
 MAX_AMOUNT = 10**15
-"""Of an asset; more is counted in its smallest unit."""
+"""Limit of an amount. A larger one is probably given in the asset's smallest unit."""
 COIN_DECIMALS, DOLLAR_DECIMALS = 18, 6
 
 _ACCOUNTS = [
@@ -135,7 +135,7 @@ def _is_header(cells: Sequence[str], _line: int) -> bool:
 
 
 def _is_wide(names: set[str]) -> bool:
-    """Return whether a row has a loan whole: collateral and debt beside each other."""
+    """Return whether a row describes a whole loan, with both collateral and debt."""
     return any(_columns_of(names, "collateral") + _columns_of(names, "debt"))
 
 
@@ -182,7 +182,7 @@ def written(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
 
 
 def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[AccountHolding]:
-    """Yield what one row says: a holding, a loan with its collateral, or a perp with its margin."""
+    """Yield a row's holdings: one asset, a loan and its collateral, or a perp and its margin."""
 
     def text(names: Sequence[str]) -> str:
         return next((row[name] for name in names if name in row), "")
@@ -223,7 +223,7 @@ def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[Account
 
 
 def _kind(kind: str, side: str, *, opened: bool) -> tuple[int, int]:
-    """Return what a holding is, and its sign where that is said."""
+    """Return the kind of a holding, and its sign if the row gives one."""
     found = [
         _WORDS.get(_folded(one).removesuffix("s"), _WORDS.get(_folded(one)))
         for one in (kind, side)
@@ -259,7 +259,7 @@ def _held(
 
 
 def _json(path: Path) -> TextTable | None:
-    """Return the rows of a JSON file, however deep they stand; None where it is something else."""
+    """Return the flattened rows of a JSON file, or None if the file is not JSON."""
     with path.open("rb") as file:
         head = file.read(64).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
     if head[:1] not in (b"[", b"{"):
@@ -283,7 +283,7 @@ def _json(path: Path) -> TextTable | None:
 
 
 def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:
-    """Yield rows of texts; what stands around a row belongs to it."""
+    """Yield the rows of a JSON value. A row inherits the fields of the objects around it."""
     if isinstance(value, list):
         for one in value:
             yield from _flat(one, above)

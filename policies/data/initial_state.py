@@ -1,8 +1,8 @@
-"""Where a backtest starts: accounts opened at the first prices, what venues pay, own funds.
+"""The starting state of a backtest: accounts, the venues' terms and the keeper's funds.
 
-Half of the accounts hold perps, half borrow dollars against a coin, at a leverage that some move of
-the series can break; all of it follows from a seed. Sizes, and how deep a market is, are worth the
-same in every market.
+Half of the accounts hold perpetuals, and half borrow dollars against an asset. Their leverage is
+drawn from a seed, and is high enough for a price move to liquidate them. Position sizes and market
+depth have the same dollar value in every market.
 """
 
 import random
@@ -38,7 +38,7 @@ FUNDS = 2_000_000 * 10**6
 _BY_DEBT = Wide(0)
 """`max_size` of a lending template: the simulator derives each task's bound from the debt."""
 _LOT = 10**17
-"""Least size of a coin at `_LOT_PRICE`: a tenth of it. Others are scaled to the same worth."""
+"""One lot at `_LOT_PRICE`: 0.1 ETH. The lots of other markets have the same value."""
 _LOT_PRICE = 2_000 * PRICE_UNIT
 _DEPTH = ((100, 3_500), (500, 6_000), (2_000, 15_000), (8_000, 50_000))
 """(lots sold, impact in ppm) of every market."""
@@ -105,7 +105,7 @@ def open_book(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: int)
 
 
 def with_coin_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
-    """Return a start where coins are lent too, and own funds of them repay such loans."""
+    """Return a starting state that also lends other assets, with funds to repay such loans."""
     if not owed:
         return start
     prices = {price.market: price.price for price in start.prices}
@@ -126,7 +126,7 @@ def with_coin_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
 
 
 def reopened(start: MarketView, prices: Mapping[bytes, int], at_ms: int) -> MarketView:
-    """Return accounts at other prices, each worth what it was: sizes are carried over."""
+    """Return the accounts at other prices, with their sizes scaled to keep their value."""
     before = {price.market: price.price for price in start.prices}
 
     def moved(leg: Leg) -> Leg:

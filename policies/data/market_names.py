@@ -1,15 +1,15 @@
-"""How files name the market that their prices are of.
+"""Find the market of a price file in its columns, titles or name.
 
     BTC/USDT, XBTUSD, WBTC ─▶ BTC-USD      in a column, a title or the file's name
 
-What is not in dollars is refused: it would be read as dollars.
+Prices in another currency are refused, because they would be read as dollars.
 """
 
 import re
 from collections.abc import Sequence
 
 MARKET = "ETH-USD"
-"""What a series is of where neither the file nor its name nor the caller says."""
+"""The default market of a series."""
 _DOLLARS = ["USDT", "USDC", "BUSD", "USD", "DAI"]
 _WRAPPED = {"WETH": "ETH", "WBTC": "BTC"}
 _COINS = frozenset(
@@ -39,7 +39,7 @@ _IN_OTHER = re.compile(
     rf"(?<![A-Z0-9])(?:XBT|{'|'.join(sorted(_COINS))})"
     r"(?:[-_ ]?(?:EUR|GBP|CHF|JPY|AUD|CAD|KRW)|BTC|XBT|ETH)(?![A-Z0-9])"
 )
-"""Names of files whose prices are no dollars: ETHEUR_60, btc-gbp, ETHXBT."""
+"""Matches file names whose prices are not in dollars: ETHEUR_60, btc-gbp, ETHXBT."""
 
 
 def market_named(text: str) -> str:
@@ -58,19 +58,19 @@ def market_named(text: str) -> str:
 
 
 def is_market(name: str) -> bool:
-    """Return whether a column or a file is named after a market; small letters do for known coins.
+    """Return whether a column or file name is a market. Known assets may be in lower case.
 
-    Other things are counted in dollars too: `volume_usd` is no market.
+    Other columns are in dollars too: `volume_usd` is not a market.
     """
     found = re.fullmatch(r"([A-Z0-9]{2,10})[-/_ ]?(USD|USDT|USDC)", name.upper())
     return found is not None and (name.isupper() or found[1] in _COINS)
 
 
 def market_in(text: str, wished: str) -> str:
-    """Return the market of a row; where its name tells none, it may be the one that was asked for.
+    """Return the market of a row. An unknown name is accepted if it is the requested market.
 
     Raises:
-        ValueError: it tells none, and none was asked for.
+        ValueError: the name is not a market, and no market was requested.
     """
     if not text:
         raise ValueError("names no market")
@@ -84,10 +84,10 @@ def market_in(text: str, wished: str) -> str:
 
 
 def market_told(name: str, titles: Sequence[str] = ()) -> str:
-    """Return the market that a file's titles tell, or its name, else the usual one.
+    """Return the market in a file's titles or name, otherwise the default.
 
     Raises:
-        ValueError: they tell of prices in something else than dollars.
+        ValueError: they name prices in a currency other than dollars.
     """
     if other := _IN_OTHER.search("\n".join((*titles, name)).upper()):
         raise ValueError(

@@ -1,10 +1,10 @@
-"""Numbers and times as people write them, decided over a whole column and never guessed.
+"""Parse numbers and times in local formats. The format is determined for a whole column.
 
     2,990.50   2.990,50   $2990.5   4.2e4          which mark is the decimal one
     2023-08-17 21:45   17.08.2023   8/17/2023 9 PM   1692308700   1692308700000   45155.9
 
-One cell that can only be read one way settles its column. Where none does, the caller is told the
-row, the value and the two readings. Times without a zone are UTC.
+One unambiguous cell determines the format of its column. If there is none, the error names the row,
+the value and both readings. Times without a zone are UTC.
 """
 
 import re
@@ -91,7 +91,7 @@ _CLOCK = re.compile(
     r"\s*(Z|UTC|GMT)?\s*(?:([+-]\d{2}:?\d{2})(?:\s*\(?[A-Z]{3,4}\)?)?)?"
 )
 _ZONE = re.compile(r".*(?::\d\d|[AaPp][Mm])[\d:.]* ?\(?([A-Z]{3,4})\)?")
-"""A time whose zone has a name alone: CST is one in Chicago and another in Shanghai."""
+"""Matches a time zone that has only a name. CST is both Chicago's and Shanghai's."""
 
 
 def day_first(cells: Iterable[tuple[int, str]]) -> bool:
@@ -149,7 +149,7 @@ def _is_moment(text: str) -> bool:
 
 
 def _numeric(value: float) -> datetime | None:
-    """Return a time by the size of its number: each unit has a range of its own."""
+    """Return a numeric time, whose unit follows from its magnitude."""
     for unit in (1, 10**3, 10**6, 10**9):
         if _FIRST_S * unit <= value < _LAST_S * unit:
             return datetime.fromtimestamp(value / unit, UTC)

@@ -1,4 +1,4 @@
-"""Price series as people have them, as bars in order: exchanges' exports, spreadsheets, indices.
+"""Read exchanges' exports, spreadsheets and indices as ordered series of candles.
 
     columns by name ─▶ times, prices ─▶ sorted, equal rows once ─▶ Series(market, bars, notes)
 
@@ -7,8 +7,8 @@
     openTick … closeTick    Uniswap v3 ticks of USDC and an 18-decimals coin
     BTC-USD ETH-USD …       a column a market
 
-Whatever was mended is said in `notes`; what can be read in two ways, or is no price, is refused
-with its row. Prices are 10**-8 USD, times milliseconds.
+Corrections and warnings are listed in `notes`. An ambiguous or invalid value is refused with its
+row. Prices are in 10**-8 USD, and times in milliseconds.
 """
 
 import re
@@ -30,7 +30,7 @@ from policies.data.market_names import is_market, market_in, market_named, marke
 from policies.data.parsing import MARKS, day_first, decimal_mark, moment, number
 
 MAX_PRICE = 900_000
-"""USD: above it a leg's value no longer fits the columns of a backtest."""
+"""Price limit in USD. Above it, a position's value overflows the columns of a backtest."""
 WICK_PERCENT = 25
 """A low or high this far from the prices around it is reported. The worst one-minute fall of
 eight recorded crash days without such a spike was 10.8 %."""
@@ -125,7 +125,7 @@ class Series:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """What a file leaves open and its owner says.
+    """The user's choices for reading an ambiguous file.
 
     Args:
         market: its name; of a file with several, the one to take.
@@ -169,12 +169,12 @@ def _is_header(cells: Sequence[str], line: int, *, timed: bool) -> bool:
 
 
 MAX_TICK = 887_272
-"""Of Uniswap v3."""
+"""The largest tick of Uniswap v3."""
 
 
 @cache
 def _tick_price(tick: int) -> int:
-    """Return the coin's price at a tick, which is below 0 where the coin is the pool's first."""
+    """Return the asset's price at a tick, which is negative if the asset is the pool's token0."""
     with localcontext() as context:
         context.prec = 40
         return int(Decimal("1.0001") ** -abs(tick) * 10**12 * PRICE_UNIT)
@@ -182,7 +182,7 @@ def _tick_price(tick: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _Layout:
-    """Which columns hold what: a time, sometimes its clock apart, a market's name, prices."""
+    """The indices of the columns that hold the date, the time of day, the market and the prices."""
 
     time: int | None
     clock: int | None
@@ -292,7 +292,7 @@ def _read(path: Path, how: Reading) -> tuple[Series, ...]:
                 bars.add(market, at_ms, prices)
         except ValueError as error:
             if not how.skip_bad:
-                raise ValueError(f"row {line}: {error}; mend it, or pass --skip-bad") from None
+                raise ValueError(f"row {line}: {error}; correct it, or pass --skip-bad") from None
             skipped += 1
     notes = [f"{sums} row of sums left out"] if sums else []
     notes += [f"{skipped} rows without a price or time left out"] if skipped else []
@@ -343,7 +343,7 @@ def _of_market(
     single: bool,
     bare: bool,
 ) -> tuple[Series, ...]:
-    """Return the series in order of their markets, the wished one alone where one is named."""
+    """Return the series sorted by market, or only the requested market."""
     wished = market_named(how.market) if how.market else ""
     if not found:
         raise ValueError("no row has a price")
@@ -397,7 +397,7 @@ def _in_order(rows: Rows) -> Rows:
 
 
 def _ordered(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
-    """Return rows by time, equal ones once; single prices go from the one before to their own."""
+    """Sort rows by time and drop duplicates. A single price opens at the previous one."""
     notes = []
     if np.any(np.diff(rows[:, 0]) < 0):
         if rows[0, 0] > rows[-1, 0]:  # newest first, also among those of one time
@@ -431,5 +431,5 @@ def _ordered(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
 
 
 def usual_step(rows: Rows) -> int:
-    """Return how far apart rows usually are at most, in milliseconds: what is longer is a gap."""
+    """Return the usual distance between rows in milliseconds. Much longer distances are gaps."""
     return int(np.percentile(np.diff(rows[:, 0]), 90, method="lower")) if len(rows) > 1 else 0

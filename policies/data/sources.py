@@ -1,9 +1,9 @@
-"""What a backtest may be run over, and the record behind it.
+"""Turn any source of a backtest into a record.
 
     a record · a node's folder of them · any price file · the name of a day ─▶ one record
 
-Prices become a record in a folder of their own for as long as they are needed. Whoever needs no
-accounts takes the prices of one market out of it.
+Prices are converted into a temporary record. A caller that needs no accounts reads one market's
+prices from it with `prices_in`.
 """
 
 from collections.abc import Iterator, Mapping
@@ -35,7 +35,7 @@ from policies.records.format import (
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """How prices become a record: accounts to open, the seed of their sizes, seconds a tick."""
+    """How prices become a record: the number of accounts, their seed, and seconds per tick."""
 
     accounts: int = 200
     seed: int = 1
@@ -124,7 +124,7 @@ def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | Own:
 
 
 def notes_in(record: Path) -> tuple[str, ...]:
-    """Return what was mended in a record's prices and accounts."""
+    """Return the corrections and warnings about a record's prices and accounts."""
     found = head_of(record).get(NOTES)
     return tuple(map(str, found)) if isinstance(found, list) else ()
 

@@ -1,4 +1,4 @@
-"""When to move inventory, and how much: an (s, S) rule that counts what is already on its way.
+"""An (s, S) inventory rule that decides when to move funds, and how much.
 
     position = held + in flight − promised          what will be there without doing anything
     s = need over the lead time + safety            below s: order up to S
@@ -6,8 +6,7 @@
 
     demand per second: an exponentially weighted mean and deviation of what left the place
 
-In flight counted, an order is placed once, not once per tick until it arrives; that is what the
-published rebalancers miss (they re-order through the delay, or thrash between two targets).
+Funds in flight count as present, so an order is placed once and not in every tick until it arrives.
 """
 
 from dataclasses import dataclass

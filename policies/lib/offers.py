@@ -1,12 +1,12 @@
-"""Ways to close one unhealthy account: sized for its target health, capped, with what each brings.
+"""The possible liquidations of one account, each with its size and proceeds.
 
     perp     close the least notional that restores health; paid a bonus on it. A term without a
              margin rate says that the task was sized for that already: close all of it
     lending  repay the least debt that restores health, seize collateral, sell it
              one offer per collateral and per point of its depth curve; the best is taken
 
-A partial close at a larger size is not always better: beyond some depth the sale costs more than
-the bonus brings, so every kink of the curve is tried.
+A larger liquidation is not always better, because beyond some depth the sale costs more than the
+bonus. Every breakpoint of the depth curve is therefore tried.
 """
 
 from collections.abc import Sequence
@@ -35,7 +35,7 @@ SLIPPAGE_PPM = 995_000
 
 
 class OfferLimits(msgspec.Struct, frozen=True):
-    """What the operator allows.
+    """The operator's limits.
 
     Args:
         target_ppm: health to restore.
@@ -53,7 +53,7 @@ class OfferLimits(msgspec.Struct, frozen=True):
 
 
 class CloseOffer(msgspec.Struct, frozen=True):
-    """One way to close: its µUSD value, its size in the market's unit, what it brings in µUSD."""
+    """A possible liquidation: value and proceeds in µUSD, and size in the market's unit."""
 
     value: int
     size: int
@@ -65,7 +65,7 @@ class CloseOffer(msgspec.Struct, frozen=True):
 def best_offer(
     books: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
 ) -> CloseOffer | str:
-    """Return the offer that brings most, or why there is none; prices are known to be there."""
+    """Return the most profitable offer, or the reason why there is none. Prices must be present."""
     if not task.terms:
         return "the task names no terms"
     if is_lending(task):

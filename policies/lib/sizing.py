@@ -1,14 +1,14 @@
-"""How much to close: least amounts that reach a target health, and what selling them costs.
+"""The smallest liquidations that reach a target health, and the price impact of a sale.
 
     HF = Σ C·LT / Σ D          k = LT·(1 + bonus)
     least repay for HF ≥ h:    r = (h·ΣD − ΣC·LT) / (h − k)        only if HF > k; else all of it
     perp: closing a share f of a leg with notional N and margin m moves
           equity by −f·N·bonus and the requirement by −f·m
 
-The same arithmetic as keeper/margin/liquidation.py, which would cost a child process 100 ms to
-import; a property test holds the two equal. A lending position at or below k is toxic: a partial
-close makes it worse, so it is closed whole. Amounts to close are rounded up (an account never gets
-less relief than asked for), proceeds down.
+This repeats the arithmetic of keeper/margin/liquidation.py, which a child process would need 100 ms
+to import. A property test keeps the two equal. A loan whose health factor is at or below k gets
+worse with a partial liquidation, so it is closed completely. Amounts to close are rounded up, and
+proceeds are rounded down.
 """
 
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ from keeper.common.units import PPM, ceil_div
 
 
 def _unit(decimals: int) -> int:
-    """Return what a size times a 10**-8 USD price is divided by for µUSD."""
+    """Return the divisor that turns size times a 10**-8 USD price into µUSD."""
     unit: int = 10 ** (decimals + 2)
     return unit
 

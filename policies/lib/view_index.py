@@ -1,7 +1,7 @@
-"""Lookups over one view, and the guards every acting policy asks before it acts.
+"""Lookups over one view, and the checks that every policy makes before it acts.
 
-A guard answers with a sentence that says why not, or nothing. A missing price refuses: it never
-skips the check it was needed for.
+A check returns the reason for a refusal, or an empty text. A missing price is always a refusal,
+never a reason to skip the check.
 """
 
 from collections.abc import Collection
@@ -21,7 +21,7 @@ from policies.api import (
 )
 
 INCREASE, REDUCE, LIQUIDATE = 1, 3, 4
-"""What a breaker stops."""
+"""The actions that a circuit breaker can stop."""
 STOPPED = 2
 EVERYWHERE = bytes(32)
 WEI_PRICE = 10**20
@@ -29,7 +29,7 @@ WEI_PRICE = 10**20
 
 
 class ViewIndex:
-    """One view by key; built once per decision."""
+    """A view indexed by key, built once per call of `decide`."""
 
     def __init__(self, view: MarketView) -> None:
         self.view = view
@@ -55,7 +55,7 @@ class ViewIndex:
         return ceil_div(units * gas.price_wei * gas.coin_price, WEI_PRICE)
 
     def free(self, chain: int, asset: bytes) -> int:
-        """Return what is neither reserved nor on its way of an asset on a chain."""
+        """Return the amount of an asset on a chain that is neither reserved nor in flight."""
         holding = self.held.get((chain, asset))
         return 0 if holding is None else max(0, holding.available - holding.reserved)
 

@@ -1,4 +1,4 @@
-"""Where a node keeps its records: short files, one after the other, and room for so many."""
+"""A node's folder of records: a bounded sequence of short files."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,8 +13,8 @@ class RecordFolder:
 
     record-000001.fkrec  record-000002.fkrec …      each is whole and can be read alone
 
-    Files are short because a start reads the newest one whole: up to 25 ms of CPU a MB, while all
-    else it does takes a second.
+    Files are short because a node reads the whole newest one when it starts. That takes up to 25 ms
+    of CPU per MB, and the rest of the start takes a second.
     """
 
     def __init__(
@@ -33,8 +33,8 @@ class RecordFolder:
             keep: how many are kept, the open one included; a file that an earlier release made
                 longer counts for as many as it is long.
 
-        A newest record that is damaged before its end is left as it is, for whoever wants to look
-        at it, and a new one begun: `damaged` says what is wrong with it.
+        If the newest record is damaged before its end, it is kept for inspection and a new one is
+        started. `damaged` then describes the damage.
         """
         self.folder, self._head = Path(folder), dict(head)
         self._max_bytes, self._keep = max_bytes, keep
@@ -77,7 +77,7 @@ class RecordFolder:
                 file.unlink()
 
     def gap(self) -> None:
-        """Note that something was not written: the next view says its state again."""
+        """Note that an entry was lost, so that the next view is written with its state."""
         self._begun.clear()
 
     def close(self) -> None:

@@ -1,13 +1,13 @@
-"""The record every node writes: what it knew, what it decided, what came of it.
+"""The format of a node's records: the views, the decisions on them, and their results.
 
     head  "FKRECORD" | version u16 | JSON length u32 | JSON (network, keeper, started)
     entry length u32 | ~length u32 | body (msgpack) | link 16 B
                                                link = blake2b(previous link + body)
 
-Append-only: an entry is whole or it is not there. The links form a chain, so a changed, missing or
-moved entry shows at the first one after it. A crash may leave a torn last entry; the writer cuts it
-off when it opens the file again, a reader stops before it. The format's version is `VERSION`;
-readers refuse a higher one. Nothing here is secret: no key, no salt, no address of an endpoint.
+A record is append-only, and entries are atomic. The links form a hash chain, so a changed, missing
+or moved entry is detected at the next one. A crash may leave an incomplete last entry. The writer
+cuts it off when it reopens the file, and a reader stops before it. Readers refuse any version but
+`VERSION`. A record holds no key, salt or endpoint URL.
 """
 
 import hashlib
@@ -26,9 +26,9 @@ MAGIC = b"FKRECORD"
 VERSION = 1
 LINK_BYTES = 16
 OWN = "accounts_of"
-"""In the head of a record for backtests: the file that its accounts came from, if they did."""
+"""In the header of a converted record: the file that its accounts came from, if any."""
 NOTES = "notes"
-"""There too: what was mended in its prices and accounts."""
+"""In the header of a converted record: corrections and warnings about its prices and accounts."""
 PATH_SEED = "path_seed"
 """In the header of a converted record: the seed of the paths inside candles, if they are random."""
 MAX_HEAD = 2 << 20
@@ -38,7 +38,7 @@ MAX_BODY = 64 << 20
 
 
 class RecordError(Exception):
-    """A record cannot be read: where it breaks, and why."""
+    """A record cannot be read. The message gives the position and the cause."""
 
 
 class Sealed(msgspec.Struct, frozen=True, tag="sealed"):
@@ -52,10 +52,10 @@ class Sealed(msgspec.Struct, frozen=True, tag="sealed"):
 
 
 class Viewed(msgspec.Struct, frozen=True, tag="viewed"):
-    """What the policy was shown; `desk` names the venue, and is empty for the network's tasks.
+    """The view that a policy received. `desk` names the venue, and is empty for network tasks.
 
-    `state` is what the policy carried into this view where that does not follow from the decisions
-    before it in this file: at the file's first view, and at a node's.
+    `state` is the policy's state before this view, if it does not follow from earlier decisions in
+    this file. That is the case for the first view of a file and after a node's start.
     """
 
     view: MarketView
@@ -64,7 +64,7 @@ class Viewed(msgspec.Struct, frozen=True, tag="viewed"):
 
 
 class Decided(msgspec.Struct, frozen=True, tag="decided"):
-    """What it answered: `source` is its name, or fallback with the fault that led there."""
+    """A policy's answer. `source` is its name, or "fallback" together with the fault."""
 
     view: int
     policy: str
@@ -77,7 +77,7 @@ class Decided(msgspec.Struct, frozen=True, tag="decided"):
 
 
 class RecordedBid(msgspec.Struct, frozen=True, tag="bid"):
-    """A bid that was revealed, and by whom; an empty bidder is the keeper that wrote the record."""
+    """A revealed bid. An empty bidder is the keeper that wrote the record."""
 
     view: int
     task: bytes
@@ -95,7 +95,7 @@ class UncertifiedBid(msgspec.Struct, frozen=True, tag="uncertified"):
 
 
 class Awarded(msgspec.Struct, frozen=True, tag="awarded"):
-    """Who won a task, at what price, in µUSD."""
+    """The winners of a task, and its price in µUSD."""
 
     view: int
     task: bytes
@@ -104,7 +104,7 @@ class Awarded(msgspec.Struct, frozen=True, tag="awarded"):
 
 
 class Sent(msgspec.Struct, frozen=True, tag="sent"):
-    """A transaction that carried a step; the executor's ledger knew it before it went out."""
+    """A transaction that executed a step. It was journalled before it was broadcast."""
 
     task: bytes
     step: str
@@ -113,7 +113,7 @@ class Sent(msgspec.Struct, frozen=True, tag="sent"):
 
 
 class Received(msgspec.Struct, frozen=True, tag="received"):
-    """Its receipt; `predicted` and `realised` are µUSD after every cost, in a task's last one."""
+    """A receipt. In a task's last one, `predicted` and `realised` are the net profit in µUSD."""
 
     task: bytes
     step: str
@@ -155,7 +155,7 @@ Entry = (
 
 _ENCODE = encoder().encode
 _ALWAYS = {MarketView: 14, Price: 5, Task: 13, Term: 3}
-"""How many fields a record always has; those added since are written where they say something."""
+"""The number of fields that are always written. Later ones are omitted at their default."""
 
 
 def _brief(entry: Entry) -> Entry:
@@ -226,7 +226,7 @@ def _read_head(file: BinaryIO, where: str) -> tuple[dict[str, object], bytes]:
 
 
 def head_of(path: Path | str) -> dict[str, object]:
-    """Return what a record says of itself.
+    """Return the header of a record.
 
     Raises:
         RecordError: it is not a record of this version.

@@ -1,4 +1,4 @@
-"""A view as a person reads it: names for padded ids, packed legs opened, everything by its name."""
+"""Format a view for reading: symbols for padded ids, unpacked legs, and named fields."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +15,7 @@ from policies.records.format import views_of
 
 
 def views_in(path: Path) -> Iterator[MarketView]:
-    """Yield the views of a node's record, or those that a record of prices makes untouched.
+    """Yield the views of a node's record, or those that a record of prices gives without a policy.
 
     Raises:
         RecordError: the record is damaged.

@@ -37,7 +37,7 @@ PATIENCE_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """All a record says of one task."""
+    """Everything that a record holds about one task."""
 
     task: bytes
     decisions: tuple[tuple[Decided, Decision], ...]
@@ -73,7 +73,7 @@ class Listed:
     last: str
     bid: int
     price: int | None
-    """Of its award; None where it had none."""
+    """The price of its award, or None without one."""
     realised: int | None
 
 
@@ -146,7 +146,7 @@ def story_of(path: Path, task: bytes) -> Story:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A decision that a second run made otherwise."""
+    """A decision that differs in a second run."""
 
     view: int
     task: bytes
@@ -155,12 +155,12 @@ class Change:
 
 
 MAX_CHANGES = 100
-"""Changes told one by one; all views that differ are counted."""
+"""Limit of the changes that are listed. All differing views are still counted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """How a second run of the same policy over the same views went.
+    """The result of running a policy again over recorded views.
 
     Args:
         views: how many views the policy was asked about.
@@ -234,8 +234,8 @@ def decider_of(path: Path, desk: str = "") -> str:
 async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | None = None) -> Replay:
     """Return whether a policy decides on a record's views as it did.
 
-    Views that the fall-back answered are not shown: the policy never saw them, nor did its state.
-    Changes are told of all tasks, or of the one that is named.
+    Views that the fallback answered are skipped, because the policy never saw them. Changes are
+    listed for all tasks, or only for `task`.
 
     Raises:
         PolicyFault: it broke its contract.
@@ -283,7 +283,7 @@ class Shadow:
 async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
     """Return how a policy that sends nothing does beside the real winners of the network's tasks.
 
-    Its state is its own: what the record says was carried is that of the policy that decided.
+    The policy keeps its own state. The recorded state belongs to the policy that decided then.
 
     Raises:
         PolicyFault: it broke its contract.
@@ -327,7 +327,7 @@ class _Asker:
             await self._child.close()
 
     def carry(self, state: bytes | None) -> None:
-        """Take over the state that the record says was carried into the next view."""
+        """Use the recorded state for the next view, if there is one."""
         self._state = self._state if state is None else state
 
     async def ask(self, view: MarketView) -> tuple[Decision, ...]:

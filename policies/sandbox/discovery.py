@@ -1,10 +1,10 @@
-"""Finding policies: names from the entry-point group, or a path; no plug-in code runs here.
+"""Find policies by entry point or by path, without running their code in this process.
 
     [project.entry-points."keeper.policies"]
     half_close = "acme_policies.half:HalfClose"
 
-What a policy says of itself (its manifest) is asked in a child process with the worker's limits, so
-even `list` and `schema` never import a stranger's code into this one.
+A policy's manifest is read in a sandboxed child process, so not even `schema` imports untrusted
+code here.
 """
 
 import contextlib
@@ -112,7 +112,7 @@ def spec_of(
 
 
 def with_settings(name: str) -> tuple[str, dict[str, Any]]:
-    """Return a policy's name and the settings written behind it.
+    """Split `name@settings` into the policy's name and its settings.
 
     Raises:
         OSError: a file of settings cannot be read.
@@ -128,7 +128,7 @@ def with_settings(name: str) -> tuple[str, dict[str, Any]]:
 
 
 def value_of(text: str) -> Any:
-    """Return a setting as it is typed: a number, true, false, a list, else text."""
+    """Parse a setting from the command line as a number, boolean or list, otherwise as text."""
     text = text.strip()
     with contextlib.suppress(ValueError):
         return int(text)

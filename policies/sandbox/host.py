@@ -1,14 +1,14 @@
-"""Runs one policy in a child process and answers for it when it misbehaves.
+"""Run one policy in a child process, and fall back to a safe policy when it fails.
 
     MarketView ──▶ PolicyHost.decide ──pipe──▶ Child (process.py, worker.py)
                         │   ▲                     │
                         │   └── Answer ◀──────────┤
-                        │                         └─ Fault, silence, noise, death
+                        │                         └─ Fault, timeout, invalid frame, exit
                         └── fault: kill, name the cause, back off, restart; after `BREAK_AFTER`
                             faults in `WINDOW_S` stay on the safe built-in for `OPEN_S`
 
-The host never raises for what a plug-in does: `decide` always returns decisions, those of the safe
-fall-back when there are no better ones. State is kept here, so a restart loses none of it.
+A failing plug-in never makes the host raise. `decide` always returns decisions, if necessary those
+of the fallback. The host keeps the policy's state, so a restart does not lose it.
 """
 
 from collections import Counter, deque
@@ -33,7 +33,7 @@ __all__ = ["Child", "LatestView", "Outcome", "PolicyFault", "PolicyHost", "Polic
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of one view: whose decisions they are, and why not the policy's."""
+    """The decisions on one view, their source, and the fault if the fallback made them."""
 
     view: int
     decisions: tuple[api.Decision, ...]
@@ -55,11 +55,11 @@ class Reload:
 
 
 class PolicyHost:
-    """One policy, kept alive.
+    """Supervises one policy and restarts it after a fault.
 
-    Invariants: at most one request is in flight; `decide` returns within budget + kill + one
-    fall-back decision, for a child that waits for a busy machine within `PATIENT` budgets; the
-    state handed to a child is the one of the last accepted answer.
+    Invariants: at most one request is in flight. `decide` returns within the budget plus the time
+    to kill the child and ask the fallback, or within `PATIENT` budgets if the child waits for a
+    CPU. A child always receives the state of the last accepted answer.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class PolicyHost:
         return self._quiet_until
 
     async def kill(self, why: str) -> None:
-        """End the child as a fault of the operator's making."""
+        """Kill the child at the operator's request, and count it as a fault."""
         await self._blame(PolicyFault("killed", why))
 
     @property
@@ -130,7 +130,7 @@ class PolicyHost:
         )
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Own the child until cancelled; a child that cannot start is a fault, not an end."""
+        """Own the child until cancelled. A child that cannot start counts as a fault."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
@@ -153,7 +153,7 @@ class PolicyHost:
         return (await self.outcome(view)).decisions
 
     async def outcome(self, view: api.MarketView) -> Outcome:
-        """Return decisions on a view, with whose they are and what went wrong.
+        """Return the decisions on a view, with their source and any fault.
 
         Waits for `run` to be up; the budget counts from then on.
         """
@@ -261,7 +261,7 @@ def _us(started: float) -> int:
 
 
 class LatestView:
-    """A feed of one place: a newer view replaces the one not yet taken, and is counted."""
+    """A queue of one view. A newer view replaces an unread one, and the replacement is counted."""
 
     def __init__(self) -> None:
         self.conflated = 0

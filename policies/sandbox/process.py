@@ -1,4 +1,4 @@
-"""One child process of one policy: started with limits, spoken to in frames, killed whole.
+"""Start a policy's child process, exchange frames with it, and kill it.
 
     Child.open ──▶ Ready | Fault          ask(request) ──▶ Answer, or PolicyFault with its cause
 
@@ -27,11 +27,11 @@ from policies import api
 from policies.sandbox.diagnosis import rejected
 
 BOOT_S = 10.0
-"""Longest start of a child: imports from a cold disk."""
+"""Timeout of a child's start, which allows for imports from a cold disk."""
 MAX_FRAME = 8 << 20
 """Longest answer: 25,000 decisions of 300 bytes."""
 AT_ONCE = 16 << 10
-"""Bytes of decisions decoded before others get their turn: a hostile answer is decoded slowly."""
+"""Bytes of decisions that are decoded before yielding to the event loop."""
 
 
 class _Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -50,20 +50,19 @@ CAUSES = frozenset(
         *("network", "process", "recursion", "schema"),
     }
 )
-"""What a child may say that its policy did: a cause is counted by name for as long as a node lives,
-and a policy that writes frames itself would fill its memory with names."""
+"""The fault causes that a child may report. Each is a metric label, so the set must be closed."""
 MAX_DETAIL = 1_000
-"""Of what it says besides; an honest child says half of that."""
+"""Length limit of a fault's detail. A well-behaved child sends half of that."""
 PATIENT = 20
-"""Budgets that a child may take, waiting for a busy machine included: less than a second mostly."""
+"""The number of budgets that a child may take, including time spent waiting for a CPU."""
 LAST_WORDS_S = 1.0
-"""How long to wait for the last prints of a child that was let go."""
+"""How long to wait for a child's last prints after its input was closed."""
 QUIET_NUMPY = {"OPENBLAS_NUM_THREADS": "1"}
-"""Numpy's threads would each reserve address space, and add in an order of their own."""
+"""Numpy's threads would each reserve address space and sum in a nondeterministic order."""
 
 
 class PolicyFault(Exception):
-    """A plug-in broke its contract: `cause` is its name in metrics, `detail` shows it."""
+    """A policy violated its interface. `cause` is the metric label; `detail` explains it."""
 
     def __init__(self, cause: str, detail: str) -> None:
         cause, detail = printable(cause), printable(detail)
@@ -73,15 +72,15 @@ class PolicyFault(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PolicySpec:
-    """Which policy to run and within what.
+    """A policy to run, with its limits.
 
     Args:
-        name: as the operator calls it.
+        name: the name that the operator uses.
         target: `module:Class` or `path/to/file.py:Class`.
-        config: for the policy's own config struct.
-        budget_ms: time for one view, or 0 for the manifest's wish.
-        mem_mb: address space of the child, or 0 for the manifest's wish.
-        hash_seed: PYTHONHASHSEED; fixed, so that every keeper iterates alike.
+        config: the values of the policy's config struct.
+        budget_ms: time for one view; 0: the manifest's.
+        mem_mb: address space of the child; 0: the manifest's.
+        hash_seed: PYTHONHASHSEED, fixed so that every keeper iterates in the same order.
     """
 
     name: str
@@ -93,7 +92,7 @@ class PolicySpec:
 
 
 def search_path(target: str) -> str:
-    """Return sys.path for a child without site hooks, with the plug-in's own place."""
+    """Return sys.path for a child without site hooks, including the plug-in's directory."""
     paths = [path for path in sys.path if path]
     names = ["policies", "keeper"]
     place = target.rpartition(":")[0]
@@ -177,7 +176,7 @@ class Child:
 
     @classmethod
     async def stage(cls, spec: PolicySpec, *, quiet: bool) -> "Child":
-        """Start a child that plays trials, one after another (policies/backtest/worker.py)."""
+        """Start a child that runs backtests one after another (policies/backtest/worker.py)."""
         return await cls._start(spec, _STAGE, quiet=quiet)
 
     @classmethod
@@ -227,7 +226,7 @@ class Child:
         return "\n".join(map(printable, lines))
 
     async def let_go(self) -> None:
-        """Ask for nothing more: the child ends by itself, and `drain` with its last print."""
+        """Close the child's input, so that it exits and `drain` ends after its last print."""
         if self.process.stdin is not None:
             await self.process.stdin.aclose()
 
@@ -250,7 +249,7 @@ class Child:
     async def _in_time(self, budget_s: float) -> bytes:
         """Send what is left, and return the next frame.
 
-        For how long the machine kept the child waiting does not count.
+        Time that the child spent waiting for a CPU does not count against the budget.
         """
         until, excused = trio.current_time() + budget_s, 0.0
         waited = 0.0 if budget_s == math.inf else self._waited_s()
@@ -264,7 +263,7 @@ class Child:
             excused = more
 
     def _waited_s(self) -> float:
-        """Return for how long it has waited for a processor; 0 where the kernel does not tell."""
+        """Return how long the child has waited for a CPU, or 0 if the kernel does not report it."""
         try:
             told = Path(f"/proc/{self.process.pid}/schedstat").read_text()
             return int(told.split()[1]) / 1e9
@@ -274,7 +273,7 @@ class Child:
     async def _decisions(
         self, view: int, raws: tuple[msgspec.Raw, ...]
     ) -> tuple[api.Decision, ...]:
-        """Return the decisions, a few at a time: the event loop is never away for long."""
+        """Decode the decisions a few at a time, so that the event loop stays responsive."""
         found: list[api.Decision] = []
         done = steps = 0
         for raw in raws:
@@ -328,7 +327,7 @@ class Child:
             self._buffer += data
 
     async def send(self, body: bytes) -> None:
-        """Write a frame; straight to the descriptor, as a stream's checkpoints double a small view.
+        """Write a frame directly, because a stream's checkpoints double a small view's latency.
 
         Raises:
             PolicyFault: the child has ended.

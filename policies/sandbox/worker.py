@@ -48,16 +48,16 @@ MAX_DETAIL = 400
 
 
 class TripWire:
-    """Refuses what a pure function does not need, and remembers the first refusal."""
+    """An audit hook that refuses what a pure function does not need; keeps the first refusal."""
 
     def __init__(self) -> None:
         self.seen: tuple[str, str] | None = None
         self.loading = True
         self.trusting = False
-        """While numpy loads itself."""
+        """True while numpy is being imported."""
 
     def __call__(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """Judge one audit event.
+        """Check one audit event.
 
         Raises:
             PermissionError: the event is not for a policy.
@@ -141,7 +141,7 @@ def configure(kind: type[Any], raw: bytes) -> Any:
 
 
 def address_space() -> int:
-    """Return the bytes of address space this process already has; 0 where no kernel tells."""
+    """Return the size of this process's address space, or 0 if the kernel does not report it."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[0]) * resource.getpagesize()
@@ -212,12 +212,12 @@ def encoding_fault(error: Exception, answer: api.Answer) -> api.Fault:
 
 
 def refused(wire: TripWire) -> api.Fault | None:
-    """Return what the wire refused first, if anything."""
+    """Return the first call that the audit hook refused, if any."""
     return None if wire.seen is None else api.Fault(*wire.seen)
 
 
 def start(pipe: Pipe, target: str, raw: bytes, wire: TripWire) -> Any:
-    """Return the policy, loaded under the wire, and tell the host; None when it did not load."""
+    """Load the policy in the sandbox and report to the host. Return None if loading failed."""
     try:
         kind = load(target, wire)
         policy = configure(kind, raw)

@@ -1,4 +1,4 @@
-"""`keeper policy`: write, check, backtest and promote policies; each verb has `--json`.
+"""`keeper policy`: write, check, backtest and promote policies. Every command has `--json`.
 
 new ─▶ check ─▶ backtest ─▶ shadow ─▶ promote off → shadow → dry → live
                     ▲ convert            ▲ explain reads what the node recorded
@@ -100,7 +100,7 @@ def list_policies(as_json: JsonFlag = False) -> None:
 
 @app.command()
 def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
-    """Show what a policy is and what an operator may set."""
+    """Show a policy's manifest and settings."""
     with plain_errors():
         _, target = discovery.resolve(policy)
         about = discovery.describe(target)
@@ -138,9 +138,9 @@ def check(
     budget_ms: Annotated[int, typer.Option(help="Budget to hold; 0 is the policy's own.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Check that a policy is pure, blind to the future, quick and described.
+    """Check that a policy is deterministic, free of look-ahead, fast and documented.
 
-    Ends with status 1 when it is not.
+    Also names the sandbox isolation in force. Exits with status 1 if a check fails.
     """
     with plain_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms)
@@ -198,10 +198,10 @@ def promote(
     to: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
     as_json: JsonFlag = False,
 ) -> None:
-    """Set a node's policy and move it one rung: off → shadow → dry → live.
+    """Set a node's policy and change its mode: off → shadow → dry → live.
 
-    Going up one rung at a time is enforced, and beyond shadow the checks must pass first; going
-    down is always allowed. The node reads its configuration when it starts.
+    A policy moves up one mode at a time, and must pass the checks to go beyond shadow. Moving down
+    is always allowed. The node reads its configuration when it starts.
     """
     with plain_errors():
         _, target = discovery.resolve(policy)

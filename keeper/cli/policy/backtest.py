@@ -114,7 +114,7 @@ def backtest(
     no_show_ppm: Annotated[int, typer.Option(min=0, max=1_000_000, help="Awards missed.")] = 0,
     seed: Annotated[int, typer.Option(help="Seed of rivals, missed awards and a random path.")] = 1,
     seeds: Annotated[
-        int, typer.Option(min=1, help="Worlds to try; the mean is shown with its error.")
+        int, typer.Option(min=1, help="Runs with other seeds; the mean is shown with its error.")
     ] = 1,
     funds: Annotated[int, typer.Option(min=0, help="Own funds in USD; 0: the record's.")] = 0,
     desk: Annotated[
@@ -127,10 +127,10 @@ def backtest(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Run policies over a record: executed, profit after costs, bad debt left, regret.
+    """Backtest policies, and show their liquidations, net profit, remaining bad debt and regret.
 
-    A converted record is a world that answers, with rivals that bid. A node's record is what
-    happened: a policy wins what it would have won against the bids that were revealed.
+    Prices are replayed in a simulator with rival bidders. On a node's record, a policy wins the
+    tasks that it would have won against the revealed bids.
     """
     settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * MICRO)
     with plain_errors():
@@ -211,7 +211,7 @@ def sweep(
     draw: Annotated[
         int, typer.Option("--random", min=0, help="Draw so many combinations; 0: try all.")
     ] = 0,
-    seeds: Annotated[int, typer.Option(min=1, help="Worlds per combination.")] = 1,
+    seeds: Annotated[int, typer.Option(min=1, help="Runs per combination.")] = 1,
     stretches: Annotated[
         int,
         typer.Option(
@@ -221,7 +221,9 @@ def sweep(
         ),
     ] = 1,
     others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "crowd",
-    seed: Annotated[int, typer.Option(help="Of what is drawn, and of the first world.")] = 1,
+    seed: Annotated[
+        int, typer.Option(help="Seed of the random combinations, the path and the first run.")
+    ] = 1,
     at_once: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one a core.")] = 0,
     on: ClusterOption = "",
     out: Annotated[
@@ -320,7 +322,7 @@ def rivals_of(
     out: Annotated[Path | None, typer.Option(help="Write them for `backtest --rivals`.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Fit rivals to the bids that a node heard: what share, how late, how often."""
+    """Fit rivals to the bids that a node received: their share, delay and frequency."""
     with plain_errors():
         found = rivals.fit(record, recorded.best_of)
         text = rivals.written(found)

@@ -47,7 +47,7 @@ def convert(
 ) -> None:
     """Make a record for backtests out of price series.
 
-    Rows may come in any order and twice; gaps are cut out. What was mended is said.
+    Rows may be unordered or duplicated, and gaps are cut out. Every correction is reported.
     """
     how = reading(market, decimal, dates, skip_bad)
     with plain_errors():

@@ -1,4 +1,4 @@
-"""What the verbs of `keeper policy` share: arguments, plain errors, progress."""
+"""Arguments, error handling and progress bars that the `keeper policy` commands share."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -21,10 +21,10 @@ T = TypeVar("T")
 
 
 class ProgressCallback(Protocol):
-    """Told how far something is, and of how much where that is known."""
+    """Receives the progress of a job, and its total if that is known."""
 
     def __call__(self, label: str, done: int, all_of: int | None = None, /) -> None:
-        """Show it."""
+        """Show the progress."""
         ...
 
 
@@ -80,7 +80,7 @@ def reading(market: str, decimal: str | None, dates: str | None, skip_bad: bool)
 
 @contextmanager
 def plain_errors() -> Iterator[None]:
-    """Turn what a plug-in, a record or a name did wrong into one line with a remedy."""
+    """Turn an error of a plug-in, a record or a name into a one-line message."""
     try:
         yield
     except PolicyFault as fault:
@@ -100,9 +100,9 @@ def read_config(path: Path | None) -> dict[str, Any]:
 
 
 def with_progress(total: int | None, as_json: bool, work: Callable[[ProgressCallback], T]) -> T:
-    """Run `work`, showing progress and time left on stderr unless a machine reads.
+    """Run `work`, showing its progress on stderr unless the output is JSON.
 
-    `total` is how far it goes where a step does not say so itself.
+    `total` is used for steps that report no total of their own.
     """
     if as_json:
         return work(lambda _label, _done, _total=None: None)

@@ -1,11 +1,11 @@
-"""The ladder a policy climbs on a node: off → shadow → dry → live, one rung at a time.
+"""Change a policy's mode on a node, one step at a time: off → shadow → dry → live.
 
-The rung is the policy's: one that the node did not run before begins in the shadow, and what else
-the node does goes on. The node's mode is the rung of whoever has none of his own, and the highest
-there is; it rises with the policy that needs it, and the others stay where they are.
+Each policy has its own mode. A new policy starts in shadow mode, and the rest of the node
+continues. The node's mode is the default and the upper bound for all policies. It is raised when a
+policy needs that, and the other policies keep their modes.
 
-Only some lines of `keeper.toml` are changed, and the rest of the file, comments included, is left
-as the operator wrote it. The change is written beside the file and moved over it.
+Only the affected lines of `keeper.toml` change, and comments are preserved. The file is replaced
+atomically.
 """
 
 import re
@@ -107,7 +107,7 @@ def _modes(before: Config, kind: str, to: str) -> dict[str, str]:
 
 
 def _read_as(home: Path, text: str) -> Config | None:
-    """Return the settings that a text says, or None where it is broken."""
+    """Return the settings in a text, or None if it is invalid."""
     try:
         return read(home, tomllib.loads(text))
     except (ValueError, msgspec.ValidationError):

@@ -246,7 +246,7 @@ def explain(
     config: ConfigFile = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Tell what was decided about a task, on which view, and what came of it."""
+    """Show the decisions on a task, their views, and the result."""
     with plain_errors():
         need_decisions(record)
         found = replay.tasks_like(record, task)
@@ -316,7 +316,7 @@ def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
 
 
 def _told(story: replay.Story) -> Iterator[str]:
-    """Yield the story of a task in sentences; equal answers in a row are told once."""
+    """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {story.task.hex()}"
     for said, group in groupby(story.decisions, key=lambda one: (one[0].source, one[1])):
         entries = [entry for entry, _ in group]

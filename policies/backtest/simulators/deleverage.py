@@ -1,11 +1,11 @@
-"""A world for policies that look after accounts: reduce them in time, or liquidators do.
+"""The simulator for deleverage policies, which must reduce accounts before liquidators do.
 
     own accounts near their limit ─▶ policy ─▶ reduce at a small cost
                                   └▶ short ─▶ liquidated after `delay` ticks, at the venue's bonus
 
-Accounts with a perp are this keeper's own. The result is what looking after them cost, fees and
-liquidators' bonuses together: the less below zero, the better. A policy that does nothing shows
-what there was to save.
+The accounts that hold a perpetual belong to this keeper. The result is the negative sum of trading
+fees and liquidation bonuses, so closer to zero is better. A policy that does nothing shows how much
+there was to save.
 """
 
 from itertools import islice
@@ -17,11 +17,11 @@ from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import USDC, name_of
 
 COST_PPM = 1_000
-"""What reducing costs of the value closed: a fee, and the price moving away."""
+"""The fee and price impact of a reduction, as a share of the value closed."""
 
 
 MAX_OWN = 1_000
-"""Accounts looked after: their ids must fit a policy's settings."""
+"""Limit of the managed accounts, whose ids must fit into a policy's settings."""
 
 
 def own_accounts(start: MarketView) -> list[bytes]:
@@ -47,7 +47,7 @@ class DeleverageSimulator:
         self.score = Score(name, places={"own accounts": self._place})
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Let liquidators close what was short for long enough; return the market as it is."""
+        """Liquidate accounts that were unhealthy for `delay` ticks, and return the view."""
         view = self.world.tick(at_ms, prices)
         self.score.ticks += 1
         due = [task for at, task in self._due.values() if at <= self.score.ticks]

@@ -1,12 +1,12 @@
-"""A world for policies that keep exposure small: coins come and go, and venues take the other side.
+"""The simulator for hedging policies: the keeper's holdings drift, and venues offer hedges.
 
     coins come for some hours, and go for others ─▶ own funds ───┐
     policy ─▶ orders ─▶ filled after a venue's latency ─▶ perps ─┴▶ net of each coin: in its band?
 
-Three venues on three chains differ by fee and latency; their funding wanders. Each is once stopped,
-as a breaker tells, and once congested: gas and latency are many times what they were. The result
-is what hedging cost, fees, gas and funding together; what the open rest made is shown beside it, as
-the tracking error.
+Three venues on three chains differ in fee and latency, and their funding rates drift. Each is
+stopped once by a circuit breaker, and congested once, with many times its usual gas and latency.
+The result is the cost of hedging: fees, gas and funding. The profit or loss of the unhedged rest is
+reported as the tracking error.
 """
 
 import random
@@ -41,13 +41,13 @@ USD = 10**6
 OWN = b"own".ljust(32, b"\0")
 """The margin account that hedges are in."""
 BAND = 10_000 * USD
-"""What the score calls in balance; the built-in policy's own band."""
+"""The band that the score uses, which equals the built-in policy's default."""
 ROOM = 200_000 * USD
 """Positions that the credit at each venue allows."""
 WAVE_MS, PIECE_MS = 2 * HOUR_MS, 20_000
-"""How long coins go one way, mostly, and from one piece to the next."""
+"""The typical duration of a wave of inflow or outflow, and the interval of its transfers."""
 MOST_PACE = 60_000 * USD
-"""Worth of the coins that an hour of a wave brings or takes at most: six bands."""
+"""The maximum value that a wave moves in an hour: six times the band."""
 GAS_UNITS, GAS_WEI, COIN_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
 ORDER_FEE = 20_000
 BUSY = 20
@@ -57,14 +57,14 @@ STOP_MS, BUSY_MS = HOUR_MS, 2 * HOUR_MS
 
 @dataclass(slots=True)
 class _Place:
-    """One venue: what it asks, and what is open and ordered there, by market."""
+    """One venue, with its fees, and its positions and orders by market."""
 
     chain: int
     venue: bytes
     fee_ppm: int
     latency_ms: int
     stopped_ms: int
-    """When its hour of standing still begins."""
+    """The start of the hour in which the venue is stopped."""
     busy_ms: int
     funding_ppm: int = 0
     sizes: dict[bytes, int] = field(default_factory=dict)
@@ -79,7 +79,7 @@ class _Place:
 
 
 class HedgingSimulator:
-    """Own coins, and three venues to hedge them at.
+    """The keeper's holdings, and three venues to hedge them on.
 
     Invariant: positions change only by orders that a policy asked for, within the credit.
     """
@@ -103,7 +103,7 @@ class HedgingSimulator:
         self.score = Score(name, places=places)
 
     def net(self) -> dict[bytes, int]:
-        """Return what each coin's own funds and positions are worth together, µUSD."""
+        """Return the net exposure to each asset in µUSD."""
         return {
             coin: self._worth(
                 coin, self._held[coin] + sum(place.sizes.get(coin, 0) for place in self.places)
@@ -139,7 +139,7 @@ class HedgingSimulator:
         return self._shown()
 
     def _trade(self, coin: bytes, span_ms: int) -> None:
-        """Let a piece of a coin come or go, as its wave has it; what is not there cannot go."""
+        """Apply the next inflow or outflow of a wave. Holdings never become negative."""
         if self._chance.randrange(WAVE_MS) < span_ms:
             self._paces[coin] = self._chance.randrange(-MOST_PACE, MOST_PACE)
         if self._chance.randrange(PIECE_MS) < span_ms:

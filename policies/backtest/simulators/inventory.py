@@ -1,11 +1,11 @@
-"""A world for policies that use this keeper's own funds: moving them, and delivering orders.
+"""The simulator for routing and filling policies, which use this keeper's own funds.
 
     routing   liquidations spend dollars on one chain as prices fall, and bring 1 %; what they
               seize is sold on another, so funds must come back over lanes that cost and take time
     filling   orders ask for dollars here and give more of them there; rivals deliver them too
 
-A liquidation that finds too little is missed. What a policy earns is what its funds brought, less
-every fee; a policy that does nothing runs dry.
+A liquidation that lacks funds counts as missed. The result is what the funds earned, less all fees.
+A policy that does nothing runs out of funds.
 """
 
 import hashlib
@@ -21,13 +21,13 @@ from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
 
 OTHER = 10
-"""The chain where what was seized is sold, and where orders pay."""
+"""The chain on which seized collateral is sold and orders pay."""
 USD = 10**6
 SPENT_PER_PPM = 5 * USD
 """Dollars that liquidations need for each ppm a price falls by."""
 BONUS_PPM = 10_000
 SALE_MS, PAYMENT_MS = 600_000, 600_000
-"""From a liquidation to its sale's dollars; from a delivery to what the order gives."""
+"""The delays from a liquidation to its proceeds, and from a fill to its payment."""
 BACK_PPM = 500
 ORDER_EVERY_MS = 120_000
 LANES = (
@@ -119,7 +119,7 @@ class InventorySimulator:
         )
 
     def _spend(self, prices: tuple[tuple[bytes, int], ...]) -> None:
-        """Let liquidations take what a fall needs, as far as it is there."""
+        """Spend funds on the liquidations that a price fall causes, as far as they last."""
         fall = sum(
             max(0, self._prices[name] - price) * PPM // self._prices[name] for name, price in prices
         )
@@ -138,7 +138,7 @@ class InventorySimulator:
         self._earn(served * BONUS_PPM // PPM)
 
     def _offer(self, span_ms: int) -> None:
-        """Drop orders that are over, and let new ones come."""
+        """Remove finished orders and add new ones."""
         for name, one in list(self._orders.items()):
             if min(one.taken_ms, one.order.deadline_ms) <= self._now:
                 self.score.lost += one.taken_ms <= self._now

@@ -1,4 +1,4 @@
-"""A market that answers back: accounts that move with prices, tasks that open, closes that settle.
+"""A simulated market in which accounts follow prices, tasks open and liquidations settle.
 
     price tick ─▶ accounts near their limit ─▶ view (numbers, open tasks) ─▶ policy
     award ─▶ after `delay` ticks: still short? ─▶ legs change, profit and bad debt are booked
@@ -40,7 +40,7 @@ class Holder:
     packed: bytes = b""
     opened: int = 0
     broken_ticks: int = 0
-    """Ticks with less than nothing left."""
+    """Consecutive ticks with a negative net worth."""
     tasks: dict[bytes, Task] = field(default_factory=dict)
     """venue + market → the open task."""
 
@@ -68,7 +68,7 @@ def _health(equity: Ints, need: Ints, debt: Ints) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """What one execution did; `profit` is after slippage and gas, before the price."""
+    """The result of one execution. `profit` is after slippage and gas, before the auction price."""
 
     profit: int
     volume: int
@@ -114,7 +114,7 @@ class MarketSimulator:
         self._index = {one.id: index for index, one in enumerate(self.holders)}
         self._columns = Columns([len(holder.legs) for holder in self.holders])
         self._busy = np.zeros(len(self.holders), dtype=bool)
-        """Accounts with an open task, or with less than nothing left."""
+        """Accounts with an open task or a negative net worth."""
         for index in range(len(self.holders)):
             self._relevel(index)
         self.bad_debt = 0
@@ -178,7 +178,7 @@ class MarketSimulator:
         return self._view(1)
 
     def again(self) -> MarketView:
-        """Return what a policy is shown of the same moment once something was closed."""
+        """Return the view of the same moment after a liquidation."""
         return self._view(0)
 
     def _view(self, passed: int) -> MarketView:
@@ -221,7 +221,7 @@ class MarketSimulator:
     def _judge(
         self, indices: Ints, sums: Ints, short: "np.ndarray[Any, np.dtype[np.bool_]]", passed: int
     ) -> tuple[list[Task], set[int]]:
-        """Open and close tasks, book bad debt; return tasks, and places of whom was taken over."""
+        """Update tasks and bad debt; return the tasks and the indices of accounts taken over."""
         tasks: list[Task] = []
         gone: set[int] = set()
         deficit = 0
@@ -396,7 +396,7 @@ class MarketSimulator:
         return gain
 
     def best_profit(self, task: Task) -> int:
-        """Return the most one execution of a task could bring now, at no price."""
+        """Return the maximum profit of one execution of a task, before the auction price."""
         holder = self.holders[self._index[task.account]]
         lending = (task.venue, task.market) not in self.margins
         leg = holder.legs.get((task.venue, task.market, DEBT if lending else PERP))
