@@ -6,9 +6,9 @@ an input that takes ten seconds or 2 GiB. Findings and the corpus are kept in .c
 
 import argparse
 import json
+import multiprocessing
 import os
 import random
-import subprocess
 import sys
 import tempfile
 import traceback
@@ -19,9 +19,7 @@ sys.path.append(os.environ["TOOL"])  # last, so that the locked packages keep pr
 
 import atheris
 
-with atheris.instrument_imports(
-    include=["keeper", "policies"] if "--worker" in sys.argv else ["-"]
-):
+with atheris.instrument_imports(include=["keeper", "policies"]):
     from tests.support.parsers import READERS
 
 FOLDER = Path(".cache/fuzz")
@@ -48,9 +46,10 @@ def _mutate(data: bytes, max_size: int, seed: int) -> bytes:
 
 
 def _work(name: str, seconds: int, seeds: list[str], scratch: Path) -> None:
-    """Fuzz one reader. libFuzzer ends the process."""
+    """Fuzz one reader, logging to its folder. libFuzzer ends the process."""
     reader, folder = READERS[name], FOLDER / name
     (folder / "corpus").mkdir(parents=True, exist_ok=True)
+    os.dup2(os.open(folder / "log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC), 2)
     for number, seed in enumerate(reader.seeds):
         (folder / "corpus" / f"seed-{number}").write_bytes(seed)
 
@@ -77,27 +76,27 @@ def main() -> int:
     parser.add_argument("readers", nargs="*", help=f"any of {', '.join(READERS)}; default: all")
     parser.add_argument("--seconds", type=int, default=60, help="for each reader")
     parser.add_argument("--seeds", action="append", default=[], help="a folder of valid files")
-    parser.add_argument("--worker", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if unknown := set(options.readers) - set(READERS):
         parser.error(f"unknown reader {min(unknown)}")
-    if options.worker:
-        _work(options.readers[0], options.seconds, options.seeds, options.worker)
     failed = False
     for name in options.readers or READERS:
         # Earlier findings are tried again. They come back only if they are not fixed.
         for old in (FOLDER / name).glob("finding-*"):
             old.replace(old.parent / "corpus" / old.name)
         with tempfile.TemporaryDirectory(prefix="flowkeeper-fuzz-") as scratch:
-            words = [name, f"--seconds={options.seconds}", f"--worker={scratch}"]
-            words += [f"--seeds={folder}" for folder in options.seeds]
-            done = subprocess.run(
-                [sys.executable, __file__, *words], capture_output=True, text=True, errors="replace"
+            # A fork keeps the instrumented modules, which take long to load.
+            worker = multiprocessing.get_context("fork").Process(
+                target=_work, args=(name, options.seconds, options.seeds, Path(scratch))
             )
+            worker.start()
+            worker.join()
         findings = sorted(map(str, (FOLDER / name).glob("finding-*")))
-        summary = done.stderr.splitlines()[-20 if done.returncode else -1 :]
+        log = (FOLDER / name / "log").read_text(errors="replace").splitlines()
+        summary = log[-20:] if worker.exitcode else [line for line in log if "\tDONE" in line]
         print(f"{name}: " + "\n  ".join((*summary, *findings)), flush=True)
-        failed |= bool(findings or done.returncode)
+        # Without coverage the run was blind, so its lack of findings proves little.
+        failed |= bool(findings or worker.exitcode) or " cov: " not in "".join(summary)
     return failed
 
 
