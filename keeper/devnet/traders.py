@@ -8,7 +8,7 @@ Who trades what follows from a seed. They know contracts only, no keeper.
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import trio
@@ -21,6 +21,8 @@ from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
 USD = 10**6
+GAS = 1_000_000
+"""A fixed limit: a deposit cannot be estimated before its approval is mined."""
 FIRST_ACCOUNT = 10
 """Mnemonic accounts below are the deployer's and spare ones."""
 HOUSE_FUNDS, HOUSE_FUNDS_EACH = 3_000_000 * USD, 50_000 * USD
@@ -112,7 +114,9 @@ class TraderActions:
     ) -> list[MinedCall]:
         raws: list[str] = []
         for trader, wanted in sends:
-            raws += await self._wallet(trader, chain).sign(wanted)
+            raws += await self._wallet(trader, chain).sign(
+                [replace(one, gas=GAS) for one in wanted]
+            )
         return await broadcast(self.cluster.chains[chain].rpc, raws) if raws else []
 
     async def fund(self) -> None:
