@@ -5,7 +5,8 @@ import json
 import shutil
 import signal
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -30,7 +31,7 @@ from keeper.devnet.feeds import Feeds, markets_of, read_series
 from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.progress import Progress
-from keeper.devnet.scenarios import flows, guard, liquidation, neutral, quorum, upgrade
+from keeper.devnet.scenarios import flows, founding, guard, liquidation, neutral, quorum, upgrade
 
 app = typer.Typer(no_args_is_help=True, help="Start and drive a local network on real chains.")
 
@@ -43,6 +44,7 @@ SCENARIOS = {
     "upgrade": "another vault takes over on every chain, and nobody loses a unit",
     "bitcoin": "native coins secure a position; its loss is paid in coins, the rest goes home",
     "neutral": "a keeper's basis stays neutral over two venues; its twin drifts, and is liquidated",
+    "founding": "operators found a network by the guides; one more joins, wins, and takes a seat",
     "idle": "start, and do nothing (with --keep)",
 }
 LEAST_CHAINS = {"flows": 3, "neutral": 3}
@@ -114,7 +116,11 @@ def up(
     value: dict[str, Any] = {}
     with _folder(directory) as folder, Progress(as_json=as_json) as progress:
         if scenario == "guard":
-            outcome = trio.run(_alone, folder, progress, value, report, skies)
+            play = partial(guard.run, folder, CACHE, progress.say, skies)
+            outcome = trio.run(_alone, play, progress, value, report)
+        elif scenario == "founding":
+            play = partial(founding.run, folder, CACHE, progress.say)
+            outcome = trio.run(_alone, play, progress, value, report)
         else:
             outcome = trio.run(
                 _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
@@ -218,18 +224,17 @@ async def _up(
 
 
 async def _alone(
-    folder: Path,
+    play: Callable[[], Awaitable[dict[str, Any]]],
     progress: Progress,
     value: dict[str, Any],
     report: Path | None,
-    skies: list[Profile],
 ) -> int:
-    """Play the scenario of a keeper without a network; return the exit status."""
+    """Play a scenario that starts its own chains and keepers; return the exit status."""
     async with trio.open_nursery() as nursery:
         stop = trio.CancelScope()
         nursery.start_soon(_stop_on_signal, stop)
         with stop:
-            value |= await guard.run(folder, CACHE, progress.say, skies)
+            value |= await play()
             if report is not None:
                 await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
         nursery.cancel_scope.cancel()

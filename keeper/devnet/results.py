@@ -47,6 +47,7 @@ class ChainFacts:
         times: block number → unix seconds, for blocks with events.
         gas: transaction hash → gas used, for transactions with events.
         calls: (contract, succeeded) → transactions sent to it.
+        reverted: (transaction, block, call data) of the calls to `Awards` that reverted.
         table: the account table at the end.
         held: token → what the vault really holds by the token's own word.
     """
@@ -56,6 +57,7 @@ class ChainFacts:
     times: dict[int, int] = field(default_factory=dict)
     gas: dict[str, int] = field(default_factory=dict)
     calls: Counter[tuple[bytes, bool]] = field(default_factory=Counter)
+    reverted: list[tuple[str, int, bytes]] = field(default_factory=list)
     table: Table = EMPTY
     held: dict[bytes, int] = field(default_factory=dict)
 
@@ -119,6 +121,11 @@ async def _read_receipts(rpc: HttpRpc, facts: ChainFacts) -> None:
             facts.gas[receipt["transactionHash"]] = int(receipt["gasUsed"], 16)
             if receipt["to"] is not None:
                 facts.calls[_raw(receipt["to"]), int(receipt["status"], 16) == 1] += 1
+                to_awards = _raw(receipt["to"]) == facts.spec.contract("Awards")
+                if to_awards and not int(receipt["status"], 16):
+                    sent = await rpc.call("eth_getTransactionByHash", [receipt["transactionHash"]])
+                    block = int(receipt["blockNumber"], 16)
+                    facts.reverted.append((sent["hash"], block, _raw(sent["input"])))
 
 
 async def read_chains(cluster: Cluster) -> dict[ChainId, ChainFacts]:

@@ -1,7 +1,11 @@
 """Whole keepers on real local chains, and a keeper's state aged by a year.
 
-    NETWORK=aged,light,shock,crowd,many,load scripts/bench network       all without the variable
+    NETWORK=stall,shock scripts/bench network       all parts without the variable
 
+stall   sealing after a stall of 30 s at 10 ms per message, simulated, beside an unbounded signer
+restart keepers restart during a shock beside 30 busy processes; the seal gap 60 s after the load
+weather transactions per task behind mainnet-like providers
+founding the scenario of that name: commands to found a network of four
 aged    what a year of headers, decisions, tasks, flows, orders and transactions leaves in memory,
         on disk, in a start; and as a control what it leaves where tables do not fold
 light   what a keeper costs: doing nothing, a view, and in memory, with 60 traders
@@ -10,12 +14,15 @@ crowd   2,000 traders and the same fall
 many    13 keepers make their key and seal views
 load    30 busy processes beside four keepers for ten minutes: who refuses whom, what it takes after
 
+A shock figure counts only if the report of its run holds every assertion.
 CPU is judged in ECDSA recoveries beside the keepers: machines differ, and a processor that rests in
 between is not at its full pace.
 Joint restarts on slow links are simulated by `scripts/bench agreement`.
 """
 
+import json
 import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -23,17 +30,21 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from statistics import fmean
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
 from keeper.cli.devnet import CACHE
-from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
+from keeper.devnet.feeds import telling
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
+from keeper.devnet.scenarios.report import UNEXPLAINED
+from keeper.devnet.traders import TraderActions, make_traders
 from scripts.benches._aging import aged
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._measures import IDLE_S, VIEW, cpu_s, resident_mb, say, watch_pace
+from tests.support.frost_net import Net, UnboundedSigner
 
 
 async def _view_of(keeper: KeeperProcess) -> int:
@@ -87,6 +98,11 @@ def light() -> None:
     at_most("network.light.memory", max(fast.memory, slow.memory), "MB", 150)
 
 
+def _require_ok(report: dict[str, Any]) -> None:
+    if not report["ok"]:
+        raise SystemExit("the run's report does not hold: " + "; ".join(report["failed"]))
+
+
 async def _shock_s(traders: int) -> float:
     """Return seconds from the fall of prices until everything is done."""
     at: dict[str, float] = {}
@@ -102,7 +118,7 @@ async def _shock_s(traders: int) -> float:
             Path(folder), CACHE, keepers=4, chains=2, say=hear, accounts=traders + 20
         ) as cluster:
             options = liquidation.Options(traders=traders, kill=False)
-            await liquidation.run(cluster, options, hear)
+            _require_ok(await liquidation.run(cluster, options, hear))
     return at["done"] - at["moved"]
 
 
@@ -116,7 +132,7 @@ def shock() -> None:
 
 def crowd() -> None:
     """More than thirty times the traders."""
-    figure("network.crowd.2000", trio.run(_shock_s, 2_000), "s")
+    at_most("network.crowd.2000", trio.run(_shock_s, 2_000), "s", 60)
 
 
 async def _sealed_s(size: int) -> float:
@@ -178,7 +194,85 @@ def load() -> None:
     at_most("network.load.recovery", took, "s", 30)
 
 
+def stall() -> None:
+    """Five signers in virtual time; the control has no retry budget and a shorter stall."""
+    bounded = Net(4, 5, processing_s=0.010, delay=(0.02, 0.02)).stall(30, 30)
+    at_most("network.stall.current", bounded.current_s, "s", 15)
+    figure("network.stall.drained", bounded.drained_s, "s")
+    control = Net(4, 5, processing_s=0.010, delay=(0.02, 0.02), kind=UnboundedSigner).stall(10, 30)
+    at_least("network.stall.control.still_behind", control.current_s, "s", 30)
+
+
+RESTART_LOAD_S, AFTER_LOAD_S = 90.0, 60.0
+
+
+async def _restarted(processes: int) -> tuple[int, int]:
+    """Return the largest seal gap, and the fewest new final views, in the minute after the load."""
+    with tempfile.TemporaryDirectory() as folder:
+        async with (
+            run_cluster(Path(folder), CACHE, keepers=4, chains=2, say=say) as cluster,
+            telling(cluster) as (feeds, _),
+        ):
+            await cluster.wait("a sealed view", liquidation.all_sealed, 60)
+            options, price = liquidation.Options(), feeds.prices[liquidation.MARKET]
+            traders = TraderActions(cluster, make_traders(cluster, 1, options.traders, price))
+            await liquidation.take_positions(cluster, traders, traders, options, say)
+            async with trio.open_nursery() as nursery:
+                for _ in range(processes):
+                    busy = [sys.executable, "-c", BUSY.format(RESTART_LOAD_S)]
+                    nursery.start_soon(trio.run_process, busy)
+                await feeds.move(liquidation.MARKET, options.shock_ppm)
+                for keeper in cluster.keepers[2:]:
+                    await trio.sleep(5)
+                    keeper.kill()
+                    await keeper.stop()
+                    await keeper.start()
+            first = await _view_of(cluster.keepers[0])
+            await trio.sleep(AFTER_LOAD_S)
+            seen = (await cluster.wait("every status", lambda _: True, 10)).values()
+            newest = max(one["final_view"] for one in seen)
+            gap = newest - min(one["sealed_view"] for one in seen)
+            return gap, min(one["final_view"] for one in seen) - first
+
+
+def restart() -> None:
+    """Two of four keepers are killed and started during a shock on an overloaded machine."""
+    gap, views = trio.run(_restarted, LOAD)
+    at_most("network.restart.seal_gap", gap, "views", 10)
+    at_least("network.restart.views", views, "views", AFTER_LOAD_S)
+
+
+def _scenario(*options: str) -> dict[str, Any]:
+    command = [*keeper_command(), "devnet", "up", "--json", *options]
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    report: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])["report"]
+    _require_ok(report)
+    return report
+
+
+def weather() -> None:
+    """Every transaction beyond one per task must have its cause in the report."""
+    report = _scenario("--weather", "mainnet")
+    tasks, per_task = report["tasks_executed"], report["transactions_per_task"]
+    for cause in report["extra_transactions"]:
+        say(cause)
+    explained = sum(UNEXPLAINED not in cause for cause in report["extra_transactions"])
+    figure("network.weather.transactions_per_task", per_task, "transactions")
+    unexplained = round(per_task * tasks) - tasks - explained
+    at_most("network.weather.unexplained", unexplained, "transactions", 0)
+
+
+def founding() -> None:
+    """The commands of the guide; release 0.1.0 needed 21."""
+    report = _scenario("--scenario", "founding")
+    at_most("network.founding.commands", report["founding_commands"], "commands", 14)
+
+
 PARTS: dict[str, Callable[[], None]] = {
+    "stall": stall,
+    "restart": restart,
+    "weather": weather,
+    "founding": founding,
     "aged": aged,
     "light": light,
     "shock": shock,

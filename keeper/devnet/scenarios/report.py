@@ -10,6 +10,7 @@ from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.contracts import topic
+from keeper.contracts.records.awards import VOIDED
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
 from keeper.devnet.cluster import Cluster
@@ -30,6 +31,8 @@ from keeper.snapshot.clearing.conservation import clearing_sums
 HEADED = topic("Snapshots", "Headed")
 AGES_S = 5
 """Age of the agreed state when the scenario judges health by itself: a few blocks."""
+
+UNEXPLAINED = "the chain shows no cause"
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +108,7 @@ def make_report(
         "shock_to_claim_s": spread(_shock_to_claim(facts, best.views, story)),
         "gas": _gas(facts, venue),
         "transactions_per_task": _per_task(venue, len(done)),
+        "extra_transactions": extra_transactions(venue),
         "tasks_executed": len(done),
         "withdrawn_uusd": {"asked": story.withdrawn[0], "got": story.withdrawn[1]},
     }
@@ -227,6 +231,21 @@ def _gas(facts: Mapping[ChainId, ChainFacts], venue: ChainFacts) -> dict[str, in
         "execute": mean_gas(venue, venue.events("Awards", EXECUTED)),
         "claim": mean_gas(hub, hub.events("Vault", LEAF_USED)),
     }
+
+
+def extra_transactions(venue: ChainFacts) -> list[str]:
+    """Return the cause of each transaction to Awards that did not execute a task."""
+    voided = venue.events("Awards", VOIDED)
+    found = [f"{log.transaction}: voided the award of an account that recovered" for log in voided]
+    for transaction, block, data in venue.reverted:
+        cause = UNEXPLAINED
+        for ended, logs in (("voided", voided), ("executed", venue.events("Awards", EXECUTED))):
+            for log in logs:
+                if log.topics[1] in data:
+                    order = "had been" if log.block <= block else "was later"
+                    cause = f"its task {order} {ended} by {log.transaction} in block {log.block}"
+        found.append(f"{transaction}: reverted in block {block}; {cause}")
+    return found
 
 
 def _per_task(venue: ChainFacts, tasks: int) -> float:

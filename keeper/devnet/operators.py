@@ -1,0 +1,107 @@
+"""An operator's machine in a scenario: it runs `keeper` commands in a folder of its own."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from string import Template
+from typing import Any
+
+import trio
+
+from keeper.common.errors import LocalError
+from keeper.devnet.cluster import KeeperProcess
+
+PASSWORD = "devnet"
+_GET = (
+    "import socket, sys; link = socket.create_connection(('127.0.0.1', int(sys.argv[1])), 5);"
+    "link.sendall(f'GET {sys.argv[2]} HTTP/1.0\\r\\nHost: 127.0.0.1\\r\\n\\r\\n'.encode());"
+    "sys.stdout.buffer.write(link.makefile('rb').read().partition(b'\\r\\n\\r\\n')[2])"
+)
+"""Fetches a page on the machine's own loopback, which may be in another network namespace."""
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """Where an operator works.
+
+    Args:
+        address: its public address, for `keeper init --address`.
+        prefix: the command that runs a program there, such as `nsenter`; empty for this machine.
+    """
+
+    address: str = "127.0.0.1"
+    prefix: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class Operator(KeeperProcess):
+    """A keeper that is set up by commands only. `home` is inside the operator's folder."""
+
+    machine: Machine = field(default_factory=Machine)
+    variables: dict[str, str] = field(default_factory=dict)
+    """Shell variables for the commands."""
+    typed: list[str] = field(default_factory=list)
+    address: str = ""
+
+    def _command(self, line: str, more: Sequence[str]) -> list[str]:
+        self.typed.append(line)
+        _, *words = [Template(word).substitute(self.variables) for word in shlex.split(line)]
+        return [*self.machine.prefix, *self.command, *words, *more]
+
+    @property
+    def _environment(self) -> Mapping[str, str]:
+        return os.environ | {"KEEPER_PASSWORD": PASSWORD, "COLUMNS": "200"}
+
+    async def run(self, line: str, *more: str, answer: bytes = b"") -> str:
+        """Run a command line of the guides with additional options, and return its output.
+
+        Raises:
+            LocalError: the command failed.
+        """
+        done = await trio.run_process(
+            self._command(line, more),
+            stdin=answer,
+            capture_stdout=True,
+            capture_stderr=True,
+            check=False,
+            cwd=self.home.parent,
+            env=self._environment,
+        )
+        if done.returncode:
+            output = (done.stdout + done.stderr).decode(errors="replace")
+            raise LocalError(f"`{line}` failed: {output[-3000:]}", where=str(self.home.parent))
+        return done.stdout.decode()
+
+    async def launch(self, line: str) -> None:
+        """Start a command that keeps running; its output goes to the home's log."""
+        with (self.home / "keeper.log").open("ab") as output:
+            self.process = await trio.lowlevel.open_process(
+                self._command(line, ()),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                cwd=self.home.parent,
+                env=self._environment,
+            )
+        if self.guard is not None:
+            await self.guard(self.process.pid)
+
+    async def page(self, path: str) -> str:
+        """Return a page of the keeper's HTTP API, or an empty text while it does not answer."""
+        fetch = [sys.executable, "-I", "-S", "-c", _GET, str(self.http_port), path]
+        done = await trio.run_process(
+            [*self.machine.prefix, *fetch], capture_stdout=True, capture_stderr=True, check=False
+        )
+        return "" if done.returncode else done.stdout.decode()
+
+    async def status(self) -> dict[str, Any] | None:
+        """Return /status, or None while the keeper does not answer."""
+        if not self.machine.prefix:
+            return await KeeperProcess.status(self)
+        await trio.sleep(0.2)  # every poll starts a process
+        text = await self.page("/status")
+        return dict(json.loads(text)) if text.startswith("{") else None

@@ -1,0 +1,279 @@
+"""Found a network with the commands of the guides, then join it, earn in it and leave it.
+
+plan ─▶ deploy ─▶ four operators bond ─▶ ceremony ─▶ the key is registered ─▶ views are sealed
+a fifth bonds too little for a seat ─▶ prices fall ─▶ it wins awards ─▶ the members are paid
+the fifth raises its bond and a member leaves ─▶ ceremony ─▶ timelock ─▶ the next committee seals
+
+Only the chains, their tokens and feeds, and the traders are driven directly.
+"""
+
+import json
+import re
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.common.units import ChainId
+from keeper.contracts import deploy_data
+from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
+from keeper.devnet.cluster import Cluster
+from keeper.devnet.feeds import telling
+from keeper.devnet.launch import FIRST_CHAIN
+from keeper.devnet.operators import Machine, Operator
+from keeper.devnet.reaper import run_warden
+from keeper.devnet.scenarios.liquidation import (
+    MARKET,
+    Options,
+    Say,
+    Seen,
+    all_sealed,
+    take_positions,
+    until,
+)
+from keeper.devnet.traders import USD, TraderActions, make_trader
+from keeper.settings import network
+from keeper.settings.parameters import Parameters
+from keeper.transactions.batch_sender import BatchCall, BatchSender
+
+NEW = "keeper network new mine.toml --chain $HUB --chain $VENUE"
+DEPLOY = "keeper network deploy mine.toml --key deployer.key"
+INIT_FIRST = (
+    "keeper init home --network mine.json --rpc $HUB --rpc $VENUE --mode live --address $HOST"
+)
+INIT = INIT_FIRST + " --bootstrap $PEER"
+JOIN = "keeper join mine.json --home home --bond $BOND --admin $ADMIN --gas 0.05"
+DOCTOR = "keeper doctor --home home"
+FOUND = "keeper network found mine.toml --key deployer.key --record recovery-1.bin"
+STATUS = "keeper status --home home"
+POST = "keeper bond post --home home --amount $MORE"
+LEAVE = "keeper bond leave --home home --admin-key admin.key"
+
+MEMBERS, TRADERS = 4, 8
+DEPLOYER, ADMIN = 2, 3
+"""Mnemonic accounts; account 0 publishes the prices."""
+MEMBER_BOND, SMALL_BOND = 4, 1
+"""A seat needs half of the median bond, so the small one competes without a seat."""
+QUICK_PLAN = "tick_ms = 500\npayout_s = 10\ntimelock_s = 10"
+"""The defaults are a day between payouts and a timelock of 48 hours."""
+OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 990_000\n"
+"""The fifth keeper bids 99 % of the profit, where the default is 95 %."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hosts:
+    """The five operators' machines, and the address at which they reach the chains."""
+
+    machines: Sequence[Machine] = field(default=(Machine(),) * (MEMBERS + 1))
+    chains: str = "127.0.0.1"
+
+
+class Founding:
+    """The founder and the operators of one network."""
+
+    def __init__(self, founder: Operator, operators: list[Operator], chains: list[Anvil]) -> None:
+        self.founder, self.operators, self._chains = founder, operators, chains
+        self._wallets = {one.chain: BatchSender(one.rpc, one.chain, one.key(0)) for one in chains}
+        self.folder = founder.home.parent
+        self.dial_backs: dict[int, str] = {}
+        """What `keeper doctor` reported for each operator that ran it."""
+
+    async def deploy(self) -> Cluster:
+        """Write and edit the plan, and deploy it."""
+        await self.founder.run(NEW)
+        plan = self.folder / "mine.toml"
+        text, eth = plan.read_text().replace("tick_ms = 1000", QUICK_PLAN), ""
+        for anvil in self._chains:
+            made = await self._wallets[anvil.chain].send(
+                BatchCall(None, deploy_data("DevToken", "USD Coin", "USDC", 6)),
+                BatchCall(None, deploy_data("DevFeed", "USDC", 10**8)),
+                BatchCall(None, deploy_data("DevFeed", MARKET, 3_000 * 10**8)),
+            )
+            token, feed, eth = (to_checksum_address(one.contract or b"") for one in made)
+            tokens = f"[chains.{anvil.chain}.tokens]\n"
+            text = text.replace(
+                tokens, f'{tokens}USDC = {{ address = "{token}", feed = "{feed}" }}\n'
+            )
+        plan.write_text(f'{text}{MARKET} = {{ feed = "{eth}", heartbeat_s = 3_600 }}\n')
+        (self.folder / "deployer.key").write_text(self._chains[0].key(DEPLOYER).hex())
+        (self.folder / "deployer.key").chmod(0o600)
+        await self.founder.run(DEPLOY)
+        spec = network.load(self.folder / "mine.json")
+        chains = {anvil.chain: anvil for anvil in self._chains}
+        return Cluster(self.folder, chains, spec, Parameters.decode(spec.parameters), self._wallets)
+
+    async def prepare(self, one: Operator) -> None:
+        """Make an operator's home, and fund its one account on each chain."""
+        shutil.copy(self.folder / "mine.json", one.home.parent)
+        ports = ("--p2p-port", str(one.p2p_port), "--http-port", str(one.http_port))
+        line = INIT if one.index else INIT_FIRST
+        made = json.loads(await one.run(line, *ports, "--quick-keys", "--json"))
+        one.address = made["address"]
+        for other in self.operators if not one.index else ():
+            other.variables["PEER"] = made["bootstrap"]
+        for anvil in self._chains:
+            await anvil.rpc.call("anvil_setBalance", [one.address, hex(10 * 10**18)])
+
+    async def check(self, one: Operator) -> None:
+        """Have a running keeper's operator ask `keeper doctor`."""
+        found = json.loads(await one.run(DOCTOR, "--json"))
+        self.dial_backs[one.index] = next(f["grade"] for f in found if f["check"] == "dial_back")
+
+    async def found(self, cluster: Cluster, say: Say) -> int:
+        """Bring the first committee to its first seal; return the number of commands typed."""
+        first, *others = members = self.operators[:MEMBERS]
+        say("four operators make their homes, bond and run")
+        await self.prepare(first)
+        await first.launch(JOIN)
+        await _each(others, self.prepare)
+        await _each(others, lambda one: one.launch(JOIN))
+        cluster.keepers += members
+        await cluster.wait("the first key", _waiting_for("registration"), 120)
+        say("the founder checks the ceremony's record and registers the key")
+        shutil.copy(first.home / "keys" / "recovery-1.bin", self.folder)
+        await self.founder.run(FOUND, answer=b"y\n")
+        await cluster.wait("a sealed view", all_sealed, 60)
+        await _each(others, self.check)
+        return sum(len(one.typed) for one in (self.founder, *members))
+
+
+async def _each(some: Sequence[Operator], work: Callable[[Operator], Awaitable[None]]) -> None:
+    async with trio.open_nursery() as nursery:
+        for one in some:
+            nursery.start_soon(work, one)
+
+
+def _waiting_for(code: str) -> Callable[[Seen], bool]:
+    return lambda seen: all(
+        any(wait["code"] == code for wait in value["waits"]) for value in seen.values()
+    )
+
+
+@asynccontextmanager
+async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Founding]:
+    """Run two empty chains, and yield operators that have typed nothing yet."""
+    binary = await trio.to_thread.run_sync(ensure_anvil, cache)
+    async with AsyncExitStack() as stack:
+        guard = await stack.enter_async_context(run_warden())
+        extra = () if hosts.chains == "127.0.0.1" else ("--host", hosts.chains)
+        specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
+        chains = [await stack.enter_async_context(run_anvil(binary, one, guard)) for one in specs]
+        hub, venue = (f"{one.chain}=http://{hosts.chains}:{one.port}" for one in chains)
+        admin = to_checksum_address(BatchSender.account(chains[0].key(ADMIN)))
+        people = []
+        for at, machine in enumerate((*hosts.machines, Machine())):
+            home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
+            home.parent.mkdir()
+            (home.parent / "admin.key").write_text(chains[0].key(ADMIN).hex())
+            (home.parent / "admin.key").chmod(0o600)
+            bond = MEMBER_BOND if at < MEMBERS else SMALL_BOND
+            variables = {"HUB": hub, "VENUE": venue, "HOST": machine.address, "ADMIN": admin}
+            variables |= {"BOND": str(bond), "MORE": str(MEMBER_BOND - SMALL_BOND)}
+            ports = free_port(), free_port()
+            people.append(
+                Operator(at, home, *ports, guard=guard, machine=machine, variables=variables)
+            )
+        try:
+            yield Founding(people[-1], people[:-1], chains)
+        finally:
+            with trio.CancelScope(shield=True):
+                await _each(people, Operator.stop)
+
+
+async def run(folder: Path, cache: Path, say: Say, hosts: Hosts | None = None) -> dict[str, Any]:
+    """Play the scenario and return its report."""
+    async with prepared(folder, cache, hosts or Hosts()) as story:
+        say("the founder writes the plan and deploys it")
+        cluster = await story.deploy()
+        report: dict[str, Any] = {}
+        async with telling(cluster) as (feeds, _):
+            report["founding_commands"] = await story.found(cluster, say)
+            *members, fifth = story.operators
+            say("a fifth keeper joins with a bond that is too small for a seat")
+            await story.prepare(fifth)
+            with (fifth.home / "keeper.toml").open("a") as file:
+                file.write(OUTBID)
+            await fifth.launch(JOIN)
+            price = feeds.prices[MARKET]
+            bold = [
+                make_trader(cluster, at, 3_000 * USD, 7_000_000, price) for at in range(TRADERS)
+            ]
+            traders = TraderActions(cluster, bold)
+            await take_positions(cluster, traders, traders, Options(traders=TRADERS), say)
+            await cluster.wait("the fifth bond", _waiting_for("seat_price"), 60, [fifth])
+            await story.check(fifth)
+            say(f"{MARKET} falls by 12 %")
+            await feeds.move(MARKET, -120_000)
+            report |= await _earnings(members, fifth, say)
+            report |= await _handover(cluster, members, fifth, say)
+        report["dial_back"] = {str(at): grade for at, grade in sorted(story.dial_backs.items())}
+    wanted = {
+        "founding took at most 14 commands": report["founding_commands"] <= 14,
+        "the keeper without a seat executed an award": report["unseated_awards"] > 0,
+        "every member was paid": report["members_paid"] == MEMBERS,
+        "the fifth keeper replaced the member that left": report["replaced"],
+    }
+    failed = [what for what, holds in wanted.items() if not holds]
+    return {"ok": not failed, "failed": failed, **report}
+
+
+async def _earnings(members: list[Operator], fifth: Operator, say: Say) -> dict[str, Any]:
+    """Wait until awards are executed, the pot is split and every member has a payout."""
+
+    async def income(one: Operator, row: str) -> int:
+        flow = json.loads(await one.page("/overview"))["money"]["flow"]
+        return sum(line["uusd"] for line in flow if line["what"] == row)
+
+    async def awards() -> int:
+        line = r'^keeper_awards_executed_total\{rank="0",status="succeeded"\} (\d+)'
+        return sum(map(int, re.findall(line, await fifth.page("/metrics"), re.MULTILINE)))
+
+    async def paid() -> bool:
+        rewarded = await income(fifth, "Rewards for executed awards")  # only a split funds this
+        return bool(rewarded) and all([await income(one, "Member rewards") for one in members])
+
+    await until("an award of the keeper without a seat", awards, 90)
+    say("the keeper without a seat has liquidated; the pools are filled and paid out")
+    await until("a payout to every member and to the winner", paid, 120)
+    rewards = [await income(one, "Member rewards") for one in members]
+    status = await fifth.status() or {}
+    return {
+        "unseated_awards": await awards() if status.get("phase") == "follower" else 0,
+        "unseated_bids": status.get("bids"),
+        "unseated_bids_uncertified": status.get("bids_uncertified"),
+        "members_paid": sum(reward > 0 for reward in rewards),
+        "member_rewards_uusd": sum(rewards),
+        "member_refunds_uusd": sum([await income(one, "Gas refunds") for one in members]),
+    }
+
+
+async def _handover(
+    cluster: Cluster, members: list[Operator], fifth: Operator, say: Say
+) -> dict[str, Any]:
+    """Let the fifth keeper buy a seat and a member leave; wait until the new committee seals."""
+    say("the fifth keeper raises its bond, and a member leaves")
+    leaver, next_ = members[1], [members[0], *members[2:], fifth]
+    await leaver.run(LEAVE)
+    await fifth.run(POST)
+    await cluster.wait("the timelock", _waiting_for("timelock"), 180, [fifth])
+    await fifth.run(STATUS)
+
+    def sealing(seen: Seen) -> bool:
+        return all(
+            (one["phase"], one.get("epoch")) == ("member", 2) and one["sealed_view"] > one["began"]
+            for one in seen.values()
+        )
+
+    seen = await cluster.wait("a seal of the next committee", sealing, 120, list(next_))
+    left = await leaver.status() or {}
+    sizes = {one["members"] for one in seen.values()}
+    relayed = sum(peer["relayed"] for one in seen.values() for peer in one["peers"])
+    return {
+        "replaced": sizes == {MEMBERS} and left.get("phase") != "member",
+        "relayed_links": relayed,
+    }

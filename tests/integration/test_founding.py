@@ -1,0 +1,66 @@
+"""The guides for founding and joining are run command by command."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.devnet import CACHE
+from keeper.cli.network import app
+from keeper.devnet.feeds import telling
+from keeper.devnet.scenarios import founding
+from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, POST, STATUS
+from tests.support.shared import ROOT
+
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+GUIDES = ROOT / "docs" / "how-to"
+
+
+def commands(name):
+    blocks = re.findall(r"```sh\n(.*?)```", (GUIDES / name).read_text(), re.DOTALL)
+    return [line for block in blocks for line in block.splitlines()]
+
+
+async def test_the_commands_of_both_guides_found_a_network(tmp_path):
+    async with founding.prepared(tmp_path, CACHE, founding.Hosts()) as story:
+        cluster = await story.deploy()
+        async with telling(cluster):
+            assert await story.found(cluster, lambda _: None) == 14
+            typed = {line for one in (story.founder, *story.operators) for line in one.typed}
+            assert typed == set(commands("deploy-a-network.md"))
+            assert story.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
+            member = story.operators[1]
+            assert "dial-back" in await member.run(STATUS)
+            assert json.loads(await member.run(POST, "--json"))["bond_wei"] == 7 * 10**18
+            assert json.loads(await member.run(LEAVE, "--json"))["status"] == "leaving"
+    assert (
+        member.typed == commands("join-a-network.md") == [INIT, JOIN, DOCTOR, STATUS, POST, LEAVE]
+    )
+
+
+def test_the_guide_shows_the_costs_that_the_command_computes():
+    lines = CliRunner().invoke(app, ["costs"]).output.splitlines()[1:]
+    rows = [line.strip().rpartition(" ") for line in lines]
+    table = "".join(f"| {name.strip()} | {value} |\n" for name, _, value in rows)
+    assert len(rows) == 6
+    assert table in (GUIDES / "join-a-network.md").read_text()
+
+
+@pytest.mark.long
+def test_the_scenario_holds_on_separate_hosts_with_nat_delay_and_loss(tmp_path):
+    namespace = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
+    play = [sys.executable, "-m", "tests.support.separate_hosts", str(tmp_path), str(CACHE)]
+    founding.ensure_anvil(CACHE)  # the namespace has no route to fetch it
+    done = subprocess.run(
+        [*namespace, *play], cwd=ROOT, capture_output=True, text=True, timeout=1200, check=False
+    )
+    assert done.returncode == 0, done.stderr[-3000:]
+    report = json.loads(done.stdout)
+    assert report["failed"] == []
+    assert report["dial_back"] == {"1": "fine", "2": "odd", "3": "odd", "4": "fine"}
+    assert report["relayed_links"] == 2, "the two keepers behind NAT, each to the other"
+    assert report["packets_lost"] > 0
