@@ -4,6 +4,7 @@
     verify    what would not work there, before anything is paid; after `deploy`, its contracts too
     deploy    the contracts on every chain, and the descriptor for keepers and traders
     found     check the first ceremony's signed record, and register its key on every chain
+    costs     a member's monthly cost and break-even volume
 
 A deployment that was interrupted goes on where it stopped: repeat the command.
 """
@@ -11,6 +12,7 @@ A deployment that was interrupted goes on where it stopped: repeat the command.
 import json
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -26,6 +28,7 @@ from keeper.chain.port import Call
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.cli.network_costs import costs
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
@@ -44,9 +47,11 @@ from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
+from keeper.snapshot.seats import describe_takeover
 from keeper.transactions.batch_sender import BatchSender
 
 app = typer.Typer(no_args_is_help=True, help="Put a network of your own on real chains.")
+app.command()(costs)
 
 File = Annotated[Path, typer.Argument(help="The network's TOML file.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 64 hex digits.")]
@@ -104,11 +109,14 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]
 def verify(path: File, as_json: JsonFlag = False) -> None:
     """Measure the chains and check that the network can work there; status 1 if it cannot."""
     plan = network_plan.read(path)
-    paces, _ = _checked(plan)
+    paces, numbers = _checked(plan)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {pace.block_ms / 1000:g} s, final after {pace.final_s} s"
         for chain, pace in paces.items()
     }
+    rows["a third of the seats"] = describe_takeover(
+        plan.committee_size, numbers.rotation.seats, plan.min_bond
+    )
     made = _descriptor(path)
     if made.exists():
         spec = descriptor.load(made)
@@ -208,7 +216,8 @@ async def _deploy(
                 ],
                 assets=(),
                 receivers=receivers,
-                delays=Delays.lasting(),
+                delays=replace(Delays.lasting(), timelock=plan.timelock_s),
+                min_bond=plan.min_bond,
                 given=given,
                 begun=at,
                 finality_depth=max(2, 1000 * paces[one.id].final_s // paces[one.id].block_ms),

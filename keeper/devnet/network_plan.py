@@ -10,7 +10,9 @@ blocks.
 
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -23,11 +25,26 @@ from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, ChainId, ceil_div, symbol, symbol_text
-from keeper.devnet.deploy import FILL_FEE, GAP_PPM, MOST_GAP_PPM, THRESHOLD_PPM
+from keeper.devnet.deploy import (
+    FILL_FEE,
+    GAP_PPM,
+    MIN_BOND_WEI,
+    MOST_GAP_PPM,
+    THRESHOLD_PPM,
+    Delays,
+)
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.json_format import parse
 
 SETS = ("main", "devnet")
+DAY_S = 86_400
+SLOW_BLOCK_MS = 10_000
+SLOW_COST, FAST_COST = 500_000, 20_000
+"""Assumed µUSD for 110,000 gas on a chain with slow blocks, and with fast ones: 1.5 gwei and
+0.06 gwei at 3,000 dollars."""
+WORTH_THE_GAS = 20
+"""A transfer is at least this many times its transaction's cost."""
+_OPTIONAL = {"min_bond", "payout_s", "timelock_s"}
 _SPAN = 1_000
 """Blocks over which a chain's pace is measured."""
 _MARGIN_S = 120
@@ -49,6 +66,11 @@ tick_ms = 1000
 committee_size = 4
 # The chain that holds the bonds. Perps are traded on the others.
 hub = {hub}
+# Optional. The smallest bond, in the hub's native token; seconds between two payouts; seconds from
+# the agreement on a new committee until it takes over, in which traders can leave.
+# min_bond = "1"
+# payout_s = 86_400
+# timelock_s = 172_800
 {chains}"""
 HEARTBEAT_S = 86_400
 """Of a feed where nobody says another: the longest that is common."""
@@ -58,9 +80,13 @@ _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
 # Where markets are traded on a rollup: the feed that says whether its sequencer is up. And what an
-# order pays to whoever fills it, in millionths of a dollar: about 130,000 gas.
+# order pays to whoever fills it, in millionths of a dollar: about 250,000 gas.
 # sequencer = "0x…"
 # fill_fee = 100_000
+# What 110,000 gas cost here, in millionths of a dollar. Members are refunded this for each decision
+# that they relay, and transfers below 20 times this are held back. The default is 500_000 for
+# blocks of 10 s or more, and 20_000 for faster chains.
+# transaction_cost = 20_000
 # Collateral that the vault takes, with the feed of its price in dollars.
 # Heartbeat: the seconds after which a feed publishes though its price stands still, as whoever runs
 # it says. For so long nobody notices that it is dead: prefer a short one.
@@ -105,6 +131,8 @@ class ChainPlan:
     markets: tuple[MarketPlan, ...]
     sequencer: bytes
     fill_fee: int
+    transaction_cost: int = 0
+    """µUSD; 0 selects the default for the chain's block time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +146,9 @@ class NetworkPlan:
     hub: ChainId
     chains: tuple[ChainPlan, ...]
     folder: Path
+    min_bond: int = MIN_BOND_WEI
+    payout_s: int = DAY_S
+    timelock_s: int = Delays.lasting().timelock
 
     @property
     def id(self) -> bytes:
@@ -162,6 +193,14 @@ def _whole(value: object, what: str) -> int:
     return value
 
 
+def _wei(value: object) -> int:
+    with suppress(ArithmeticError):
+        wei = Decimal(str(value)) * 10**18
+        if 1 <= wei < 2**96 and wei == int(wei):
+            return int(wei)
+    raise ValueError(f'min_bond {value!r} is not a positive amount like "0.5"')
+
+
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
     found = _whole(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
     if found > MOST_HEARTBEAT_S:
@@ -183,7 +222,7 @@ def _market(name: str, row: object) -> MarketPlan:
 
 
 def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
-    unknown = set(row) - {"rpc", "tokens", "markets", "sequencer", "fill_fee"}
+    unknown = set(row) - {"rpc", "tokens", "markets", "sequencer", "fill_fee", "transaction_cost"}
     if unknown:
         raise ValueError(f"unknown key {min(unknown)!r} in [chains.{chain}]")
     rpc = row["rpc"]
@@ -196,6 +235,7 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         tuple(_market(name, one) for name, one in sorted(row.get("markets", {}).items())),
         _address(row["sequencer"], "sequencer") if "sequencer" in row else bytes(20),
         _whole(row.get("fill_fee", FILL_FEE), "fill_fee"),
+        _whole(row.get("transaction_cost", 0), "transaction_cost"),
     )
 
 
@@ -208,8 +248,8 @@ def read(path: Path) -> NetworkPlan:
     try:
         raw = toml_of(read_text(path))
         known = {field.name for field in dataclasses.fields(NetworkPlan)} - {"folder"}
-        if set(raw) != known:
-            odd = min(set(raw) ^ known)
+        if unexpected := (set(raw) ^ known) - _OPTIONAL:
+            odd = min(unexpected)
             raise ValueError(f"{odd!r} is {'unknown' if odd in raw else 'missing'}")
         chains = tuple(_chain(chain, row) for chain, row in sorted(raw["chains"].items()))
         plan = NetworkPlan(
@@ -220,7 +260,12 @@ def read(path: Path) -> NetworkPlan:
             ChainId(int(raw["hub"])),
             tuple(sorted(chains, key=lambda one: one.id)),
             path.parent,
+            _wei(raw["min_bond"]) if "min_bond" in raw else MIN_BOND_WEI,
+            _whole(raw.get("payout_s", DAY_S), "payout_s"),
+            _whole(raw.get("timelock_s", Delays.lasting().timelock), "timelock_s"),
         )
+        if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
+            raise ValueError("payout_s is at least one tick, and timelock_s from 1 s to 7 days")
         hub = next((chain for chain in plan.chains if chain.id == plan.hub), None)
         if hub is None or hub.markets:
             raise ValueError(f"the hub {plan.hub} must be one of the chains, without markets")
@@ -284,7 +329,7 @@ def parameters(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> Param
     if plan.set == "devnet":
         return base
     if plan.set == "main":
-        return main_set(base, paces)
+        return _with_costs(main_set(base, paces), plan, paces)
     path = plan.folder / plan.set
     try:
         return parse(toml_of(read_text(path)) if path.suffix == ".toml" else _json(path))
@@ -326,6 +371,31 @@ def main_set(base: Parameters, paces: Mapping[ChainId, BlockTiming]) -> Paramete
         clearing=dataclasses.replace(
             base.clearing, credit_blocks=life, release_blocks=life, transfer_blocks=life
         ),
+    )
+
+
+def _with_costs(
+    base: Parameters, plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]
+) -> Parameters:
+    """Return a set with the plan's payout period, and with minimums that are worth the gas."""
+    costs = {
+        chain.id: chain.transaction_cost
+        or (SLOW_COST if paces[chain.id].block_ms >= SLOW_BLOCK_MS else FAST_COST)
+        for chain in plan.chains
+    }
+    chains = tuple(
+        dataclasses.replace(
+            one,
+            transaction_cost=costs[one.chain],
+            transfer_minimum=WORTH_THE_GAS * costs[one.chain],
+        )
+        for one in base.margin.chains
+    )
+    reward_ticks = 1000 * plan.payout_s // plan.tick_ms
+    return dataclasses.replace(
+        base,
+        margin=dataclasses.replace(base.margin, chains=chains),
+        competition=dataclasses.replace(base.competition, reward_ticks=reward_ticks),
     )
 
 

@@ -116,6 +116,7 @@ class Context:
         outstanding: decisions sealed but not yet seen or expired, rules before this one included.
         forgery: what is known of decisions that no view made.
         previous_cut: the parent's cut.
+        carried: decisions that this view's cut is the first to show as carried out.
     """
 
     network: NetworkSpec
@@ -140,6 +141,7 @@ class Context:
     outstanding: tuple[Decision, ...]
     forgery: Forgery = field(default_factory=Forgery)
     previous_cut: Mapping[ChainId, CutBlock] = field(default_factory=dict)
+    carried: tuple[Decision, ...] = ()
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:

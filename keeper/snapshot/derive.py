@@ -41,7 +41,7 @@ from keeper.snapshot.decisions import (
 from keeper.snapshot.header import PAYLOAD, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
-from keeper.snapshot.outstanding import is_expired, still_outstanding
+from keeper.snapshot.outstanding import is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 from keeper.snapshot.registry import register, state_tree, without_empty
 from keeper.snapshot.state import EMPTY_BOOK, MAX_OUTSTANDING, SnapshotState
@@ -363,7 +363,10 @@ def _context(
     }
     states = {governance.STATE: state, block_rate.STATE: context.pace}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
-    return replace(context, outstanding=still_outstanding(flying, held, clocks)), sources, states
+    outstanding = still_outstanding(flying, held, clocks)
+    left = {decision.leaf for decision in outstanding}
+    carried = tuple(one for one in flying if one.leaf not in left and is_used(one, held))
+    return replace(context, outstanding=outstanding, carried=carried), sources, states
 
 
 def _assemble(

@@ -19,6 +19,7 @@ from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
 from keeper.node.dashboard.network_events import NetworkEvents
+from keeper.node.dashboard.network_income import NetworkIncome
 from keeper.node.dashboard.venues import venue_rows
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
@@ -35,6 +36,8 @@ from p2p.types import Committee, Kind
 
 PACE = 20
 """Looks over which the pace of views is taken: a minute."""
+GAS_S = 60.0
+"""Time between two reads of the gas balances: 1,440 calls a day on each chain."""
 FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
 
 
@@ -65,13 +68,16 @@ class NetworkDashboard:
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
         lanes = SenderRole if config.node.mode == "live" else ()
         senders = {lane.value: account_of(parts.keys, lane) for lane in lanes}
-        self._purse = GasBalanceMonitor(chains, senders, time.time, parts.executor.unsigned)
+        self._purse = GasBalanceMonitor(chains, senders, time.time, parts.executor.unsigned, GAS_S)
         self._money = Earnings(diary, TransactionLedger(parts.store), self._purse, self._coin)
         self.accounts = NetworkAccounts(
             parts.network, parts.parameters, lambda: epochs.shown, self._marks, diary
         )
+        self._income = NetworkIncome(parts, config, diary, lambda: epochs.shown)
         me = parts.keys.address
-        self._tale = NetworkEvents(me, parts.archive, self.accounts, diary, self._coin, self.member)
+        self._tale = NetworkEvents(
+            me, parts.archive, self.accounts, diary, self._coin, self.member, self._income.decided
+        )
         parts.recorder.heard = self._tale.hear
 
     async def run(self) -> None:
@@ -82,6 +88,7 @@ class NetworkDashboard:
         """Note how accounts, decisions and views went on."""
         self.accounts.look(now)
         self._tale.look()
+        self._income.look(now)
         if self._epochs.work is not None:
             self._pace.append((now, self._epochs.work.state.view))
 
@@ -134,7 +141,9 @@ class NetworkDashboard:
 
     def parts(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the parts of the page that only a network has."""
-        found = {"network": self._network(now), "money": self._money.part()}
+        money = self._money.part()
+        money["say"] += self._income.rpc_text()
+        found = {"network": self._network(now), "money": money}
         if isinstance(self._epochs.work, MemberWork):
             found["risk"] = self._risk(self._epochs.work.risk.report)
         return found

@@ -39,6 +39,7 @@ class NetworkEvents:
         diary: where it is written.
         coin: what gas and bonds are worth.
         member: the name of a keeper by its address.
+        on_transfer: gets every transfer that a final view decided.
     """
 
     def __init__(
@@ -49,7 +50,9 @@ class NetworkEvents:
         diary: EventLog,
         coin: CoinPrice,
         member: Callable[[bytes], str],
+        on_transfer: Callable[[Decision], None] = lambda _: None,
     ) -> None:
+        self._on_transfer = on_transfer
         self._me, self._archive, self._accounts = me, archive, accounts
         self._diary, self._coin, self._member = diary, coin, member
         self._view: int | None = None
@@ -66,6 +69,8 @@ class NetworkEvents:
                     self._award(archived, decision)
                 elif decision.kind == "Penalty":
                     self._penalty(archived, decision)
+                elif decision.kind == "Transfer":
+                    self._on_transfer(decision)
             self._view = archived.header.view
 
     def _award(self, archived: Archived, decision: Decision) -> None:

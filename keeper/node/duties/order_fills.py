@@ -37,6 +37,9 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 2.0
 """Between two looks at a venue's new blocks."""
+IDLE_LOOK_S, ACTIVE_S = 16.0, 600.0
+"""The same when no order has waited for `ACTIVE_S`: 5,400 calls a day instead of 43,200. The first
+order after a pause is filled up to this much later, at the same price."""
 READ_AGAIN_S = 600.0
 """After so long orders are read from final blocks again: a reorg may have taken some away."""
 AT_ONCE = 64
@@ -122,7 +125,10 @@ class TradeFiller:
         size: int,
         metrics: Metrics,
         clock: Callable[[], float] = time.monotonic,
+        earned: Callable[..., None] = lambda **_: None,
     ) -> None:
+        """Compose; `earned(key=, uusd=)` books the fee of a fill that was mined."""
+        self._earned = earned
         self._executor, self._purse, self._clock = executor, purse, clock
         self._me, self._size = me, size
         self._venues = [
@@ -143,12 +149,14 @@ class TradeFiller:
                 nursery.start_soon(self._follow, venue, nursery)
 
     async def _follow(self, venue: _Venue, nursery: trio.Nursery) -> None:
+        active_at = self._clock()
         while True:
             try:
                 await self.look(venue, nursery)
             except RemoteFault as fault:
                 log.warning("orders_not_read", chain=venue.spec.id, error=str(fault))
-            await rest(LOOK_S)
+            active_at = self._clock() if venue.lines else active_at
+            await rest(LOOK_S if self._clock() - active_at < ACTIVE_S else IDLE_LOOK_S)
 
     async def look(self, venue: _Venue, nursery: trio.Nursery) -> None:
         """Begin to fill the orders whose price is there and whose turn is this member's."""
@@ -182,5 +190,7 @@ class TradeFiller:
             return
         finally:
             self._busy.discard((venue.spec.id, order))
+        if outcome.succeeded and venue.fee:
+            self._earned(key=outcome.transaction, uusd=venue.fee)
         self._filled.labels(outcome.status.value).inc()
         log.debug("order_filled", status=outcome.status.value, detail=outcome.detail)

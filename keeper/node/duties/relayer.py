@@ -25,6 +25,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.round_robin import RoundRobin, turn_of
+from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.calls import NEEDS_VOTES
@@ -62,6 +63,30 @@ class _Item:
     busy: bool = False
 
 
+class HeaderLog:
+    """When this keeper last posted a header to each chain, so that a restart does not pay again."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        store.table(
+            "headers_posted",
+            1,
+            "CREATE TABLE headers_posted (chain INTEGER PRIMARY KEY, at INTEGER NOT NULL)",
+        )
+
+    def ages(self) -> dict[ChainId, float]:
+        """Return chain → seconds since its last header."""
+        rows = self._store.read("SELECT chain, at FROM headers_posted")
+        return {chain: max(0.0, time.time() - at) for chain, at in rows}
+
+    def posted(self, chain: ChainId) -> None:
+        """Record that a header was mined now."""
+        with self._store.cached() as rows:
+            rows.execute(
+                "INSERT OR REPLACE INTO headers_posted VALUES (?, ?)", (chain, int(time.time()))
+            )
+
+
 class DecisionRelayer:
     """Brings decisions of one epoch, as member `me` of `size`."""
 
@@ -74,6 +99,7 @@ class DecisionRelayer:
         size: int,
         metrics: Metrics,
         clock: Callable[[], float] = time.monotonic,
+        headers: HeaderLog | None = None,
     ) -> None:
         self._network, self._executor = network, executor
         self._warrants = warrants
@@ -84,7 +110,9 @@ class DecisionRelayer:
         self._wake = trio.Event()
         self._mine = 0
         """The newest sealed view whose header is this member's to post."""
-        self._posted: dict[ChainId, float] = {}
+        self._headers = headers
+        ages = headers.ages() if headers else {}
+        self._posted = {chain: clock() - age for chain, age in ages.items()}
         self._brought = metrics.counter(
             "keeper_decisions_brought_total", "Decisions brought to a chain.", ("kind", "status")
         )
@@ -206,7 +234,9 @@ class DecisionRelayer:
         call = Call(chain, snapshots, data)
         intent = SETTLE.intent(key, call, _deadline(self._network, view), "post a header")
         try:
-            await self._executor.submit(intent)
+            outcome = await self._executor.submit(intent, settled=False)
+            if outcome.succeeded and self._headers is not None:
+                self._headers.posted(chain)
         except RemoteFault as fault:
             log.warning("header_not_posted", chain=chain, error=str(fault))
 

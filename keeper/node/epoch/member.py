@@ -1,6 +1,7 @@
 """A member's work in one epoch: the session, and what follows from its final views."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -10,13 +11,15 @@ from keeper.common.legs import LegKind
 from keeper.contracts.records.positions import system_accounts
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.duties.activation import Activator
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.awards import AwardRunner
 from keeper.node.duties.bridges import BridgeRelayers
 from keeper.node.duties.false_heads import HeadWatch
+from keeper.node.duties.fees import FeeDistributor
 from keeper.node.duties.order_fills import TradeFiller
-from keeper.node.duties.relayer import DecisionRelayer
+from keeper.node.duties.relayer import DecisionRelayer, HeaderLog
 from keeper.node.duties.vault_upkeep import VaultUpkeep
 from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
@@ -177,6 +180,7 @@ class MemberWork:
             self.session.me,
             committee.size,
             parts.metrics,
+            headers=HeaderLog(parts.store),
         )
         self.trades = TradeFiller(
             parts.network,
@@ -186,6 +190,7 @@ class MemberWork:
             self.session.me,
             committee.size,
             parts.metrics,
+            earned=partial(EventLog(parts.store).earn, what="Fees for filling orders"),
         )
         self.activator = Activator(
             parts.network, parts.watchers, parts.executor, self.session.me, committee.size
@@ -198,6 +203,7 @@ class MemberWork:
             self.session.me,
             committee.size,
         )
+        self.fees = FeeDistributor(setting, parts.watchers, parts.executor, self.session.me)
         self.runner = AwardRunner(
             parts.network,
             warrants,
@@ -226,6 +232,7 @@ class MemberWork:
             nursery.start_soon(self.activator.run)
             nursery.start_soon(self.trades.run)
             nursery.start_soon(self.tender.run)
+            nursery.start_soon(self.fees.run)
             if self.payer is not None:
                 nursery.start_soon(self.payer.run)
             if self.filler is not None:
@@ -248,6 +255,7 @@ class MemberWork:
         self._calling.on_final(snapshot)
         self.activator.on_final(snapshot)
         self.tender.on_final(snapshot)
+        self.fees.on_final(snapshot)
         self.shown.on_final(snapshot)
         self.parts.recorder.on_final(snapshot)
         self.carrier.on_final(snapshot)

@@ -62,6 +62,7 @@ class Reservation:
 
 
 LATE = "the round closed before enough members had received the commitment"
+UNFUNDED = "it was not sent, because the free bond does not cover its lock"
 UNHEARD = "the round expired before enough members had received any commitment"
 
 
@@ -92,6 +93,8 @@ class Bidder:
     last_view: int = 0
     pending: dict[int, BidVector] = field(default_factory=dict)
     """Commitments whose round has not closed yet; at most `MAX_ROUNDS`."""
+    unfunded: list[DesiredBid] = field(default_factory=list)
+    """Bids on open tasks that the latest `commit` left out for lack of bond or capital."""
 
     def recall(self, vector: BidVector) -> None:
         """Take up a vector that an earlier life of this keeper committed to."""
@@ -129,6 +132,7 @@ class Bidder:
             salt: 32 fresh random bytes.
             sign: 64-byte signature of a digest by the bidder's key.
         """
+        self.unfunded = []
         if view <= self.last_view:
             return None
         used = self.reserved()
@@ -147,7 +151,11 @@ class Bidder:
                 used.bond + need.bond <= available.bond
                 and used.capital + need.capital <= available.capital
             )
-            if wish.subject in asked or wish.subject in self.held or not fits:
+            if wish.subject in asked or wish.subject in self.held:
+                continue
+            if not fits:
+                if not wish.standing and wish.subject not in asked_before:
+                    self.unfunded.append(wish)
                 continue
             used = used + need
             bids.append(Bid(wish.subject, wish.price))

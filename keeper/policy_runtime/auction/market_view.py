@@ -8,6 +8,7 @@ What is not known is left out, never guessed: a policy refuses what it has no pr
 not tasks, are what bids name, so they are what the policy is given as task ids.
 """
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
@@ -36,6 +37,8 @@ GAS_UNITS = 400_000
 LOOK_S = 10.0
 """Between two looks at a chain's fees: a base fee rises by an eighth a block at most, and Ethereum
 makes one in this time."""
+REFRESH_S = 0.5
+"""How long the first bid after a pause waits for fresh fees."""
 FEES_KEPT_S = 30.0
 """Age at which a chain's fees are no longer believed: then no policy bids there."""
 
@@ -89,17 +92,31 @@ class ExecutionCosts:
         self._markets = markets
         self._seen: dict[ChainId, tuple[int, float]] = {}
         self.bonuses: dict[Place, int] = {}
+        self._wanted_at = self._refreshed_at = -math.inf
 
     async def run(self) -> None:
-        """Ask the chains for their fees until cancelled."""
+        """Keep the fees fresh while they are in use, until cancelled."""
         async with trio.open_nursery() as nursery:
             for chain in self._chains.values():
                 nursery.start_soon(self._follow, chain)
 
+    async def refresh(self) -> None:
+        """Read fees that went stale while the keeper was idle; give up after `REFRESH_S`."""
+        now = trio.current_time()
+        if now - self._refreshed_at < FEES_KEPT_S:
+            return
+        self._refreshed_at = now
+        with trio.move_on_after(REFRESH_S):
+            async with trio.open_nursery() as nursery:
+                for id_, chain in self._chains.items():
+                    if id_ not in self._seen or now - self._seen[id_][1] > FEES_KEPT_S - LOOK_S:
+                        nursery.start_soon(self.look, chain)
+
     async def _follow(self, chain: Chain) -> None:
         asked = False
         while True:
-            await self.look(chain)
+            if not asked or trio.current_time() - self._wanted_at <= FEES_KEPT_S:
+                await self.look(chain)
             if not asked:
                 with suppress(RemoteFault):
                     self.bonuses |= await bonuses_of(self._network, chain, self._markets)
@@ -121,7 +138,7 @@ class ExecutionCosts:
 
     def gas(self, snapshot: Snapshot) -> tuple[api.Gas, ...]:
         """Return the gas prices of chains whose fees and coin are known."""
-        now = trio.current_time()
+        now = self._wanted_at = trio.current_time()
         found = []
         for chain, (price_wei, seen_at) in sorted(self._seen.items()):
             coin = self.coin_price(chain, snapshot)

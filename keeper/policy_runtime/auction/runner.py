@@ -16,7 +16,7 @@ import trio
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
-from keeper.policy_runtime.auction.bidder import Bidder, Reservation
+from keeper.policy_runtime.auction.bidder import UNFUNDED, Bidder, Reservation
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view, wishes_of
 from keeper.policy_runtime.auction.store import BidStorage
 from keeper.policy_runtime.context import NodeContext
@@ -90,7 +90,7 @@ class AuctionRunner:
         self._bids_total = parts.metrics.counter(
             "keeper_bids_total", "Commitments this keeper made."
         )
-        self.uncertified = 0
+        self.uncertified = self.unfunded = 0
         self.recent = deque[bool](maxlen=RECENT_BIDS)
         """Whether each of the latest commitments was certified."""
         self._uncertified_total = parts.metrics.counter(
@@ -106,6 +106,7 @@ class AuctionRunner:
             "policy_fault": self.seat.host.last_fault,
             "bids": self.bids,
             "bids_uncertified": self.uncertified,
+            "bids_unfunded": self.unfunded,
         }
 
     def _stake(self, keeper: bytes) -> int:
@@ -216,6 +217,9 @@ class AuctionRunner:
             nursery.start_soon(self.costs.run)
             while True:
                 view = await self._latest.get()
+                if len(view.gas) < len(self._parts.watchers) and self._newest is not None:
+                    await self.costs.refresh()
+                    view = self._market_view(self._newest)
                 outcome = await self.seat.decide(view)
                 await self._bid(outcome.decisions)
 
@@ -245,6 +249,12 @@ class AuctionRunner:
             self._parts.random_bytes(32),
             self._signer.sign,
         )
+        if left_out := self.bidder.unfunded:
+            self.unfunded += len(left_out)
+            log.info("bids_exceed_bond", bids=len(left_out), bond_wei=bond.free)
+            for wish in left_out:
+                entry = UncertifiedBid(self._collecting, wish.subject, wish.price, UNFUNDED)
+                self._parts.recorder.put(entry)
         if commit is not None and self._bids_aloud:
             vector = self.bidder.vectors[commit.view]
             await trio.to_thread.run_sync(self._book.keep, commit.epoch, vector)

@@ -97,6 +97,7 @@ class ChainParameters:
     Args:
         transfer_minimum: µUSD; keepers make no smaller transfer in this chain's vault, because they
             pay its gas. 0 means that only `ClearingParameters.transfer_minimum` applies.
+        transaction_cost: µUSD that a member is refunded for relaying one decision to this chain.
     """
 
     chain: ChainId
@@ -105,6 +106,7 @@ class ChainParameters:
     execution_s: int
     bridge_class: int
     transfer_minimum: Later[int] = 0
+    transaction_cost: Later[int] = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
     committee account   ─▶ members by the views whose payload carries their observation
     consistency account ─▶ keepers by executions as rank 0 against no-shows, over all time
     protocol account    ─▶ winners, for the gas of their executions and half of what they saved
+                        ─▶ members, a fixed amount for every decision that they relayed
 
 Once every `reward_ticks`, as `Transfer` decisions from the pool's own vault balances, settlement
 assets only. What rounding or the minimum leaves stays in the pool for the next time. A gas refund
@@ -11,8 +12,10 @@ is a debt of the protocol account: what it cannot pay now it owes the next time.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from keeper.common.codec import Codec, Later, Spread, Wide
+from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import TRANSFER
 from keeper.contracts.records.awards import absences, executions
@@ -20,6 +23,7 @@ from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import room
+from keeper.snapshot.clearing.balances import min_transfer
 from keeper.snapshot.competition.rewards import consistency, gas_refund, participation, pool_shares
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -96,6 +100,8 @@ class PayoutRule(DecisionRule):
         seen = participation((bitmap,), size)
         now = tuple(a + b for a, b in zip(counts, seen, strict=True))
         deeds = _with(context, before.deeds, folds=True)
+        if context.rule_set >= 2:
+            _add_relaying(context, deeds)
         due = context.tick // context.parameters.competition.reward_ticks
         if due <= before.window:
             after = replace(before, epoch=context.epoch, counts=now, deeds=deeds)
@@ -145,6 +151,22 @@ def _with(context: Context, known: Mapping[bytes, Deeds], *, folds: bool) -> dic
     return after
 
 
+def _add_relaying(context: Context, deeds: dict[bytes, Deeds]) -> None:
+    """Add a gas refund for each decision that has just reached its chain.
+
+    The contracts do not record the sender. The refund goes to the member that had the first turn
+    to relay the decision, among the members that take part in this view.
+    """
+    size, present = len(context.members), [one.member for one in context.observed]
+    for decision in context.carried if present else ():
+        cost = context.parameters.margin.chain_of[decision.chain].transaction_cost
+        if cost and decision.kind != "Award":
+            first = int.from_bytes(decision.leaf[:4], "big")
+            keeper = context.members[min(present, key=partial(turn_of, size=size, first=first))]
+            mine = deeds.get(keeper, _NOTHING)
+            deeds[keeper] = replace(mine, gas=mine.gas + cost)
+
+
 def _pay(
     context: Context,
     pool: SystemAccount,
@@ -166,6 +188,7 @@ def _pay(
     made: list[Payment] = []
     for spec, records in context.seen_vaults():
         vault = spec.vault
+        minimum = max(context.parameters.clearing.transfer_minimum, min_transfer(context, spec.id))
         units = {t.address: 10**t.decimals for t in spec.tokens if t.asset in assets}
         for owner, token, held in balances(spec, records):
             if owner != account or token not in units:
@@ -174,7 +197,7 @@ def _pay(
             worth = free * PPM // units[token]
             shares = pool_shares(min(worth, sum(left.values())) if capped else worth, left)
             for keeper, value in shares.items():
-                if value >= context.parameters.clearing.transfer_minimum:
+                if value >= minimum:
                     to = context.network.account(keeper)
                     at, amount = (spec.id, vault, token), value * units[token] // PPM
                     decision = _transfer(context, at, account, to, amount, nonce + len(made))

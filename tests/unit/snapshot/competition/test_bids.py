@@ -123,7 +123,7 @@ def test_bids_beyond_bond_or_capital_are_left_out() -> None:
     lock = bond_lock(1_000 * USD, 10 * USD, PARAMETERS)
     assert one.commit(3, [wish(1), wish(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign) is None
     assert one.commit(3, [wish(1), wish(2)], Reservation(lock, 0), SALT, SIGNER.sign) is not None
-    assert len(one.vectors[3].bids) == 1
+    assert len(one.vectors[3].bids) == len(one.unfunded) == 1
     assert one.reserved() == Reservation(lock, 0)
     assert one.commit(4, [wish(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
     other = bidder()

@@ -1,9 +1,13 @@
 """The pools are paid by participation and by promises kept, never more than they hold."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
@@ -124,3 +128,32 @@ def test_a_refund_is_never_above_the_bonus() -> None:
     executed(world, 4, poor, spent=10**30, bonus=USD // 10)
     pay(world)
     assert world.balance(NETWORK.account(poor), A) == USD // 10
+
+
+def priced(rule_set: int, **costs: int) -> World:
+    base = Parameters.devnet([A, B])
+    chains = tuple(replace(chain, **costs) for chain in base.margin.chains)
+    parameters = replace(base, margin=replace(base.margin, chains=chains))
+    return World(rules=(PayoutRule(),), parameters=parameters, rule_set=rule_set)
+
+
+@pytest.mark.parametrize(("rule_set", "payments"), [(1, 4), (2, 0)])
+def test_a_share_below_the_chains_minimum_stays_in_the_pool(rule_set: int, payments: int) -> None:
+    world = priced(rule_set, transfer_minimum=11 * USD)
+    world.deposit(COMMITTEE, A, 40 * USD)
+    assert len(pay(world)) == payments
+    world.deposit(COMMITTEE, A, 44 * USD)
+    assert len(pay(world)) == 4
+
+
+@pytest.mark.parametrize(("rule_set", "refunded"), [(1, 0), (2, 3)])
+def test_members_are_refunded_for_decisions_that_arrived(rule_set: int, refunded: int) -> None:
+    world = priced(rule_set, transaction_cost=USD)
+    world.deposit(COMMITTEE, A, 40 * USD)
+    world.deposit(PROTOCOL, A, 100 * USD)
+    payments = world.view(skip=world.parameters.competition.reward_ticks).decisions
+    for decision in payments[:3]:  # the fourth expires
+        world.bring(decision)
+    world.view()
+    pay(world)
+    assert world.balance(PROTOCOL, A) == (100 - refunded) * USD

@@ -1,0 +1,77 @@
+"""`keeper network costs`: a member's monthly cost, and the trading volume that pays for it."""
+
+from dataclasses import asdict, dataclass
+from typing import Annotated
+
+import typer
+
+from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.common.units import PPM
+from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
+from keeper.devnet.deploy import FEE_PPM
+
+DAYS = 30
+HEADER_GAS, TRANSFER_GAS, CREDIT_GAS = 65_000, 110_000, 57_000
+"""Gas of posting a header, of a vault transfer and of a credit, rounded up."""
+CREDITS_A_DAY = 48
+"""Renewals of the liquidity pool's credit, which the members share."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberCosts:
+    """Dollars a month. `break_even_volume` is None if a trade costs more gas than it pays."""
+
+    server: float
+    rpc: float
+    gas: float
+    total: float
+    income_per_million: float
+    """A member's share of the fees on a million dollars of volume, after the gas to settle it."""
+    break_even_volume: float | None
+
+
+def member_costs(
+    members: int, server: float, rpc: float, hub_gas: float, venue_gas: float, trade: float
+) -> MemberCosts:
+    """Return the costs on one hub and one venue; `hub_gas` and `venue_gas` are dollars per gas.
+
+    Each day a member posts one header on each chain and pays for one payout. Each trade is settled
+    by one transfer on the hub. Auction income and gas refunds are left out, as a quiet month has
+    none.
+    """
+    hub = (HEADER_GAS + TRANSFER_GAS) * hub_gas
+    venue = (HEADER_GAS + CREDITS_A_DAY * CREDIT_GAS / members) * venue_gas
+    gas = DAYS * (hub + venue)
+    margin = (FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100 - TRANSFER_GAS * hub_gas / trade) / members
+    total = server + rpc + gas
+    return MemberCosts(
+        server, rpc, gas, total, margin * 1e6, total / margin if margin > 0 else None
+    )
+
+
+def costs(
+    members: Annotated[int, typer.Option(min=1, max=31, help="Size of the committee.")] = 4,
+    server: Annotated[float, typer.Option(min=0, help="Dollars a month for the machine.")] = 20,
+    calls: Annotated[int, typer.Option(min=0, help="RPC calls a day, on all chains.")] = 75_000,
+    rpc_price: Annotated[float, typer.Option(min=0, help="Dollars per million calls.")] = 10,
+    hub_gwei: Annotated[float, typer.Option(min=0, help="Gas price on the hub.")] = 1,
+    venue_gwei: Annotated[float, typer.Option(min=0, help="Gas price on the venue.")] = 0.02,
+    token_price: Annotated[float, typer.Option(min=0, help="Dollars per native token.")] = 3_000,
+    trade: Annotated[float, typer.Option(min=1, help="Dollars in an average trade.")] = 10_000,
+    as_json: JsonFlag = False,
+) -> None:
+    """Compute a member's monthly cost and the trading volume at which it breaks even.
+
+    The default prices are assumptions. Replace them with your own.
+    """
+    rpc, gwei = DAYS * calls * rpc_price / 1e6, token_price / 1e9
+    found = member_costs(members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade)
+    if as_json:
+        print_json(asdict(found))
+        return
+    volume = found.break_even_volume
+    never = "never: settling a trade costs more gas than its fee pays the members"
+    rows = [(name, f"${getattr(found, name):,.2f}") for name in ("server", "rpc", "gas", "total")]
+    rows.append(("income per $1 million traded", f"${found.income_per_million:,.2f}"))
+    rows.append(("break-even volume", never if volume is None else f"${volume:,.0f}"))
+    print_rows("One member, one month", rows)

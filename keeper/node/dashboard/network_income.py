@@ -1,0 +1,89 @@
+"""Book a network keeper's payouts from the pools, and the cost of its RPC calls."""
+
+from collections.abc import Callable
+
+from keeper.common.units import PPM
+from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.components import NodeComponents
+from keeper.node.dashboard.event_log import EventLog
+from keeper.settings.config import Config
+from keeper.snapshot.decisions import Decision
+from keeper.snapshot.outstanding import is_expired, is_used
+
+POOLS = {
+    SystemAccount.COMMITTEE: "Member rewards",
+    SystemAccount.CONSISTENCY: "Rewards for executed awards",
+    SystemAccount.PROTOCOL: "Gas refunds",
+}
+RPC_ROW = "RPC calls, at the configured price"
+BOOK_RPC_S = 3_600.0
+DAY_S = 86_400
+
+
+class NetworkIncome:
+    """A payout is booked when its chain shows it, not when it is decided."""
+
+    def __init__(
+        self,
+        parts: NodeComponents,
+        config: Config,
+        log: EventLog,
+        shown: Callable[[], SnapshotRoutes | None],
+    ) -> None:
+        self._parts, self._config, self._log, self._shown = parts, config, log, shown
+        self._account = parts.network.account(parts.keys.address)
+        self._pools = {system_account(parts.network, pool): row for pool, row in POOLS.items()}
+        self._pending: dict[bytes, Decision] = {}
+        """Payouts to this keeper that are decided; each leaves when it arrives or expires."""
+        self._rpc_booked_at: float | None = None
+
+    def decided(self, transfer: Decision) -> None:
+        """Follow a decided transfer if it pays this keeper from a pool."""
+        if transfer.fields[0] in self._pools and transfer.fields[1] == self._account:
+            self._pending[transfer.leaf] = transfer
+
+    def look(self, now: float) -> None:
+        """Book the payouts that have arrived, and once an hour the RPC calls."""
+        self._book_payouts()
+        if self._rpc_booked_at is None:
+            self._rpc_booked_at = now
+        elif (elapsed := now - self._rpc_booked_at) >= BOOK_RPC_S:
+            self._rpc_booked_at = now
+            if cost := round(self._rpc_uusd_a_day() * elapsed / DAY_S):
+                self._log.earn(self._parts.random_bytes(16), RPC_ROW, -cost)
+
+    def _book_payouts(self) -> None:
+        shown, network = self._shown(), self._parts.network
+        if not self._pending or shown is None or shown.newest is None:
+            return
+        waiting = {decision.leaf for decision in shown.newest.book.outstanding}
+        cut = shown.newest.header.cut
+        clocks = {at.chain: network.clock(at.number, at.timestamp) for at in cut}
+        for leaf in self._pending.keys() - waiting:
+            payout = self._pending.pop(leaf)
+            newest = self._parts.watchers[payout.chain].index.newest
+            tables = {} if newest is None else {payout.chain: newest.table}
+            if not is_expired(payout, clocks) or is_used(payout, tables):
+                source, _, token, amount = payout.fields[:4]
+                assert isinstance(source, bytes), "the fields of a Transfer"
+                assert isinstance(amount, int)
+                tokens = network.chain(payout.chain).tokens
+                unit = 10 ** next(one.decimals for one in tokens if one.address == token)
+                self._log.earn(leaf, self._pools[source], amount * PPM // unit)
+
+    def _rpc_uusd_a_day(self) -> float:
+        return sum(
+            watcher.chain.calls_a_day
+            * getattr(self._config.chains[chain], "usd_per_million_calls", 0)
+            for chain, watcher in self._parts.watchers.items()
+        )
+
+    def rpc_text(self) -> str:
+        """Return a sentence on the RPC calls with a leading space, or nothing if there are none."""
+        calls = sum(watcher.chain.calls_a_day for watcher in self._parts.watchers.values())
+        if not calls:
+            return ""
+        if cost := self._rpc_uusd_a_day():
+            return f" It makes {calls:,.0f} RPC calls a day, about ${30 * cost / PPM:,.2f} a month."
+        return f" It makes {calls:,.0f} RPC calls a day; set usd_per_million_calls to count them."

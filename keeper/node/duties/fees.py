@@ -1,0 +1,103 @@
+"""Split the auction prices that a venue has collected, once the pot is worth the gas.
+
+    pot at a final block ─▶ at least 20 times the gas? ─▶ this member's turn? ─▶ Perps.distribute
+
+The call is permissionless and members take turns. The pot is read from the index, so an idle member
+makes no RPC call for this duty.
+"""
+
+import time
+from collections.abc import Callable, Mapping
+
+import structlog
+
+from keeper.chain.index.watcher import Watcher
+from keeper.common.aligned_sleep import rest
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.round_robin import TURN_S, RoundRobin, turn_of
+from keeper.common.units import ChainId
+from keeper.contracts import encode_call
+from keeper.contracts.port import Call
+from keeper.contracts.records.perps import realised_of
+from keeper.contracts.records.positions import pot_account
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.derive import Setting, Snapshot
+from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import TEND
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 2.0
+TRANSACTIONS = 5
+"""A split costs its own call, and then one vault transfer for each of the four pools."""
+DOUBLINGS = 6
+
+
+def min_pot(parameters: Parameters) -> int:
+    """Return the smallest pot that is split, µUSD.
+
+    A chain's transfer minimum is about 20 times the gas of a transfer. The transfers that follow a
+    split may be on any chain, so the highest minimum counts.
+    """
+    minimums = (chain.transfer_minimum for chain in parameters.margin.chains)
+    return TRANSACTIONS * max(parameters.clearing.transfer_minimum, *minimums)
+
+
+class FeeDistributor:
+    """Calls `distribute` at every venue, as member `me` of `size`."""
+
+    def __init__(
+        self,
+        setting: Setting,
+        watchers: Mapping[ChainId, Watcher],
+        executor: Executor,
+        me: int,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._setting, self._watchers, self._executor = setting, watchers, executor
+        self._network: NetworkSpec = setting.network
+        self._me, self._size, self._clock = me, len(setting.members), clock
+        self._parameters = setting.parameters
+        # the pot looks full until the split is final, so a turn lasts that long
+        slowest = max(chain.finality_s for chain in self._parameters.margin.chains)
+        self._turns = RoundRobin[ChainId](self._size, 2 * TURN_S + slowest, DOUBLINGS)
+
+    def on_final(self, snapshot: Snapshot) -> None:
+        """Take the parameters that are in force."""
+        self._parameters = snapshot.parameters(self._setting)
+
+    async def run(self) -> None:
+        """Split full pots until cancelled."""
+        while True:
+            await self.look()
+            await rest(LOOK_S)
+
+    async def look(self) -> None:
+        """Split every full pot for which it is this member's turn."""
+        full = {}
+        for spec in self._network.chains:
+            venue, newest = spec.contract("Perps"), self._watchers[spec.id].index.newest
+            if venue is not None and newest is not None:
+                pot = realised_of(spec, newest.table, pot_account(self._network, venue))
+                if pot >= min_pot(self._parameters):
+                    full[spec.id] = venue, pot
+        now = self._clock()
+        self._turns.keep(full, now)
+        for chain, (venue, pot) in full.items():
+            if now >= self._turns.at(chain, turn_of(self._me, self._size, pot)):
+                self._turns.tried(chain, now)
+                await self._distribute(chain, venue, pot)
+
+    async def _distribute(self, chain: ChainId, venue: bytes, pot: int) -> None:
+        deadline = self._watchers[chain].time + TEND.life_s
+        key = keccak(b"distribute" + chain.to_bytes(8, "big") + deadline.to_bytes(8, "big"))
+        call = Call(chain, venue, encode_call("Perps", "distribute"))
+        try:
+            intent = TEND.intent(key, call, deadline, "split the collected auction prices")
+            outcome = await self._executor.submit(intent, settled=False)
+        except RemoteFault as fault:
+            log.warning("fees_not_distributed", chain=chain, error=str(fault))
+            return
+        log.info("fees_distributed", chain=chain, pot_uusd=pot, status=outcome.status.value)

@@ -1,0 +1,23 @@
+"""`keeper network costs` against a calculation by hand."""
+
+import json
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.network import app
+
+
+def costs(*words):
+    return json.loads(CliRunner().invoke(app, ["costs", "--json", *words]).output)
+
+
+def test_without_gas_a_member_earns_a_quarter_of_one_basis_point():
+    found = costs("--token-price", "0", "--server", "27.5")
+    assert found["total"] == pytest.approx(27.5 + 22.5)
+    assert found["income_per_million"] == pytest.approx(25)
+    assert found["break_even_volume"] == pytest.approx(2_000_000)
+
+
+def test_small_trades_on_an_expensive_hub_never_break_even():
+    assert costs("--trade", "1000")["break_even_volume"] is None

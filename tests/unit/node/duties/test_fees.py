@@ -1,0 +1,40 @@
+"""Members split a venue's pot in turns, and only when it is worth the gas."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+from keeper.contracts import encode_call
+from keeper.contracts.records.positions import pot_account
+from keeper.node.duties.fees import FeeDistributor, min_pot
+from tests.support.clearing_model import NETWORK, A, B, World
+
+
+async def splitters(pot, seconds):
+    """Return the members that call `distribute` within some seconds, while the pot stays full."""
+    world, venue, clock = World(), NETWORK.chain(B).contract("Perps"), SimpleNamespace(now=0)
+    account = pot_account(NETWORK, venue)
+    world.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], pot)
+    watchers = {}
+    for chain in (A, B):
+        world.chains[chain].mine()
+        _, table = world.chains[chain].heads[max(world.chains[chain].heads)]
+        index = SimpleNamespace(newest=SimpleNamespace(table=table))
+        watchers[chain] = SimpleNamespace(index=index, time=1)
+    executors = [AsyncMock() for _ in range(4)]
+    duties = [
+        FeeDistributor(world.setting, watchers, one, me, lambda: clock.now)
+        for me, one in enumerate(executors)
+    ]
+    for clock.now in range(seconds):
+        for duty in duties:
+            await duty.look()
+    sent = [call.args[0] for one in executors for call in one.submit.call_args_list]
+    assert all((one.to, one.data) == (venue, encode_call("Perps", "distribute")) for one in sent)
+    return len(sent)
+
+
+async def test_one_member_splits_a_full_pot_and_the_next_steps_in_later():
+    least = min_pot(World().parameters)
+    assert await splitters(least - 1, 30) == 0
+    assert await splitters(least, 5) == 1
+    assert await splitters(least, 15) == 2
