@@ -1,6 +1,7 @@
 """The attack table of the auction docs is complete and names tests that exist."""
 
 import ast
+from itertools import takewhile
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[3]
@@ -19,7 +20,7 @@ WANTED = (
 def rows(text: str) -> list[list[str]]:
     """Return the cells of the table's rows."""
     lines = text[text.index(HEAD) :].splitlines()[2:]
-    table = lines[: next(i for i, line in enumerate(lines) if not line.startswith("|"))]
+    table = takewhile(lambda line: line.startswith("|"), lines)
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in table]
 
 
