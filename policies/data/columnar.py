@@ -52,7 +52,7 @@ def _arrow_errors(kind: str) -> Iterator[None]:
         yield
     except MemoryError:
         raise ValueError(f"the {kind} table does not fit into memory; split the file") from None
-    except (pyarrow.ArrowException, OSError, OverflowError) as error:
+    except (pyarrow.ArrowException, OSError, OverflowError, LookupError) as error:
         raise ValueError(f"the {kind} file cannot be read: {cell_text(error)}") from None
 
 

@@ -177,3 +177,12 @@ def test_exported_text_is_never_a_formula(tmp_path):
             for text in ["'=1+1", "'+1", "'-1", "'@A1", "' =1", r"\t=1", r"a\r=1", "plain"]
         ),
     ]
+
+
+def test_parquet_whose_metadata_names_an_unknown_column_is_refused(tmp_path):
+    # Found by fuzzing. The last mention of the name is the column chunk's path.
+    columns = {"time": [1_700_000_000], "close": [2.0], "symbol": ["ETH"]}
+    content = as_arrow(pyarrow.parquet.write_table, columns, store_schema=False)
+    before, _, after = content.rpartition(b"symbol")
+    with pytest.raises(ValueError, match="the Parquet file cannot be read"):
+        series_of(tmp_path, before + b"cymbal" + after)
