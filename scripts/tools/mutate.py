@@ -9,6 +9,7 @@ import argparse
 import difflib
 import os
 import random
+import re
 import resource
 import shutil
 import signal
@@ -19,6 +20,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +46,8 @@ PACKAGES = {
     ),
     "margin": ("keeper/margin", "unit/margin", "*/test_margin_*.py"),
 }
-"""Per package: its source, then patterns of its tests. Integration tests are left out."""
+"""Per package: its source, then patterns of its tests."""
+FAST = ("unit", "properties", "vectors", "simulation")
 GOAL_PERCENT = 90
 MAX_MEMORY = 4 << 30
 
@@ -112,12 +115,42 @@ def copy_tree(folder: Path) -> Path:
     return copy
 
 
-def run_tests(copy: Path, package: str, timeout_s: float | None) -> tuple[bool, str]:
-    """Return whether a package's tests pass in time, and their output."""
-    found = (
-        path for pattern in PACKAGES[package][1:] for path in sorted(copy.glob(f"tests/{pattern}"))
-    )
-    tests = [str(path) for path in found if path.parent.name != "integration"]
+def suites_of(copy: Path, mutant: Mutant) -> list[tuple[Path, ...]]:
+    """Return the tests of a mutant's package, then other fast tests that import its module."""
+    fast = [path for name in FAST for path in sorted((copy / "tests" / name).rglob("test_*.py"))]
+    own = {path for one in PACKAGES[mutant.package][1:] for path in copy.glob(f"tests/{one}")}
+    inside = [path for path in fast if own & {path, *path.parents}]
+    package, module = ".".join(mutant.path.parent.parts), mutant.path.stem
+    imports = re.compile(rf"from {package}(\.{module} import| import .*\b{module}\b)")
+    others = [path for path in fast if path not in inside and imports.search(path.read_text())]
+    return [tuple(suite) for suite in (inside, others) if suite]
+
+
+@cache
+def timeout_of(copy: Path, tests: tuple[Path, ...]) -> float:
+    """Run tests on the unchanged source, and return the time that they may take on a mutant."""
+    started = time.monotonic()
+    passed, output = run_tests(copy, tests, None)
+    if not passed:
+        sys.exit(f"{output}\nerror: these tests fail without any mutation")
+    return 5 * (time.monotonic() - started) + 30
+
+
+def verdict_on(copy: Path, mutant: Mutant) -> str:
+    """Return "caught", "timed out" or "SURVIVED"."""
+    original = (copy / mutant.path).read_text()
+    for tests in suites_of(copy, mutant):
+        timeout_s = timeout_of(copy, tests)
+        (copy / mutant.path).write_text(mutant.code)
+        passed, output = run_tests(copy, tests, timeout_s)
+        (copy / mutant.path).write_text(original)
+        if not passed:
+            return "timed out" if output == "timed out" else "caught"
+    return "SURVIVED"
+
+
+def run_tests(copy: Path, tests: tuple[Path, ...], timeout_s: float | None) -> tuple[bool, str]:
+    """Return whether tests pass in time, and their output."""
     with subprocess.Popen(
         [sys.executable, "-B", "-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", *tests],
         cwd=copy,
@@ -160,24 +193,16 @@ def main() -> int:
             print(f"mutant {number}\n{mutant.diff()}")
         return 0
     resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY, MAX_MEMORY))  # for endless loops
-    caught, timeouts = 0, {}
+    caught = 0
     with tempfile.TemporaryDirectory(prefix="flowkeeper-mutate-") as folder:
         copy = copy_tree(Path(folder))
-        for package in sorted({mutant.package for mutant in mutants.values()}):
-            started = time.monotonic()
-            passed, output = run_tests(copy, package, None)
-            if not passed:
-                sys.exit(f"{output}\nerror: the tests of {package} fail without any mutation")
-            timeouts[package] = 5 * (time.monotonic() - started) + 30
         for number, mutant in mutants.items():
-            original = (copy / mutant.path).read_text()
-            (copy / mutant.path).write_text(mutant.code)
-            survived, output = run_tests(copy, mutant.package, timeouts[mutant.package])
-            (copy / mutant.path).write_text(original)
-            caught += not survived
-            verdict = "timed out" if output == "timed out" else "caught"
-            verdict = f"SURVIVED\n{mutant.diff()}" if survived else verdict
+            verdict = verdict_on(copy, mutant)
             print(f"mutant {number} in {mutant.path}: {verdict}", flush=True)
+            if verdict == "SURVIVED":
+                print(mutant.diff(), flush=True)
+            else:
+                caught += 1
     return not at_least("mutants_caught", 100 * caught / len(mutants), "%", GOAL_PERCENT)
 
 
