@@ -1,0 +1,50 @@
+"""Payouts are booked once they have arrived, and RPC calls at the configured price."""
+
+from types import SimpleNamespace
+
+from keeper.common.store import Store
+from keeper.contracts.records.positions import SystemAccount, system_account
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.network_income import RPC_ROW, NetworkIncome
+from keeper.snapshot.competition.payout import PayoutRule
+from tests.support.clearing_model import NETWORK, USD, A, World
+
+
+def keeper(tmp_path, world, price=0):
+    log = EventLog(Store(tmp_path / "keeper.db"))
+    chain, index = SimpleNamespace(calls_a_day=48_000), SimpleNamespace(newest=None)
+    parts = SimpleNamespace(
+        network=NETWORK,
+        keys=SimpleNamespace(address=world.addresses[0]),
+        watchers={A: SimpleNamespace(chain=chain, index=index)},
+        random_bytes=bytes,
+    )
+    config = SimpleNamespace(chains={A: SimpleNamespace(usd_per_million_calls=price)})
+    return NetworkIncome(parts, config, log, lambda: SimpleNamespace(newest=world.snapshot)), log
+
+
+def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires(tmp_path):
+    world = World(rules=(PayoutRule(),))
+    income, log = keeper(tmp_path, world)
+    world.deposit(system_account(NETWORK, SystemAccount.COMMITTEE), A, 40 * USD)
+    ticks = world.parameters.competition.reward_ticks
+    for decision in world.view(skip=ticks).decisions:
+        income.decided(decision)
+    income.look(0)
+    again = world.view(skip=4 * ticks).decisions
+    income.look(0)
+    assert log.earned() == []
+    for decision in again:
+        income.decided(decision)
+        world.bring(decision)
+    world.view()
+    income.look(0)
+    assert log.earned() == [("Member rewards", 1, 10 * USD)]
+
+
+def test_rpc_calls_are_booked_every_hour(tmp_path):
+    income, log = keeper(tmp_path, World(), price=10)
+    for now in (0, 3_599, 3_600):
+        income.look(now)
+    assert log.earned() == [(RPC_ROW, 1, -20_000)]
+    assert "48,000 RPC calls a day, about $14.40 a month" in income.rpc_text()

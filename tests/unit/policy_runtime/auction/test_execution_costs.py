@@ -1,0 +1,28 @@
+"""An idle keeper reads no fees, and has fresh ones for its first bid."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import trio
+
+from keeper.policy_runtime.auction import market_view
+from keeper.policy_runtime.auction.market_view import ExecutionCosts
+
+
+async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatch):
+    read = AsyncMock(return_value=SimpleNamespace(price_wei=7))
+    monkeypatch.setattr(market_view, "gas_of", read)
+    monkeypatch.setattr(market_view, "bonuses_of", AsyncMock(return_value={}))
+    costs = ExecutionCosts(None, {1: SimpleNamespace(id=1)}, {}, ())
+    monkeypatch.setattr(costs, "coin_price", lambda *_: 1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(costs.run)
+        await trio.sleep(3_600)
+        assert read.call_count == 1
+        assert costs.gas(None) == ()
+        await costs.refresh()
+        for _ in range(100):
+            assert [gas.price_wei for gas in costs.gas(None)] == [7]
+            await trio.sleep(1)
+        assert read.call_count <= 13
+        nursery.cancel_scope.cancel()
