@@ -61,7 +61,7 @@ ASKED_PER_S, ASKED_BURST = 4.0, 16.0
 """Batches of nonces a member may ask for: each costs us half a millisecond. An honest coordinator
 asks after a restart or lost messages. It is never refused for long, because it cannot seal without
 nonces."""
-RETRIES_PER_S, RETRIES_BURST = 2.0, 8.0
+RETRIES_PER_S, RETRIES_BURST = 1.0, 8.0
 """Retries and takeovers of one coordinator that have not led to a seal. The burst equals the nonces
 held ahead. The rate is what a stall of 30 s may queue and a busy peer can read in a few seconds."""
 NONCE_RETRY_S, NONCE_RETRY_MAX_S = 1.0, 8.0

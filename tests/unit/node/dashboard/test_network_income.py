@@ -31,7 +31,8 @@ def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires(tmp_path):
     for decision in world.view(skip=ticks).decisions:
         income.decided(decision)
     income.look(0)
-    again = world.view(skip=4 * ticks).decisions
+    world.chains[A].elapse(2 * world.parameters.clearing.transfer_blocks)
+    again = world.view(skip=ticks).decisions
     income.look(0)
     assert log.earned() == []
     for decision in again:
