@@ -1,17 +1,21 @@
-"""Follows a chain: agreed heads into the tracker, what that means out as events.
+"""Follow a chain: feed agreed heads into the tracker and emit the resulting events.
 
-    poll, or poke ─▶ head ─▶ missing headers ─▶ Tracker ─▶ Retract, Advance
-                          └▶ the finality rule ─────────▶ Finalized, however far below the head
-                          └▶ nothing new for long ──────▶ Stalled;  nothing final ─▶ Unfinal
+    poll or poke ─▶ head ─▶ missing headers ─▶ Tracker ─▶ Retract, Advance
+                         └▶ the finality rule ─────────▶ Finalized, however far below the head
+                         └▶ nothing new for long ──────▶ Stalled;  nothing final ─▶ Unfinal
 
-It looks when the next block is due, by what it saw of the last ones, and asks for the final block
-the more rarely, the further that lies back. It starts at the final block, if the window reaches it.
-What it asks comes from `HeaderSource`: whoever implements that has agreed on them already.
+The follower polls when the next block is due, judging by the last ones. It reads the final block
+less often the further behind that is, and starts there if the window reaches it.
+
+With `sample=True`, a chain whose final block lies below the window, such as a rollup, is only
+sampled: the head is read every few seconds, and the blocks between are not fetched. `Advance` then
+has gaps and there is no `Retract`, which suits consumers that act on final blocks only.
 """
 
 import math
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol
 
 import trio
@@ -42,6 +46,10 @@ _FINAL_LAG = 16
 """The final block is asked for again after this part of the time that the blocks since it took."""
 FINAL_OLD_S = 3600
 """Every chain we know makes blocks final within the hour; an older one is worth a person's look."""
+_MAX_SAMPLE_S = 8.0
+"""The longest time between two samples. Prices are read at the head, and this keeps them fresher
+than on Ethereum with its 12 s blocks."""
+_SAMPLES_TO_FINALITY = 100
 
 
 class HeaderSource(Protocol):
@@ -74,6 +82,7 @@ class ChainFollower:
         window: blocks the tracker keeps.
         poll_s: the shortest pause between looks when nothing wakes us.
         stall_s: without a new block for so long, the chain counts as stalled.
+        sample: allow sampling the head instead of fetching every block.
     """
 
     def __init__(
@@ -85,7 +94,11 @@ class ChainFollower:
         window: int = WINDOW,
         poll_s: float = 0.5,
         stall_s: float = 20.0,
+        sample: bool = False,
     ) -> None:
+        self._may_sample = sample and isinstance(finality, Tag)
+        self.sample_s = 0.0
+        """The time between two samples, or 0 while every block is fetched."""
         self.tracker = Tracker(window)
         self._chain, self._source, self._finality = chain, source, finality
         self._window, self._poll_s, self._stall_s = window, poll_s, stall_s
@@ -150,6 +163,9 @@ class ChainFollower:
             if (halted or unanswered) and not stalled:
                 stalled = True
                 await emit(Stalled(self._chain, int(quiet), why))
+            if self.sample_s and failing == math.inf:
+                await trio.sleep(self.sample_s)
+                continue
             with trio.move_on_after(self._pause()):
                 await self._hint.wait()
                 await trio.sleep_until(began + _LEAST_S)
@@ -175,6 +191,12 @@ class ChainFollower:
     async def _step(self, emit: Emit) -> bool:
         """Move to the agreed head and emit what that means; return whether anything moved."""
         head, moved = await self._source.head(), False
+        if self._may_sample:
+            await self._consider_sampling(head)
+        if self.sample_s:
+            at = self.tracker.head
+            is_new = at is None or (head.ref.number >= at.ref.number and head.ref != at.ref)
+            return is_new and await self._emit(emit, self.tracker.jump(head))
         if self.tracker.head is None:
             moved = await self._emit(emit, await self._offer(await self._start(head)))
         if self._lags(head):
@@ -194,6 +216,19 @@ class ChainFollower:
                 if self.tracker.head is None:
                     return moved
         return moved
+
+    async def _consider_sampling(self, head: Header) -> None:
+        """Decide from the distance of the first final block that can be read."""
+        final = self.tracker.final
+        if final is None and self.tracker.head is None:
+            with suppress(RemoteFault):  # heads are followed anyway, and `_settle` reports why
+                final = await self._source.head(Level.FINAL)
+        if final is None:
+            return
+        self._may_sample = False
+        if head.ref.number - final.ref.number > self._window:
+            lag_s = head.timestamp - final.timestamp
+            self.sample_s = max(self._poll_s, min(_MAX_SAMPLE_S, lag_s / _SAMPLES_TO_FINALITY))
 
     def _lags(self, head: Header) -> bool:
         """Return whether a head that is older than ours may be that of a node which lags."""

@@ -96,6 +96,12 @@ class Tracker:
             return self._lost()
         return Wants(header.parent)
 
+    def jump(self, header: Header) -> tuple[Event, ...]:
+        """Replace the window with one header, without linking it to the previous head."""
+        self._chain, self._branch = [header], []
+        self._index = {header.ref.hash: header.ref.number}
+        return (Advance(header),)
+
     def _follows(self, parent: int, child: Header) -> None:
         """Refuse a block whose number is not its parent's and one."""
         if child.ref.number != parent + 1:

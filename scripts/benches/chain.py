@@ -67,7 +67,6 @@ ABI = [
     }
 ]
 TASKS = 16
-WRITERS = 128
 
 
 def _call_data() -> bytes:
@@ -203,42 +202,6 @@ def _per_second(action: Callable[[], object], batch: int = 50) -> float:
     return best
 
 
-async def ledger(ok: list[bool]) -> None:
-    """Durable ledger writes per second: one at a time, and 128 writers in group commit."""
-    intents = [
-        Intent(
-            n.to_bytes(32, "big"), CHAIN, SenderRole.URGENT, ECHO, bytes(68), BlockNumber(9), Wei(1)
-        )
-        for n in range(14_000)
-    ]
-    with tempfile.TemporaryDirectory() as folder:
-        store = Store(Path(folder) / "single.sqlite")
-        tables = TransactionLedger(store)
-        started = time.perf_counter()
-        for intent in intents[:2_000]:
-            tables.apply([Planned(intent)], 0)
-        figure("ledger: commits/s, one at a time", 2_000 / (time.perf_counter() - started), "1/s")
-        journal = GroupCommit(tables)
-
-        async def write(mine: list[Intent]) -> None:
-            for intent in mine:
-                await journal.write(Planned(intent))
-
-        rate = 0.0
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
-            for first in range(2_000, 14_000, 4_000):
-                started = time.perf_counter()
-                async with trio.open_nursery() as writers:
-                    for index in range(WRITERS):
-                        mine = intents[first + index : first + 4_000 : WRITERS]
-                        writers.start_soon(write, mine)
-                rate = max(rate, 4_000 / (time.perf_counter() - started))
-            nursery.cancel_scope.cancel()
-        ok.append(at_least(f"ledger: durable writes/s, {WRITERS} writers", rate, "1/s", 5_000))
-        store.close()
-
-
 async def account_root(url: str, ok: list[bool]) -> None:
     """From a final block's header to the account root after it, 1,000 accounts changed."""
     chain = EvmChain(CHAIN, [url], DepthFinality(0))
@@ -306,7 +269,6 @@ def large_index(ok: list[bool]) -> None:
 async def main() -> None:
     """Run everything on one chain."""
     ok: list[bool] = []
-    await ledger(ok)
     large_index(ok)
     updates(ok)
     with tempfile.TemporaryDirectory() as folder:

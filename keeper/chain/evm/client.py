@@ -99,6 +99,7 @@ class EvmChain:
             endpoint at all; for chains whose receipts are encoded as Ethereum's.
         send: private relays that receive transactions instead of the endpoints.
         failover: keep working with fewer endpoints than the quorum, as a standalone keeper does.
+        sample: on a chain with slow finality, do not fetch every block (`follower.py`).
     """
 
     def __init__(
@@ -115,6 +116,7 @@ class EvmChain:
         prove_logs: bool = False,
         send: Sequence[str | Rpc] = (),
         failover: bool = False,
+        sample: bool = False,
     ) -> None:
         self._finals: dict[Rpc, object] = {}
         """Endpoint → the final block that it told with the head, until somebody asks for it."""
@@ -130,7 +132,7 @@ class EvmChain:
         self._logs = Logs(chain, self.endpoints, self._headers, prove_logs)
         self.finality: FinalityRule = finality or Tag()
         self._follower = ChainFollower(
-            chain, _Asked(self), self.finality, window=window, poll_s=poll_s, stall_s=stall_s
+            chain, _Asked(self), self.finality, window=window, poll_s=poll_s, stall_s=stall_s, sample=sample
         )
 
     @property
@@ -157,6 +159,11 @@ class EvmChain:
                 nursery.cancel_scope.cancel()
         finally:
             await self.aclose()
+
+    @property
+    def is_sampled(self) -> bool:
+        """Return whether the follower skips the blocks between its samples."""
+        return self._follower.sample_s > 0
 
     def poke(self) -> None:
         """Look for a new head now."""

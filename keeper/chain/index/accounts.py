@@ -7,11 +7,15 @@ buckets: a kept block costs what it changed. Beside the newest blocks stay those
 may still be cut at, however long the agreement stands while the chain goes on. Once an agreed state
 has taken in a block, what was over up to there is forgotten, if the network's tables fold
 (`table.py`).
+
+On a sampled chain most blocks enter without their hash, because each header is a billed call. If a
+caller needs such a block, it gets None, as from a keeper that lags, and the block's number goes
+into `wanted`. The watcher then fetches the header.
 """
 
 from collections import OrderedDict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead
 from keeper.chain.index.table import IndexedLog, Table, first_table
@@ -27,7 +31,7 @@ PINNED = 256
 
 @dataclass(frozen=True, slots=True)
 class Indexed:
-    """One final block and the table after it, whose root is made once."""
+    """One final block and the table after it, whose root is made once; `hash` may be empty."""
 
     number: int
     hash: bytes
@@ -49,6 +53,8 @@ class AccountIndex:
         self.chain = chain
         self.distrusted = False
         """Set once its records were disproven: nothing is said or signed by it any more."""
+        self.wanted: set[int] = set()
+        """Blocks whose hash a caller needed. Any thread may add to it."""
         self._first = first_table(folds=folds)
         self._blocks: OrderedDict[int, Indexed] = OrderedDict()
         self._agreed = -1
@@ -103,7 +109,18 @@ class AccountIndex:
             del self._old[old]
 
     def _find(self, number: int) -> Indexed | None:
-        return self._blocks.get(number) or self._old.get(number)
+        found = self._blocks.get(number) or self._old.get(number)
+        if found is not None and not found.hash:
+            self.wanted.add(number)
+            return None
+        return found
+
+    def identify(self, number: int, block_hash: bytes, timestamp: int) -> None:
+        """Add the hash and the time of a block that entered without them."""
+        for blocks in (self._blocks, self._old):
+            if number in blocks:
+                blocks[number] = replace(blocks[number], hash=block_hash, timestamp=timestamp)
+        self.wanted.discard(number)
 
     def at(self, number: int, block_hash: bytes, account_root: bytes) -> Table | None:
         """Return the table after exactly this block, or None where we hold none or another."""

@@ -17,6 +17,7 @@ lie: whoever cannot wait for a read takes the last one, and the read goes on.
 import math
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Protocol, runtime_checkable
 
 import structlog
 import trio
@@ -24,7 +25,7 @@ import trio
 from keeper.chain.health import RETRY_S, ChainHealth
 from keeper.chain.index.accounts import PINNED, WINDOW, AccountIndex, Indexed
 from keeper.chain.index.audit import Auditor
-from keeper.chain.index.observation import SeenHead, SeenPrice
+from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import take_up
 from keeper.chain.index.table import IndexedLog, Table
@@ -57,6 +58,18 @@ AGAIN_S = 60.0
 """The same while all of it was proven and nothing has changed: only what was hidden is left."""
 _FAR = 8 * WINDOW
 """Blocks behind the final one from which on most are passed over: more than any rollup's lag."""
+_WANTED_AT_ONCE = 10
+"""Headers fetched on demand in one request, which every provider accepts as a batch."""
+
+
+@runtime_checkable
+class SampledChain(Protocol):
+    """A chain whose headers may not have been fetched while it was followed."""
+
+    @property
+    def is_sampled(self) -> bool:
+        """Return whether headers are skipped."""
+        ...
 
 
 class Watcher:
@@ -85,7 +98,7 @@ class Watcher:
         self._wanted, self._read = trio.Event(), trio.Event()
         self._auditor = Auditor(spec, chain)
         self._pulse = ChainHealth(chain, self._heard)
-        self._finalized = trio.Event()
+        self._finalized, self._sampled = trio.Event(), trio.Event()
         self._priced: BlockRef | None = None
         self._wrong, self._broken, self.unproven = "", "", ""
         self._index_trouble, self._feed_trouble = "", ""
@@ -126,6 +139,7 @@ class Watcher:
             for task in (self._follow_finals, self._follow_feeds, self._audit, self._fold):
                 nursery.start_soon(task)
             nursery.start_soon(self._pulse.run)
+            nursery.start_soon(self._identify)
 
     def _heard(self, event: ChainEvent) -> None:
         if isinstance(event, Finalized):
@@ -147,6 +161,14 @@ class Watcher:
         """Take the final blocks up to `ref`; return whether that was possible now."""
         try:
             newest = self.index.newest or await self._first(ref)
+            if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
+                self._sampled.set()
+                while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= _FAR:
+                    (now,) = await self.chain.by_number([newest.number])
+                    if now.ref.hash != newest.hash:
+                        await self._contradicted(newest, now)
+                        return True
+                    newest = await self._append_without_headers(newest, ref)
             if ref.number - newest.number > _FAR:
                 newest = await self._leap(newest, ref)
             if ref.number > newest.number:
@@ -235,13 +257,9 @@ class Watcher:
     async def _append(self, index: AccountIndex, headers: Sequence[Header]) -> None:
         """Take the next final blocks with their logs."""
         while headers:
-            logs: dict[int, list[IndexedLog]] = {}
             read = await self.chain.stretch(self._addresses, headers)
             until, found = await self._with_heirs(headers[-1].ref.number, read)
-            for log in found:
-                logs.setdefault(log.block.number, []).append(
-                    IndexedLog(log.address, log.topics, log.data, log.block.number)
-                )
+            logs = _by_block(found)
             taken = until + 1 - headers[0].ref.number
             self._kept.add(until, found, headers[taken - 1].ref.hash)
             for header in headers[:taken]:
@@ -249,6 +267,41 @@ class Watcher:
                 index.append(ref.number, ref.hash, header.timestamp, logs.get(ref.number, ()))
             headers = headers[taken:]
         self._tell()
+
+    async def _append_without_headers(self, newest: Indexed, ref: BlockRef) -> Indexed:
+        """Take final blocks up to `ref`, fetching only the headers that an observation names.
+
+        It stops early at a block in which another vault takes over.
+        """
+        addresses, first = self._addresses, BlockNumber(newest.number + 1)
+        try:
+            read = await self.chain.history(addresses, first, ref)
+            until, found = await self._with_heirs(ref.number, read)
+            last = ref if until == ref.number else (await self.chain.by_number([until]))[0].ref
+            named = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
+        except RemoteFault:
+            self._addresses = addresses
+            raise
+        logs = _by_block(found)
+        known = {int(each.ref.number): (each.ref.hash, int(each.timestamp)) for each in named}
+        self._kept.add(until, found, last.hash)
+        for number in range(first, until + 1):
+            self.index.append(number, *known.get(number, (b"", 0)), logs.get(number, ()))
+        self._tell()
+        assert self.index.newest is not None
+        return self.index.newest
+
+    async def _identify(self) -> None:
+        """Fetch the headers of indexed blocks that other members have named."""
+        await self._sampled.wait()
+        while True:
+            await trio.sleep(RETRY_S)
+            index = self.index
+            if numbers := sorted(index.wanted.copy(), reverse=True)[:_WANTED_AT_ONCE]:
+                with suppress(RemoteFault):  # they stay wanted
+                    for header in await self.chain.by_number(numbers):
+                        index.identify(header.ref.number, header.ref.hash, header.timestamp)
+                    self._tell()
 
     def _contracts(self, records: Events) -> tuple[bytes, ...]:
         """Return whose events are read: those of the descriptor, and vaults that took over."""
@@ -311,13 +364,14 @@ class Watcher:
 
     async def _audit(self) -> None:
         """Prove a share of the index now and then; stop believing it once it is wrong."""
-        asked = -math.inf
+        asked, proven_at = -math.inf, b""
         while not self._wrong and not self.spec.ledger:  # coins are read from whole proven blocks
             await rest(AUDIT_S)
             newest = self.index.newest
             if newest is None:
                 continue
-            if self._auditor.has_proven(newest.table) and trio.current_time() < asked + AGAIN_S:
+            too_soon = newest.hash == proven_at or trio.current_time() < asked + AGAIN_S
+            if self._auditor.has_proven(newest.table) and too_soon:
                 continue
             asked = trio.current_time()
             try:
@@ -328,7 +382,7 @@ class Watcher:
                     self.unproven = str(fault)
                     log.warning("index_unproven", chain=self.spec.id, error=self.unproven)
                 continue
-            self.unproven = ""
+            self.unproven, proven_at = "", newest.hash
             if wrong:
                 self.index.distrusted = True
                 self._kept.forget(self.spec.start_block)
@@ -402,3 +456,11 @@ class Watcher:
                 )
             learned[feed.address] = decimals
         self._decimals = learned
+
+
+def _by_block(logs: Sequence[Log]) -> dict[int, list[IndexedLog]]:
+    found: dict[int, list[IndexedLog]] = {}
+    for each in logs:
+        row = IndexedLog(each.address, each.topics, each.data, each.block.number)
+        found.setdefault(each.block.number, []).append(row)
+    return found
