@@ -194,9 +194,7 @@ async def broadcast(
 ) -> list[MinedCall]:
     """Send raw transactions in one batch and wait for every receipt.
 
-    Unmined transactions are sent again, because a node may drop what it has accepted. When a block
-    is full, anvil skips a transaction whose gas limit does not fit, tries the sender's next one,
-    and discards that one for its nonce.
+    Unmined transactions are sent again, because a node may lose what it has accepted.
 
     Raises:
         LocalError: one was refused, is not mined in time, or reverted (if `must_succeed`).
@@ -219,7 +217,7 @@ async def broadcast(
                 again = [raw for raw, each in zip(raws, hashes, strict=True) if each not in mined]
                 if again and trio.current_time() - began >= resend_s:
                     resend_s *= 2
-                    await rpc.batch([("eth_sendRawTransaction", [raw]) for raw in again])
+                    await _resend(rpc, again)
             if len(mined) < len(hashes):
                 await trio.sleep(max(POLL_S, (trio.current_time() - began) / PART))
     if len(mined) < len(hashes):
@@ -233,6 +231,25 @@ async def broadcast(
             why = await revert_reason(rpc, sent.transaction)
             raise LocalError(f"transaction {sent.transaction} reverted: {why}", where=rpc.name)
     return [mined[hash_] for hash_ in hashes]
+
+
+async def _resend(rpc: Rpc, raws: Sequence[str]) -> None:
+    """Send transactions again, and recover from the two ways in which anvil loses them.
+
+    When a block is full, anvil skips one transaction and discards the sender's next one. Sending it
+    again is enough. And if a transaction's predecessor is mined while anvil is adding it to the
+    pool, it waits in the queue for that predecessor forever, and has to be removed first.
+    """
+    requests = [("eth_sendRawTransaction", [raw]) for raw in raws]
+    answers = await rpc.batch(requests)
+    if not any(isinstance(one, RpcError) and "already imported" in one.message for one in answers):
+        return
+    pool = await rpc.call("txpool_content")
+    ours = {_hex(keccak(bytes.fromhex(raw[2:]))) for raw in raws}
+    for sender, queued in pool["queued"].items():
+        if sender not in pool["pending"] and all(one["hash"] in ours for one in queued.values()):
+            await rpc.call("anvil_removePoolTransactions", [sender])
+    await rpc.batch(requests)
 
 
 async def revert_reason(rpc: Rpc, transaction: str) -> str:

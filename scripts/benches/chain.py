@@ -30,13 +30,9 @@ from keeper.chain.index.table import IndexedLog as Record
 from keeper.chain.port import BlockRef
 from keeper.chain.socket_rpc import SocketRpc
 from keeper.common.hashing import keccak, type_hash
-from keeper.common.store import Store
-from keeper.common.units import BlockNumber, ChainId, Wei, symbol
+from keeper.common.units import ChainId, Wei, symbol
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, mnemonic_key, run_anvil
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.group_commit import GroupCommit
-from keeper.transactions.ledger import Planned, TransactionLedger
-from keeper.transactions.request import Intent, SenderRole
 from keeper.transactions.signer import Envelope, Signer
 from scripts.benches._chain_pace import pace
 from scripts.benches._figure import at_least, at_most, figure

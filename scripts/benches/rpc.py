@@ -57,6 +57,7 @@ async def member_calls(block_s: float, final_s: int, step: int, sample: bool) ->
 
 def member() -> None:
     """Print the daily calls with and without sampling."""
+    total = 0
     for sample in (False, True):
         how, total = "sampled" if sample else "every block", 0
         for name, timing in CHAINS.items():

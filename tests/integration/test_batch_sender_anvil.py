@@ -41,3 +41,19 @@ async def test_a_transaction_dropped_behind_a_full_block_is_sent_again(anvil_bin
         mined = await broadcast(anvil.rpc, raws, must_succeed=False)
         nursery.cancel_scope.cancel()
     assert mined[-1].succeeded
+
+
+async def test_a_transaction_stuck_in_anvils_queue_is_recovered(anvil_binary, monkeypatch):  # noqa: F811
+    """Setting the nonce leaves the pool as it is after anvil's race with a mined predecessor."""
+    monkeypatch.setattr("keeper.transactions.batch_sender._RESEND_S", 0.2)
+    async with chain_of(anvil_binary) as anvil, trio.open_nursery() as nursery:
+        sender = BatchSender(anvil.rpc, anvil.chain, mnemonic_key(0))
+        raws = await sender.sign([BatchCall(b"\xb0" * 20, gas=50_000)] * 3)
+
+        async def skip_the_first():
+            while (await anvil.rpc.call("txpool_status"))["queued"] != "0x2":  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            await anvil.rpc.call("anvil_setNonce", ["0x" + sender.address.hex(), "0x1"])
+
+        nursery.start_soon(skip_the_first)
+        assert all(each.succeeded for each in await broadcast(anvil.rpc, raws[1:]))

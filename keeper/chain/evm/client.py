@@ -132,7 +132,13 @@ class EvmChain:
         self._logs = Logs(chain, self.endpoints, self._headers, prove_logs)
         self.finality: FinalityRule = finality or Tag()
         self._follower = ChainFollower(
-            chain, _Asked(self), self.finality, window=window, poll_s=poll_s, stall_s=stall_s, sample=sample
+            chain,
+            _Asked(self),
+            self.finality,
+            window=window,
+            poll_s=poll_s,
+            stall_s=stall_s,
+            sample=sample,
         )
 
     @property

@@ -8,6 +8,7 @@ import trio
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.passive_health import PassiveChainHealth
+from keeper.chain.port import Advance, Finalized
 from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.reads import read
 from keeper.common.errors import RemoteFault
@@ -120,3 +121,18 @@ async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
         await trio.sleep(5)
         assert health.trouble == ""
         nursery.cancel_scope.cancel()
+
+
+async def test_a_chain_with_slow_finality_is_sampled(autojump_clock):
+    counted, events = provider(), []
+    chain = EvmChain(1, [InProcess(counted)], sample=True)
+
+    async def emit(event):
+        events.append(event)
+
+    with trio.move_on_after(400):
+        await chain.run(emit)
+    assert {type(event) for event in events} == {Advance, Finalized}
+    heads = [event.ref.number for event in events if isinstance(event, Advance)]
+    assert heads[-1] >= counted.chain.height - 5
+    assert counted.meter.billed < 70, "200 blocks have passed"

@@ -266,3 +266,26 @@ async def test_every_tick_has_a_price_however_slow_the_feeds_are(
         assert len(seen) > 12
         assert {body.prices for body in seen} == {(price(3_000, 1_700_000_000),)}
         nursery.cancel_scope.cancel()
+
+
+async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    dense, sparse = Chain(), Chain()
+    sparse.is_sampled = dense.loud = sparse.loud = True
+    async with watched(dense) as expected, watched(sparse) as watcher:
+        await trio.sleep(1)
+        for chain in (dense, sparse):
+            chain.mine(100)
+        await trio.sleep(1)
+        assert watcher.index.recent() == expected.index.recent()
+        assert watcher.index.newest.number == 102
+        named = expected.index.hash_at(50), expected.index._find(50).root
+        moved = watcher.moved
+        assert watcher.index.at(50, *named) is None, "its header was skipped"
+        await moved.wait()
+        assert watcher.index.at(50, *named).root == named[1]
+        assert watcher.index.at(50, bytes(32), named[1]) is None
+        sparse.reorg(5, blocks=100)
+        await trio.sleep(1)
+        assert "broke its finality" in watcher.trouble
