@@ -14,6 +14,7 @@ A rate-limit, quota or key error (`provider_limits.py`) does not count toward th
 endpoint is not marked as faulty. It gets a cooldown: its Retry-After, or an exponential backoff.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -48,6 +49,8 @@ _LONGEST_REST_S = 3600.0
 """An endpoint is used again within an hour after its plan was topped up."""
 _PROBE_S = 30.0
 """With failover, a failing endpoint is probed this often, so that its recovery is noticed."""
+_UNUSED_S = 1200.0
+"""With failover, a spare endpoint is probed this often, so that its failure is noticed."""
 
 
 class TooFewAnswers(RemoteFault):
@@ -74,6 +77,7 @@ class EndpointHealth:
     rest_why: str = ""
     rest_for: EndpointRefusal | None = None
     rests: int = 0
+    answered_at: float = -math.inf
 
     @property
     def rests_s(self) -> float:
@@ -146,7 +150,7 @@ class Endpoints:
     async def _probe(self, each: EndpointHealth) -> None:
         while True:
             await trio.sleep(_PROBE_S)
-            if each.failures:
+            if each.failures or trio.current_time() - each.answered_at > _UNUSED_S:
                 with suppress(RemoteFault):
                     await self._attempt(each, lambda rpc: rpc.call("eth_blockNumber"))
 
@@ -191,6 +195,7 @@ class Endpoints:
         finally:
             request_timeout_s.reset(token)
         each.failures = each.rests = 0
+        each.answered_at = trio.current_time()
         each.latency_s += _ALPHA * (trio.current_time() - started - each.latency_s)
         return answer
 
@@ -386,7 +391,11 @@ class Endpoints:
                     asked.start_soon(one, each)
             hurried.cancel_scope.cancel()
         for each in self.health:
-            if id(each) in waited:
+            if id(each) not in waited:
+                continue
+            if self.failover and not each.failures:
+                each.answered_at = -math.inf  # slow is not unusable; the next probe decides
+            else:
                 self.failed(each, "answers later than the others")
         return answers
 

@@ -12,6 +12,7 @@ from typer.core import TyperGroup
 from keeper import __version__
 from keeper.cli.commands import SECTIONS
 from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.common.text import printable
 
 ABOUT = (
     "Flowkeeper protects loans from liquidation with funds from other chains, liquidates on Aave"
@@ -108,5 +109,6 @@ def main() -> None:
             )
         if not isinstance(cause, FlowkeeperError):
             raise
-        typer.secho(f"error: {cause}", fg=typer.colors.RED, err=True)
+        lines = "\n".join(printable(line) for line in str(cause).split("\n"))
+        typer.secho(f"error: {lines}", fg=typer.colors.RED, err=True)
         sys.exit(1)

@@ -1,7 +1,7 @@
 """Run many calls on one endpoint with as few billed `eth_call`s as it allows.
 
-Three methods are tried in order, and a method that an endpoint does not support is skipped for an
-hour:
+Three methods are tried in order, and a method that an endpoint does not support is skipped for a
+growing time:
 
 1. The deployless program of `aggregator.py`, placed by a state override. It comes first because it
    is the only method with a gas limit for each call inside one `eth_call`.
@@ -51,7 +51,8 @@ _ASSUMED_GAS, _ASSUMED_CAP = 30_000, 30_000_000
 """The gas of a call and the endpoint's gas cap, until they have been measured."""
 _MAX_COSTS = 10_000
 """Entries in the table of measured gas; untrusted markets can name any number of contracts."""
-_UNSUPPORTED_S = 3600.0
+_FIRST_SKIP_S, _MAX_SKIP_S = 60.0, 3600.0
+"""A temporary fault looks like a missing feature, so the first pause is short. It then doubles."""
 _ERROR = keccak(b"Error(string)")[:4]
 
 
@@ -89,7 +90,8 @@ class Multicaller:
     """The aggregated reads of one chain, with what was learned about its endpoints."""
 
     def __init__(self) -> None:
-        self._unsupported_until: dict[tuple[Rpc, str], float] = {}
+        self._skipped: dict[tuple[Rpc, str], tuple[float, float]] = {}
+        """Endpoint and method → until when it is skipped, and the length of that pause."""
         self._gas_caps: dict[Rpc, int] = {}
         self._costs: dict[bytes, int] = {}
         """Mode, contract and selector → average gas used, for sizing the requests."""
@@ -131,15 +133,18 @@ class Multicaller:
         elif len(calls) - len(alone) < 2:
             methods = []
         for name, method in methods:
-            if trio.current_time() < self._unsupported_until.get((job.rpc, name), -math.inf):
+            until, pause_s = self._skipped.get((job.rpc, name), (-math.inf, 0.0))
+            if trio.current_time() < until:
                 continue
             try:
                 await method(job, [index for index in job.missing() if index not in alone])
+                self._skipped.pop((job.rpc, name), None)
                 break
             except (_Unsupported, ValueError) as error:
                 # If plain calls fail too, the method was not the cause, and they raise here.
                 await _individually(job, calls, job.missing()[:1])
-                self._unsupported_until[job.rpc, name] = trio.current_time() + _UNSUPPORTED_S
+                pause_s = min(_MAX_SKIP_S, max(_FIRST_SKIP_S, 2 * pause_s))
+                self._skipped[job.rpc, name] = trio.current_time() + pause_s, pause_s
                 log.info(
                     "aggregation_unsupported", endpoint=job.rpc.name, method=name, why=str(error)
                 )

@@ -136,3 +136,17 @@ async def test_a_chain_with_slow_finality_is_sampled(autojump_clock):
     heads = [event.ref.number for event in events if isinstance(event, Advance)]
     assert heads[-1] >= counted.chain.height - 5
     assert counted.meter.billed < 70, "200 blocks have passed"
+
+
+async def test_a_slow_spare_endpoint_is_fine_and_a_dead_one_is_noticed(autojump_clock):
+    spare = provider(latency_s=0.5)
+    chain = EvmChain(1, [InProcess(provider(latency_s=0.01)), InProcess(spare)], failover=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(chain.endpoints.run)
+        await chain.submit(b"raw")
+        assert chain.endpoints.warnings() == []
+        await trio.sleep(60)
+        spare.down = True
+        await trio.sleep(1300)
+        assert len(chain.endpoints.warnings()) == 1
+        nursery.cancel_scope.cancel()
