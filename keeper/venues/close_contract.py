@@ -1,18 +1,21 @@
-"""The helper `Close`: liquidation, sale and the loan's return as one call that pays or reverts.
+"""Calls of the helper contract `Close`, which liquidates and sells in one transaction.
 
-It has no owner and no settings, so one serves everybody on a chain. It is created through the
-deterministic deployer that most chains have, at an address that follows from its code: whatever
-stands there is this very contract, and nobody has to be believed about it.
+The contract has no owner and no settings, so one deployment serves every keeper on a chain. It is
+created through the deterministic deployment proxy, at an address derived from its code. The code at
+that address is therefore known without trusting the deployer.
 """
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from enum import IntEnum
+from functools import cache
 
 from keeper.chain.port import Call as Read
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.contracts import artifact, decode_result, encode_call
+from keeper.contracts import artifact, encode_call
 from keeper.contracts.port import Call
+from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Dex
 
 NAME = "Close"
@@ -20,17 +23,26 @@ DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
 """github.com/Arachnid/deterministic-deployment-proxy: the same on every chain that has it."""
 SALT = bytes(32)
 RETURNED_PPM = 200_000
-"""It clears every allowance and balance it makes, for which a chain gives back most: a fifth of all
-gas is the limit (EIP-3529)."""
-DEPLOY_GAS = 1_500_000
+"""`Close` clears each allowance and balance it creates, which earns the full refund (EIP-3529)."""
+DEPLOY_GAS = 3_000_000
+VERSION = 2
+FIRST_ADDRESS = bytes.fromhex("259aae6edb1b288a1c4493138327e0ff99988411")
+"""Where version 1 is. It sells along Uniswap paths only and has no pre-liquidations."""
+MAX_SWAPS, MAX_SWAP_DATA = 3, 12_288
+"""Limits of `with_swaps`: calls of one sale, and bytes of one call."""
+_PROXY = "602d3d8160093d39f3363d3d373d3d3d363d73{}5af43d82803e903d91602b57fd5bf3"
 MISSING = (
     "this chain has no helper contract yet;"
     " to send without own funds, create it first: `keeper venue deploy-helper`"
 )
+OUTDATED = (
+    "this chain's helper contract sells on Uniswap only and cannot pre-liquidate;"
+    " `keeper venue deploy-helper` creates the current one"
+)
 
 
 class FlashLoanSource(IntEnum):
-    """Who pays until the collateral is sold; the numbers of `Close`."""
+    """The source of the funds that repay the debt, numbered as in `Close`."""
 
     OWN = 0
     POOL = 1
@@ -48,22 +60,85 @@ class ClosingJob:
     cover: int
 
 
+@cache
 def helper_address() -> bytes:
-    """Return where `Close` stands on every chain that has it (EIP-1014)."""
+    """Return the address of the current `Close` on every chain that has it (EIP-1014)."""
     code = keccak(artifact(NAME).bytecode)
     return keccak(b"\xff" + DEPLOYER + SALT + code)[12:]
 
 
+@cache
 def helper_code() -> bytes:
-    """Return what stands there: without a constructor, creation code only copies and returns it."""
+    """Return the runtime code. With no constructor, the creation code only copies it."""
     made = artifact(NAME).bytecode  # PUSH2 size, PUSH2 start, PUSH2 0, CODECOPY, …
     size, start = int.from_bytes(made[1:3], "big"), int.from_bytes(made[4:6], "big")
     return made[start : start + size]
 
 
 def helper_read() -> Read:
-    """Return a read that is answered where `Close` stands."""
+    """Return a read that succeeds only if the current `Close` is deployed."""
     return Read(helper_address(), encode_call(NAME, "version"))
+
+
+def sandbox_address(caller: bytes) -> bytes:
+    """Return the contract in which a caller's swaps run."""
+    code = keccak(bytes.fromhex(_PROXY.format(helper_address().hex())))
+    return keccak(b"\xff" + helper_address() + caller.rjust(32, b"\0") + code)[12:]
+
+
+@dataclass(frozen=True, slots=True)
+class Helper:
+    """The newest version of `Close` on a chain; 0 if there is none."""
+
+    version: int = 0
+
+    @staticmethod
+    def reads() -> list[Read]:
+        """Return the reads that `of` takes the responses of."""
+        return [helper_read(), replace(helper_read(), to=FIRST_ADDRESS)]
+
+    @classmethod
+    def of(cls, responses: Sequence[bytes]) -> "Helper":
+        """Return which version responded."""
+        current, first = responses
+        return cls(VERSION if current else 1 if first else 0)
+
+    def __bool__(self) -> bool:
+        return self.version > 0
+
+    @property
+    def outdated(self) -> bool:
+        """Whether only version 1 is deployed."""
+        return self.version == 1
+
+    @property
+    def address(self) -> bytes:
+        """The address to call."""
+        return FIRST_ADDRESS if self.outdated else helper_address()
+
+    @property
+    def override(self) -> bytes:
+        """The code that a simulation must place at `address`; empty if it is deployed."""
+        return b"" if self else helper_code()
+
+    def send(self, call: Call, swaps: Sequence[Swap] = ()) -> Call:
+        """Address a call to this version; with `swaps`, they replace the call's Uniswap path.
+
+        Raises:
+            ValueError: the contract cannot run these swaps.
+        """
+        if not swaps:
+            return replace(call, to=self.address)
+        if self.outdated:
+            raise ValueError(OUTDATED)
+        longest = max(len(swap.data) for swap in swaps)
+        if len(swaps) > MAX_SWAPS or longest > MAX_SWAP_DATA:
+            raise ValueError(
+                f"the sale has {len(swaps)} calls of up to {longest} bytes;"
+                f" the limits are {MAX_SWAPS} and {MAX_SWAP_DATA}"
+            )
+        rows = [(s.token, s.spender or s.target, s.target, s.amount_at, s.data) for s in swaps]
+        return replace(call, data=encode_call(NAME, "with_swaps", rows, call.data))
 
 
 def deploy(chain: ChainId) -> Call:
@@ -112,6 +187,8 @@ def close_morpho(
     return Call(way[0].chain, helper_address(), data)
 
 
-def profit_of(output: bytes) -> int:
-    """Return the profit in the debt's token, from either call's answer."""
-    return int(decode_result(NAME, "close", output)[0])
+def pre_liquidate(job: ClosingJob, dex: Dex, path: bytes, least: int) -> Call:
+    """Return the call that pre-liquidates `cover` debt shares through the contract `pool`."""
+    fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
+    data = encode_call(NAME, "close_pre_liquidation", fields, _exit(dex, path), least)
+    return Call(dex.chain, helper_address(), data)

@@ -1,139 +1,284 @@
-"""Sells what a venue seized, at Uniswap v3: finds the way once, and quotes it in every view.
+"""Choose a sale route for each pair of tokens, and quote its depth curve.
 
-new pair ─▶ every likely way quoted ─▶ the best is kept for `FRESH` views
-pairs of the ill ─▶ their ways at several sizes ─▶ depth curves; an empty one: nobody buys it
+A search quotes every likely route, and the result is kept for an hour. Sources from the venue's
+`routes` table use outside services, so they are searched only if the on-chain routes are poor. A
+source that fails is reported and never stops the others.
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TypeVar
 
+import trio
+
+from keeper.chain.concurrent import gather
 from keeper.chain.port import BlockRef, Chain
-from keeper.common.units import PPM
+from keeper.common.errors import RemoteFault
+from keeper.common.text import printable
+from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
 from keeper.venues import uniswap_v3
+from keeper.venues.block_reader import BlockReader
 from keeper.venues.port import outputs
+from keeper.venues.routes.onchain import UniswapRoute, UniswapSource, UnwrapSource
+from keeper.venues.routes.port import Route, RouteSource, Swap
 from keeper.venues.uniswap_v3 import Asset, Dex
 from policies import api
 from policies.api import Wide
 
+T = TypeVar("T")
 Pair = tuple[bytes, bytes]
-"""Symbols of what is sold and what is bought."""
+"""The symbols of the sold and the bought token."""
 
-DEPTH_SHARES = (64, 16, 8, 4, 2, 1)
-"""A depth curve has a point at each of these parts of the largest collateral in the view."""
-FRESH = 300
-"""Views for which a way is kept: pools gain and lose their liquidity over hours."""
+DEPTH_SHARES = (1024, 256, 64, 16, 8, 4, 2, 1)
+"""A depth curve has a point at each of these fractions of its largest size."""
+ROUTE_S, NO_ROUTE_S = 3600, 300
+"""How long the result of a search is kept: with a route, and without one."""
+CURVE_S = 150
+"""The maximum age of a curve that is used without a new quote: two refreshes and a margin."""
 NEW_PAIRS = 8
-"""Pairs looked up in one view: each is some twenty simulated swaps for the endpoint."""
+"""Pairs searched at once. Each search costs the endpoint up to 40 simulated swaps."""
+POOR_PPM = 10_000
+"""The price impact from which outside services are searched too."""
+PLUGIN_S = 3.0
+"""The timeout of a call into an optional source."""
+MAX_FAILURES = 2
+"""Failed simulations after which a sandbox route is dropped until the next search."""
 FIRST_LOSS_PPM, MOST_LOSS_PPM = 5_000, 50_000
-"""A sale that failed asks for so much less than the price, twice that the next time, up to this."""
+"""A separate sale accepts this loss, doubled after each failure up to the maximum."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Curve:
+    """Quotes at one block, with the prices that they are compared with."""
+
+    at: BlockRef
+    time_s: int
+    assets: tuple[Asset, Asset]
+    largest: int
+    proceeds: Sequence[int]
+
+
+def _sizes(largest: int) -> list[int]:
+    return [size for share in DEPTH_SHARES if (size := largest // share)]
 
 
 class Sales:
-    """The ways to sell on one chain.
+    """The sale routes of one venue.
 
     Args:
-        chain: where.
-        dex: the deployment.
-        between: tokens that most pools have on one side: the wrapped coin, the main dollar.
-        pinned: ways that the operator chose.
+        dex: the Uniswap deployment.
+        hubs: tokens that most pools have on one side: the wrapped native token and a stablecoin.
+        pinned: Uniswap paths that the operator chose.
+        optional: more sources, by name.
     """
 
     def __init__(
-        self, chain: Chain, dex: Dex, between: Sequence[bytes], pinned: Mapping[Pair, bytes]
+        self,
+        dex: Dex,
+        hubs: Sequence[bytes] = (),
+        pinned: Mapping[Pair, bytes] | None = None,
+        optional: Mapping[str, RouteSource] | None = None,
     ) -> None:
-        self.dex, self._chain, self._between = dex, chain, tuple(between)
-        self._pinned = dict(pinned)
-        self._ways: dict[Pair, tuple[bytes, int]] = {}
-        self._views = 0
+        self.dex, self.hubs = dex, tuple(hubs)
+        self.sandbox = False
+        """Whether routes other than a Uniswap path can be executed."""
+        self.problems: dict[str, str] = {}
+        self._uniswap = UniswapSource(dex, self.hubs)
+        self._pinned = {pair: UniswapRoute(dex, path) for pair, path in (pinned or {}).items()}
+        self._optional = dict(optional or {})
+        self._routes: dict[Pair, list[Route]] = {}
+        """The best route comes first."""
+        self._search_due: dict[Pair, int] = {}
+        self._curves: dict[Pair, _Curve] = {}
+        self._failures: Counter[Pair] = Counter()
 
-    async def depth(
-        self, largest: Mapping[Pair, int], assets: Mapping[bytes, Asset], at: BlockRef
-    ) -> tuple[api.Depth, ...]:
-        """Return one curve per pair, up to the largest size given for it."""
-        self._views += 1
-        pairs = [one for one in largest if largest[one] and one[0] != one[1]]
-        await self._find([pair for pair in pairs if self._is_old(pair)], largest, assets, at)
-        sizes = {
-            pair: [size for share in DEPTH_SHARES if (size := largest[pair] // share)]
-            for pair in pairs
-            if self.way(*pair)
-        }
-        reads = [
-            read
-            for pair, each in sizes.items()
-            for read in uniswap_v3.quote_reads(self.dex, self.way(*pair), each)
-        ]
-        found = iter(await outputs(self._chain, reads, at))
+    def route(self, pair: Pair) -> Route | None:
+        """Return the best route that can be executed."""
+        routes = [self._pinned[pair]] if pair in self._pinned else self._routes.get(pair, [])
+        return next((r for r in routes if self.sandbox or isinstance(r, UniswapRoute)), None)
+
+    def path(self, pair: Pair) -> bytes:
+        """Return the best Uniswap path, or an empty one."""
+        routes = [self._pinned[pair]] if pair in self._pinned else self._routes.get(pair, [])
+        return next((route.path for route in routes if isinstance(route, UniswapRoute)), b"")
+
+    async def swaps(self, pair: Pair, amount: int, sandbox: bytes, sender: bytes) -> list[Swap]:
+        """Return the calls of a sale in the sandbox; none if it follows `path`.
+
+        Raises:
+            ValueError: the route's source failed.
+        """
+        route = self.route(pair)
+        if route is None or isinstance(route, UniswapRoute):
+            return []
+        swaps = await self._contained(route.name, partial(route.swaps, amount, sandbox, sender))
+        if not swaps:
+            self.note_result(pair, succeeded=False)
+            raise ValueError(f"route {route.name} returned no calls for the sale")
+        return list(swaps)
+
+    def note_result(self, pair: Pair, *, succeeded: bool) -> None:
+        """Drop a sandbox route that keeps failing, such as a vault with a withdrawal delay."""
+        route = self.route(pair)
+        self._failures[pair] = 0 if succeeded else self._failures[pair] + 1
+        if route and not isinstance(route, UniswapRoute) and self._failures[pair] >= MAX_FAILURES:
+            self._routes[pair].remove(route)
+            curve = self._curves.pop(pair, None)
+            self._search_due[pair] = curve.time_s + NO_ROUTE_S if curve else 0
+            self._failures[pair] = 0
+
+    def cached(self, largest: Mapping[Pair, int], now_s: int) -> tuple[api.Depth, ...] | None:
+        """Return recent curves without reading, or None if one is missing.
+
+        The impact is relative to the oracle prices at the time of the quote.
+        """
         curves = []
-        for pair in pairs:
-            each = sizes.get(pair, [])
-            both = assets[pair[0]], assets[pair[1]]
-            points = uniswap_v3.depth_of(
-                *both, each, [uniswap_v3.quoted(next(found)) for _ in each]
-            )
-            wide = tuple((Wide(size), impact) for size, impact in points)
-            curves.append(api.Depth(self.dex.chain, self.dex.router, pair[0], wide, pair[1]))
+        for pair, size in _wanted(largest).items():
+            curve = self._curves.get(pair)
+            if curve is None or curve.time_s + CURVE_S < now_s or curve.largest < size:
+                return None
+            curves.append(self._depth(pair, curve))
         return tuple(curves)
 
-    def _is_old(self, pair: Pair) -> bool:
-        if pair in self._pinned:
-            return False
-        return pair not in self._ways or self._ways[pair][1] + FRESH < self._views
-
-    async def _find(
+    async def depth(
         self,
-        pairs: Sequence[Pair],
         largest: Mapping[Pair, int],
         assets: Mapping[bytes, Asset],
-        at: BlockRef,
-    ) -> None:
-        """Look for the best way of each pair, at a quarter of the largest size."""
-        tried = {
-            pair: uniswap_v3.candidates(assets[pair[0]].token, assets[pair[1]].token, self._between)
-            for pair in pairs[:NEW_PAIRS]
-        }
-        reads = [
-            read
-            for pair, ways in tried.items()
-            for way in ways
-            for read in uniswap_v3.quote_reads(self.dex, way, (largest[pair] // 4 + 1,))
-        ]
-        found = await outputs(self._chain, reads, at)
-        for pair, ways in tried.items():
-            answers, found = found[: len(ways)], found[len(ways) :]
-            self._ways[pair] = uniswap_v3.best(ways, answers), self._views
+        reader: BlockReader,
+        *,
+        keep: bool = True,
+    ) -> tuple[api.Depth, ...]:
+        """Return one curve per pair at the reader's block. An empty curve means no buyer.
 
-    def way(self, sold: bytes, bought: bytes) -> bytes:
-        """Return the way of a pair, or nothing where none is known."""
-        return self._pinned.get((sold, bought)) or self._ways.get((sold, bought), (b"", 0))[0]
+        Args:
+            largest: the largest amount that may be sold of each pair.
+            assets: the tokens and their prices, by symbol.
+            reader: the block.
+            keep: false for hypothetical prices, whose curves must not be reused.
+        """
+        wanted, head = _wanted(largest), reader.head
+        due = [
+            pair
+            for pair in wanted
+            if pair not in self._pinned and self._search_due.get(pair, 0) <= head.timestamp
+        ]
+        searched = sorted(due, key=lambda pair: self._search_due.get(pair, 0))[:NEW_PAIRS]
+
+        async def one(pair: Pair) -> api.Depth:
+            both, size = (assets[pair[0]], assets[pair[1]]), wanted[pair]
+            known = self._curves.get(pair)
+            if known and known.at == head.ref and size <= known.largest <= 2 * size:
+                return self._depth(pair, replace(known, assets=both))
+            if pair in searched:
+                proceeds = await self._search(pair, both, size, reader)
+            else:
+                proceeds = await self._quote(self.route(pair), _sizes(size), reader)
+            curve = _Curve(head.ref, head.timestamp, both, size, proceeds)
+            if keep and (pair in searched or pair not in due):
+                self._curves[pair] = curve
+                self._report(pair, sold=any(proceeds))
+            return self._depth(pair, curve)
+
+        return tuple(await gather([partial(one, pair) for pair in wanted]))
+
+    def _report(self, pair: Pair, *, sold: bool) -> None:
+        name = "sale of {} for {}".format(*map(symbol_text, pair))
+        if sold:
+            self.problems.pop(name, None)
+        else:
+            self.problems[name] = "no route has a quote"
+
+    def _depth(self, pair: Pair, curve: _Curve) -> api.Depth:
+        points = uniswap_v3.depth_of(*curve.assets, _sizes(curve.largest), curve.proceeds)
+        wide = tuple((Wide(size), impact) for size, impact in points)
+        return api.Depth(self.dex.chain, self.dex.router, pair[0], wide, pair[1])
+
+    async def _search(
+        self, pair: Pair, both: tuple[Asset, Asset], largest: int, reader: BlockReader
+    ) -> Sequence[int]:
+        """Rank the pair's routes at a quarter of the largest size; return the best one's quotes."""
+        sizes = _sizes(largest)
+        probe = max(0, len(sizes) - 3)
+        question = both[0].token, both[1].token, sizes[probe], reader
+        quoted: list[tuple[Route, Sequence[int]]] = []
+
+        async def add(find: Callable[[], Awaitable[Sequence[Route] | None]]) -> None:
+            for route in await find() or ():
+                proceeds = await self._quote(route, sizes, reader)
+                if any(proceeds):
+                    quoted.append((route, proceeds))
+
+        sources: list[RouteSource] = [self._uniswap, UnwrapSource(self._uniswap)]
+        await gather([partial(add, partial(source.find, *question)) for source in sources])
+        best = max((proceeds[probe] for _, proceeds in quoted), default=0)
+        points = uniswap_v3.depth_of(*both, [sizes[probe]], [best])
+        if not points or points[0][1] >= POOR_PPM:
+            finds = [
+                partial(self._contained, name, partial(source.find, *question))
+                for name, source in self._optional.items()
+            ]
+            await gather([partial(add, find) for find in finds])
+        quoted.sort(key=lambda each: -each[1][probe])
+        self._routes[pair] = [route for route, _ in quoted]
+        self._search_due[pair] = reader.head.timestamp + (ROUTE_S if quoted else NO_ROUTE_S)
+        chosen = self.route(pair)
+        return next((proceeds for route, proceeds in quoted if route is chosen), [0] * len(sizes))
+
+    async def _quote(self, route: Route | None, sizes: list[int], reader: BlockReader) -> list[int]:
+        if route is None:
+            return [0] * len(sizes)
+
+        async def checked() -> list[int]:
+            proceeds = await route.quote(sizes, reader)
+            return [max(0, int(amount)) for amount, _ in zip(proceeds, sizes, strict=True)]
+
+        if type(route).__module__ == UniswapRoute.__module__:  # an RPC fault is not the route's
+            return await checked()
+        return await self._contained(route.name, checked) or [0] * len(sizes)
+
+    async def _contained(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
+        """Return the result of an optional source, or report its failure and return None."""
+        try:
+            with trio.fail_after(PLUGIN_S):
+                result = await work()
+        except Exception as error:  # noqa: BLE001 a plug-in can raise anything
+            known = isinstance(error, RemoteFault | ValueError)
+            self.problems[f"route {name}"] = printable(str(error) if known else repr(error))[:200]
+            return None
+        self.problems.pop(f"route {name}", None)
+        return result
 
     def least(self, amount: int, sold: Asset, bought: Asset, tries: int) -> int:
-        """Return what a sale may ask for after so many failures, by today's prices."""
+        """Return the minimum proceeds of a sale after `tries` failures, at current prices."""
         loss = min(MOST_LOSS_PPM, FIRST_LOSS_PPM << min(tries, 16))
         worth = amount * sold.price * 10**bought.decimals * (PPM - loss) // PPM
         return int(worth // (bought.price * 10**sold.decimals))
 
     def swap(self, pair: Pair, amount: int, least: int, recipient: bytes, until_s: int) -> Call:
-        """Return the call of a sale.
+        """Return the call of a sale from the keeper's own account.
 
         Raises:
-            ValueError: there is no way.
+            ValueError: no Uniswap path is known.
         """
-        way = self.way(*pair)
-        if not way:
-            raise ValueError("sells through no pool of this venue")
-        return uniswap_v3.swap(self.dex, way, amount, least, recipient, until_s)
+        path = self.path(pair)
+        if not path:
+            raise ValueError("no Uniswap path is known for this sale")
+        return uniswap_v3.swap(self.dex, path, amount, least, recipient, until_s)
 
 
-async def open_sales(
-    chain: Chain, dex: Dex, between: Sequence[bytes], pinned: Mapping[Pair, bytes] | None = None
-) -> Sales:
-    """Return where to sell; which of the two routers it is, is asked of it.
+def _wanted(largest: Mapping[Pair, int]) -> dict[Pair, int]:
+    return {pair: size for pair, size in largest.items() if size and pair[0] != pair[1]}
+
+
+async def with_router_version(chain: Chain, dex: Dex) -> Dex:
+    """Return the deployment with `newer` set from its router.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
+        RemoteFault: the chain cannot be read.
     """
     reads = [uniswap_v3.router_read(dex.router)]
     (newer,) = await outputs(chain, reads, (await chain.head()).ref)
-    return Sales(chain, replace(dex, newer=bool(newer)), between, pinned or {})
+    return replace(dex, newer=bool(newer))

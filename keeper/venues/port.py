@@ -1,21 +1,19 @@
-"""What the desk asks of a venue that is not the network's own: reads in, views and calls out.
+"""The interface between the venue runner and a venue, such as a lending protocol.
 
-    logs ─▶ people      reads at one block ─▶ MarketView      step, receipts ─▶ Call ─▶ executor
+    events -> borrowers        reads at one block -> MarketView        step, receipts -> Call
 
-Such a venue sells to whoever comes first: no award binds anybody, so nothing here is agreed with
-other keepers. Answers are those of the chain port (a quorum of endpoints, at one block hash).
+These venues pay the first valid liquidation, so nothing here is agreed with other keepers. A
+plug-in implements `Venue`, and the runner passes it a rotating share of its borrowers in each
+block.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Protocol
 
-import trio
-
-from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
+from keeper.chain.concurrent import gather
+from keeper.chain.port import BlockRef, Chain, Fees, Header, Log, Receipt
 from keeper.chain.port import Call as Read
-from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step
 from keeper.common.units import PPM
@@ -28,9 +26,9 @@ from policies import api
 from policies.api import MarketView
 
 WATCH_PPM = 1_200_000
-"""Health below which an account is shown to a policy, and looked at in every block."""
+"""The health factor below which an account counts as near liquidation."""
 READS = 512
-"""Calls of one request: public endpoints refuse a thousand."""
+"""The number of calls that public endpoints accept in one batch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +36,10 @@ class Whole:
     """An act as one call, which does all of it or nothing.
 
     Args:
-        call: it.
-        coin: what the profit that it answers is counted in, with its price.
+        call: the call.
+        coin: the price of the token in which the call returns its profit.
         returned_ppm: share of its gas that the chain gives back for storage it clears.
-        code: what it is rehearsed with, where the contract that it calls is not deployed yet.
+        code: the contract's code for simulations, if it is not deployed yet.
     """
 
     call: Call
@@ -50,11 +48,11 @@ class Whole:
     code: bytes = b""
 
     def used(self, estimate: int) -> int:
-        """Return the gas that is paid for, of what has to be offered."""
+        """Return the gas that is paid for, given the estimate before refunds."""
         return estimate * (PPM - self.returned_ppm) // PPM
 
     def gained(self, output: bytes) -> int:
-        """Return µUSD before gas, from what the call answers."""
+        """Return µUSD before gas, from the call's output."""
         return int.from_bytes(output[:32], "big") * self.coin.price_e8 // self._unit
 
     @property
@@ -65,7 +63,7 @@ class Whole:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Near:
-    """Somebody near liquidation: health in ppm, address, and what he owes in µUSD."""
+    """An account near liquidation: health factor in ppm, address, and debt in µUSD."""
 
     health_ppm: int
     user: bytes
@@ -73,18 +71,17 @@ class Near:
 
 
 class Venue(Protocol):
-    """One venue on one chain as a policy meets it."""
+    """One venue on one chain."""
 
     shadow: bool
-    """Whether nothing is sent: a helper that is missing on the chain is then thought to be there,
-    so that a newcomer sees what a keeper would do."""
+    """Whether nothing is sent. A missing helper contract is then simulated as if it existed."""
 
     lacks: str
-    """What has to be there before anything can be sent, though nothing is sent now; or empty."""
+    """What must be set up before live mode can send, or an empty text."""
 
     @property
     def chain(self) -> Chain:
-        """Where it is."""
+        """The venue's chain."""
         ...
 
     @property
@@ -94,12 +91,12 @@ class Venue(Protocol):
 
     @property
     def near(self) -> tuple[Near, ...]:
-        """Everybody below `WATCH_PPM` whom the last view looked at."""
+        """The accounts below `WATCH_PPM` among those that the last view read."""
         ...
 
     @property
     def addresses(self) -> tuple[bytes, ...]:
-        """Contracts whose events name the people who may have to be liquidated."""
+        """Contracts whose events name borrowers."""
         ...
 
     @property
@@ -114,19 +111,19 @@ class Venue(Protocol):
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
-        """(token, spender, least amount) without which its next calls fail."""
+        """(token, spender, minimum amount) without which its next calls fail."""
         ...
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
-        """Return who, by these events, may owe something."""
+        """Return the borrowers that these events name."""
         ...
 
     async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
         """Return users near liquidation at a block, their tasks, prices, own funds and depth.
 
         Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: a contract answers something else than its ABI says.
+            RemoteFault: the chain cannot be read.
+            ValueError: a contract's response does not match its ABI.
         """
         ...
 
@@ -138,14 +135,14 @@ class Venue(Protocol):
         """Return the call of a step, given the receipts of those before it.
 
         Args:
-            step: which.
+            step: the step.
             before: receipts of the steps before it.
             tries: how often this step failed; a sale then asks for less.
         """
         ...
 
     def acted(self, task: bytes) -> None:
-        """Take that a task was acted on: the next one of the same person has another id."""
+        """Record that a task was acted on, so that the account's next task gets a new id."""
         ...
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
@@ -154,10 +151,9 @@ class Venue(Protocol):
 
 
 class OpenTasks:
-    """Task ids of a venue: one per user, the same from the block it fell ill in until it is done.
+    """Task ids: one per user, stable from the block in which the user became liquidatable.
 
-    Once a task was acted on, the next one of the same user has another id: an id is what the
-    executor's ledger knows an act by.
+    The executor's ledger recognises an act by this id, so a task gets a new one after each act.
     """
 
     def __init__(self, place: bytes) -> None:
@@ -178,7 +174,7 @@ class OpenTasks:
 
 
 def account_of(user: bytes) -> bytes:
-    """Return the account id under which a stranger's address is shown to a policy."""
+    """Return the account id under which an address is shown to a policy."""
     return user.rjust(32, b"\0")
 
 
@@ -219,53 +215,33 @@ def counted(step: Step, name: str) -> int:
 
 
 async def outputs(chain: Chain, reads: Sequence[Read], at: BlockRef) -> list[bytes]:
-    """Return the answers to reads at one block; an empty one where the call reverted.
+    """Return the outputs of reads at one block; a call that failed gives an empty one.
 
-    Requests of one call go out side by side, so that many reads take the time of a few.
+    The chain aggregates the reads, so pass as many at once as possible.
     """
-    parts = [reads[first : first + READS] for first in range(0, len(reads), READS)]
-    found: list[list[bytes]] = [[] for _ in parts]
-
-    async def ask(place: int) -> None:
-        answers = await chain.calls(parts[place], at)
-        found[place] = [answer.output if answer.ok else b"" for answer in answers]
-
-    if len(parts) > 1:
-        await together([partial(ask, place) for place in range(len(parts))])
-    elif parts:
-        await ask(0)
-    return [one for part in found for one in part]
+    results = await chain.calls(reads, at) if reads else ()
+    return [result.output if result.ok else b"" for result in results]
 
 
 async def together(jobs: Sequence[Callable[[], Awaitable[None]]]) -> None:
-    """Do things side by side; the first fault of a chain is raised as itself.
+    """Run jobs concurrently.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
+        RemoteFault: the first one that a job raised.
     """
-    faults: list[RemoteFault] = []
+    await gather(jobs)
 
-    async def one(job: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
-        try:
-            await job()
-        except RemoteFault as fault:
-            faults.append(fault)
-            scope.cancel()
 
-    async with trio.open_nursery() as nursery:
-        for job in jobs:
-            nursery.start_soon(one, job, nursery.cancel_scope)
-    if faults:
-        raise faults[0]
+def urgent_price(market: Fees) -> int:
+    """Return the wei per gas that an urgent transaction pays."""
+    return market.base + fees.first(SCHEDULES[SenderRole.URGENT], market).tip
 
 
 async def gas_of(chain: Chain, coin_price: int) -> api.Gas:
-    """Return what an urgent transaction's gas costs now, at a price of the chain's coin."""
-    market = await chain.fees()
-    offer = fees.first(SCHEDULES[SenderRole.URGENT], market)
-    return api.Gas(chain.id, market.base + offer.tip, coin_price)
+    """Return the gas price of an urgent transaction, with the native token's price."""
+    return api.Gas(chain.id, urgent_price(await chain.fees()), coin_price)
 
 
 def seed_of(at: BlockRef) -> int:
-    """Return a view's chance: the block's hash."""
+    """Return a view's random seed, which comes from the block's hash."""
     return int.from_bytes(at.hash[:8], "big")

@@ -12,9 +12,12 @@ from typing import Any
 import boa
 import pytest
 
+from keeper.venues import close_contract
+
 SOURCE = Path(__file__).resolve().parents[2] / "keeper" / "contracts" / "Close.vy"
 TOKEN = SOURCE.with_name("DevToken.vy")
 USD = 10**6
+pytestmark = pytest.mark.filterwarnings("ignore:casted bytecode")  # boa warns of every proxy
 
 FAKE = """
 # pragma version 0.4.3
@@ -44,6 +47,7 @@ collateral: IERC20
 keeps: public(uint256)  # what a false lender wants to be allowed
 silent: public(bool)
 again: Bytes[1000]
+unsold: uint256
 
 @deploy
 def __init__(debt: address, collateral: address):
@@ -74,9 +78,13 @@ def withdraw(asset: address, amount: uint256, to: address) -> uint256:
 
 @external
 def exactInput(sale: Sale) -> uint256:
-    extcall self.collateral.transferFrom(msg.sender, self, sale.amount)
-    extcall self.debt.transfer(sale.recipient, sale.amount)
+    extcall self.collateral.transferFrom(msg.sender, self, sale.amount - self.unsold)
+    extcall self.debt.transfer(sale.recipient, sale.amount - self.unsold)
     return sale.amount
+
+@external
+def run_dry(unsold: uint256):
+    self.unsold = unsold
 
 @external
 def flashLoanSimple(
@@ -230,3 +238,81 @@ def test_a_tip_reaches_the_blocks_maker_only_with_a_profit(scene: Scene) -> None
     with boa.reverts():
         scene.call(least=10**12, value=7)
     assert boa.env.get_balance(scene.me) == 10**18 - 7
+
+
+def test_collateral_that_the_pool_did_not_buy_goes_to_the_caller(scene: Scene) -> None:
+    scene.router.run_dry(10 * USD)
+    assert scene.call() == 15 * USD
+    assert scene.collateral.balanceOf(scene.me) == 10 * USD
+    assert not any(scene.left())
+
+
+def swapped(scene: Scene, swaps: list[tuple[Any, ...]], least: int = 0, sender: str = "") -> int:
+    """Liquidate with a flash loan, and sell through the sender's sandbox."""
+    job = (scene.pool.address, scene.me, scene.debt.address, scene.collateral.address, 1_000 * USD)
+    nowhere = ("0x" + "00" * 20, False, b"")
+    action = scene.close.close.prepare_calldata(job, nowhere, scene.lender.address, 1, least)
+    return int(scene.close.with_swaps(swaps, action, sender=sender or scene.me))
+
+
+def sandbox_of(scene: Scene, owner: str) -> Any:
+    here = bytes.fromhex(scene.close.address[2:])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(close_contract, "helper_address", lambda: here)
+        return "0x" + close_contract.sandbox_address(bytes.fromhex(owner[2:])).hex()
+
+
+def sale(scene: Scene, owner: str, amount: int = 0) -> tuple[Any, ...]:
+    """Return a swap of a fixed amount, or with 0 of the whole balance."""
+    data = scene.router.exactInput.prepare_calldata((b"", sandbox_of(scene, owner), 0, amount, 0))
+    router = scene.router.address
+    return scene.collateral.address, router, router, 0 if amount else 4 + 4 * 32, data
+
+
+def test_swaps_sell_the_whole_balance_or_return_the_rest(scene: Scene) -> None:
+    assert swapped(scene, [sale(scene, scene.me)]) == 25 * USD
+    assert swapped(scene, [sale(scene, scene.me, 520 * USD)]) == 20 * USD
+    assert scene.collateral.balanceOf(scene.me) == 5 * USD
+    box = sandbox_of(scene, scene.me)
+    assert scene.collateral.allowance(box, scene.router.address) == 0
+    assert not any([*scene.left(), scene.collateral.balanceOf(box), scene.debt.balanceOf(box)])
+
+
+def test_the_profit_check_decides_whatever_the_swaps_do(scene: Scene) -> None:
+    token, other = scene.collateral, boa.env.generate_address("other")
+    diverts = (token.address, other, token.address, 0, token.transfer.prepare_calldata(other, USD))
+    rest = sale(scene, scene.me)
+    with boa.reverts():
+        swapped(scene, [diverts])
+    with boa.reverts("close: too little profit"):
+        swapped(scene, [(scene.debt.address, *diverts[1:]), rest], least=25 * USD)
+
+
+def test_swaps_cannot_use_an_allowance_that_was_given_to_close(scene: Scene) -> None:
+    token, other = scene.debt, boa.env.generate_address("other")
+    token.mint(scene.me, 1_000 * USD)
+    token.approve(scene.close.address, 2**256 - 1, sender=scene.me)
+    data = token.transferFrom.prepare_calldata(scene.me, other, 1_000 * USD)
+    takes = [(token.address, other, token.address, 0, data)]
+    assert swapped(scene, [sale(scene, other)], sender=other) == 25 * USD, "the control"
+    with boa.reverts():
+        swapped(scene, [*takes, sale(scene, other)], sender=other)
+    with boa.reverts("close: not the caller's sandbox"):
+        scene.close.load_swaps(other, takes, sender=other)
+    with boa.reverts("close: not the caller's sandbox"):
+        scene.close.run_swaps(token.address, sender=other)
+    with boa.reverts():  # nor through the delegate call
+        scene.close.with_swaps(
+            [], scene.close.load_swaps.prepare_calldata(other, takes), sender=other
+        )
+    assert token.balanceOf(scene.me) == 1_000 * USD
+
+
+def test_a_sandbox_runs_only_its_owners_swaps(scene: Scene) -> None:
+    other = boa.env.generate_address("other")
+    swapped(scene, [sale(scene, scene.me)])
+    assert sandbox_of(scene, other) != sandbox_of(scene, scene.me)
+    for owner in (scene.me, other):
+        data = scene.close.load_swaps.prepare_calldata(owner, [sale(scene, other)])
+        done = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
+        assert b"not the caller's sandbox" in done.output

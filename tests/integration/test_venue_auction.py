@@ -41,6 +41,7 @@ async def floor_at(
         endpoints={CHAIN: (keeper.made.shop.anvil.url,)},
     )  # fmt: skip
     rows = [f"{name} = {value!r}" for name, value in keeper.section().items()]
+    rows.append("poll_s = 0.1")
     auction = {"stream": node.url, "relay": node.url, "key": "bidder.key"}
     rows += ["[venues.one.auction]", *(f"{name} = {value!r}" for name, value in auction.items())]
     rows.append(f"feeds = {{ WETH = {keeper.made.feed.address!r} }}")
@@ -104,7 +105,7 @@ async def shadow(keeper: Keeper, node: MevShare, home: Path) -> None:
         ahead = desk.ahead
         assert ahead is not None
         await node.tell(update(keeper.made.feed.address, [NEW * 10**18]))  # other decimals
-        await keeper.mine_until(lambda: "its feed tells" in desk.status()["trouble"])
+        await keeper.mine_until(lambda: "its feed reports" in desk.status()["trouble"])
         await node.tell(update(keeper.made.feed.address, [NEW * E8]))
         await keeper.mine_until(lambda: ahead.ended == {"told": 1})
         assert not desk.status()["trouble"]

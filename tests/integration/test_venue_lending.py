@@ -254,7 +254,7 @@ async def test_a_mode_that_sends_nothing_rehearses_with_a_helper_that_is_not_the
 
         async def told(mode: Mode) -> tuple[dict[str, int], int, str]:
             async with keeper.desk(keeper.section(), mode) as desk:
-                await keeper.mine_until(lambda: bool(desk.ended or "act" in desk._trouble))
+                await keeper.mine_until(lambda: bool(desk.ended or desk.status()["trouble"]))
                 said = desk.status()
                 return dict(desk.ended), desk.predicted, said["notes"] + said["trouble"]
 
@@ -294,10 +294,12 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
             assert "deploy-helper" in desk.status()["notes"]
         await made.usdc.tx("mint", me, 20_000 * USD)
         async with keeper.desk(section) as desk:
-            call, sold = desk.venue.call, []
+            call, sold, waiting = desk.venue.call, [], []
 
             def stubborn(step, before, tries):  # the price moves away before the sale
                 sold.append(tries)
+                if tries:
+                    waiting.append((desk.status()["trouble"], desk.realised))
                 made_call = call(step, before, tries)
                 if before and tries < 2:
                     return call(
@@ -311,10 +313,9 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
                 return made_call
 
             desk.venue.call = stubborn
-            await keeper.mine_until(lambda: "not sold after 1 tries" in desk.status()["trouble"])
-            assert desk.realised == 0
-            assert await made.weth.call("balanceOf", me) > 0
             await keeper.mine_until(lambda: bool(desk.ended))
+            assert "not sold after 1 tries" in waiting[0][0]
+            assert [realised for _, realised in waiting] == [0, 0]
             assert desk.ended == {"succeeded": 1}
             assert desk.realised > 0
             assert "sold" not in desk.status()["trouble"]

@@ -1,32 +1,25 @@
-"""Who may have to be liquidated at a venue: read once from its events, kept, looked at in turn.
+"""The borrowers of a venue: found in its events, stored, and never searched for again.
 
-    events of final blocks ─▶ rows on disk        look(): everybody near, and the next slice
-
-Anybody can open a thousand dust accounts, so a block never costs more than the near ones and one
-slice: with n accounts each is looked at every n / SLICE blocks, those near liquidation in each. Of
-more than `MAX_NEAR` the largest debts count as near: forgotten dust, which nobody is paid to close,
-crowds no borrower out. Whoever was not seen since the start comes first: a venue that has seen
-somebody knows when prices can have made him fall.
+A venue without a position book (Perpetual Protocol, plug-ins) is read in rotation. Each block reads
+the accounts near liquidation, some that were not read since the start, and one slice of the rest.
+The cost of a block is therefore bounded even if an attacker opens thousands of dust accounts.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 from keeper.common.store import Store
 from keeper.venues.port import Near
 
 SLICE = 250
-"""Accounts away from liquidation looked at in one block: with two reads each, one request."""
+"""Healthy accounts read in one block."""
 FRESH = 1_000
-"""Accounts not seen since the start that are looked at besides."""
+"""Accounts not read since the start that are read in addition."""
 MAX_NEAR = 2_000
-"""Accounts near liquidation looked at in every block: a view of them is decided in 3 ms."""
+"""Accounts near liquidation that are read in every block; the largest debts come first."""
 
 
 class BorrowerSet:
-    """The people of one venue.
-
-    Invariants: `scanned` never falls; nobody is forgotten.
-    """
+    """The keys of one venue's positions. `scanned` is the block up to which all are known."""
 
     def __init__(self, store: Store, venue: str, first_block: int) -> None:
         store.table(
@@ -35,34 +28,55 @@ class BorrowerSet:
             "CREATE TABLE desk_people (venue TEXT, user BLOB, PRIMARY KEY (venue, user))",
             "CREATE TABLE desk_scanned (venue TEXT PRIMARY KEY, block INTEGER NOT NULL)",
         )
-        self._store, self._venue = store, venue
+        self._store, self._venue, self.first_block = store, venue, first_block
         found = store.read("SELECT user FROM desk_people WHERE venue = ? ORDER BY user", (venue,))
         self._people: list[bytes] = [user for (user,) in found]
         self._known = set(self._people)
         held = store.read("SELECT block FROM desk_scanned WHERE venue = ?", (venue,))
-        self.scanned = held[0][0] if held else first_block - 1
+        self.scanned: int = held[0][0] if held else first_block - 1
         self._near: dict[bytes, int] = {}
         self._turn = self._seen = self._shown = 0
 
     def __len__(self) -> int:
         return len(self._people)
 
-    def add(self, users: Iterable[bytes], block: int | None) -> None:
-        """Take people of final blocks: of all up to this one, or of some that were read ahead."""
-        block = self.scanned if block is None else block
-        fresh = sorted(set(users) - self._known)
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._known
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._people)
+
+    def add(self, users: Iterable[bytes], block: int | None) -> list[bytes]:
+        """Store users and return the new ones. With `block`, all users up to it are now known."""
+        block = self.scanned if block is None else max(block, self.scanned)
+        new = sorted({user for user in users if user not in self._known})
+        if not new and block == self.scanned:
+            return []
         with self._store.cached() as rows:
             rows.executemany(
                 "INSERT OR IGNORE INTO desk_people VALUES (?, ?)",
-                [(self._venue, user) for user in fresh],
+                [(self._venue, user) for user in new],
             )
             rows.execute("INSERT OR REPLACE INTO desk_scanned VALUES (?, ?)", (self._venue, block))
-        self._people += fresh
-        self._known.update(fresh)
+        self._people += new
+        self._known.update(new)
         self.scanned = block
+        return new
+
+    def discard(self, keys: Collection[bytes]) -> None:
+        """Remove keys that turned out to name no position."""
+        if not keys:
+            return
+        with self._store.cached() as rows:
+            rows.executemany(
+                "DELETE FROM desk_people WHERE venue = ? AND user = ?",
+                [(self._venue, key) for key in keys],
+            )
+        self._known.difference_update(keys)
+        self._people = [user for user in self._people if user in self._known]
 
     def look(self) -> list[bytes]:
-        """Return whom to look at in this block, sorted."""
+        """Return the users to read in this block, sorted."""
         first, self._shown = self._seen, min(self._seen + FRESH, len(self._people))
         size = min(SLICE, first)
         chosen = {self._people[(self._turn + at) % first] for at in range(size)}
@@ -70,7 +84,7 @@ class BorrowerSet:
         return sorted(chosen.union(self._people[first : self._shown], self._near))
 
     def note(self, looked: Iterable[bytes], near: Iterable[Near]) -> None:
-        """Take what was seen of the people looked at: those of them who are near."""
+        """Record which of the users that were read are near liquidation."""
         self._seen = self._shown
         for user in looked:
             self._near.pop(user, None)

@@ -1,23 +1,22 @@
-"""One act on a venue: in one call where the venue has one, else step by step; and what it earned.
+"""Execute one act on a venue, and compute what it earned.
 
-    Act ─▶ Venue.whole ─▶ one intent ─▶ executor ─▶ receipt            pays, or changes nothing
-        ─▶ step 1 ─▶ intent ─▶ receipt ─▶ step 2, sized by it ─▶ …      without `Close`
+An act is one call if the venue offers one (`Venue.whole`). Otherwise each step is a transaction,
+sized by the receipt of the step before it.
 
-Each intent is on disk before it is sent, and after a crash the same ones go to the executor again,
-which joins those it knows: nothing is done twice. A step's amount is what the step before it really
-brought. A sale that fails, or cannot be made yet, stays open and is tried again: what was seized is
-never counted as earned before it is sold. The gain is read from the receipts' transfers and fees,
-at the prices of the view.
+Each intent is stored before it is sent. After a crash the same intents go to the executor again,
+which recognises them, so nothing is done twice. A sale that fails stays open and is retried; seized
+collateral does not count as earned before it is sold. Earnings come from the receipts' transfers
+and fees, at the prices of the latest view.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 import msgpack
 
-from keeper.chain.port import BlockRef, Receipt
 from keeper.chain.port import Call as Read
+from keeper.chain.port import Fees, Receipt, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Plan, Step, StepKind, check_plan
@@ -28,15 +27,16 @@ from keeper.contracts.port import Call
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import EXECUTE
 from keeper.transactions.profit import NATIVE, Coin, profit
-from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
-from keeper.venues.port import Venue, Whole, gas_of, together
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
+from keeper.venues.indexed import IndexedVenue
+from keeper.venues.port import Venue, Whole, urgent_price
 from policies import api
 from policies.api import Act
 
 T = TypeVar("T")
 
 WHOLE = "whole"
-"""The name under which an act that is one call is written down."""
+"""The step name under which an act's single call is stored."""
 MICRO_PER_WEI = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
 UNTRIED = "the endpoints cannot rehearse a contract that is not deployed yet"
@@ -45,17 +45,18 @@ ESTIMATED = "the profit is the policy's estimate"
 
 @dataclass(frozen=True, slots=True)
 class ActResult:
-    """What became of one act; µUSD.
+    """The result of one act. Amounts are µUSD.
 
     Args:
         task: its id.
         outcomes: of the steps tried.
         receipts: of the steps mined.
-        predicted: what a rehearsal of the whole call brought, or else the policy's word.
+        predicted: the profit in the simulation of the whole call, or else the policy's estimate.
         realised: from the receipts.
-        unpriced: coins that moved and have no price: `realised` is not known while there are any.
+        unpriced: tokens that moved and have no price, so `realised` leaves them out.
         kept: whether it holds what it seized, as no sale was asked for.
         doubt: why a mode that sends nothing could not confirm `predicted`, or an empty text.
+        failure: why the simulation failed, or an empty text.
     """
 
     task: bytes
@@ -66,6 +67,7 @@ class ActResult:
     unpriced: tuple[Coin, ...] = ()
     kept: bool = False
     doubt: str = ""
+    failure: str = ""
 
     @property
     def succeeded(self) -> bool:
@@ -74,12 +76,12 @@ class ActResult:
 
 
 class UnsoldCollateral(Exception):
-    """What was seized is not sold: the act stays open, and the next look tries again."""
+    """Seized collateral is not sold yet. The act stays open and is retried in the next block."""
 
 
 @dataclass(frozen=True, slots=True)
 class BuiltAct:
-    """A step's call as it was written down; without an address it is still to be built.
+    """A step's stored call; without an address it must be built again.
 
     Args:
         to, data: the call.
@@ -95,11 +97,12 @@ class BuiltAct:
 
 @dataclass(frozen=True, slots=True)
 class StartedAct:
-    """An act under way: the act, its view, and the most that gas may cost a step, in wei."""
+    """An act with its view's block, a step's fee cap in wei, and that block's time if known."""
 
     act: Act
     view: int
     fee_cap: Wei
+    now_s: int = 0
 
     def plan(self) -> Plan:
         """Return the act's plan.
@@ -129,7 +132,7 @@ class ActStore:
         self._decode = api.decoder(Act)
 
     def begin(self, begun: StartedAct) -> None:
-        """Write an act down."""
+        """Store an act."""
         body = msgpack.packb([self._encode(begun.act), begun.view, str(begun.fee_cap)])
         with self._store.durable() as rows:
             rows.execute(
@@ -147,47 +150,47 @@ class ActStore:
         return found
 
     def built(self, task: bytes, step: str) -> BuiltAct | None:
-        """Return a step's call, if one was written down."""
+        """Return a step's call, if one is stored."""
         rows = self._store.read(
             "SELECT body FROM desk_intents WHERE task = ? AND step = ?", (task, step)
         )
         return BuiltAct(*msgpack.unpackb(rows[0][0])) if rows else None
 
     def build(self, task: bytes, step: str, built: BuiltAct) -> None:
-        """Write a step's call down before it is submitted."""
+        """Store a step's call before it is submitted."""
         body = msgpack.packb([built.to, built.data, built.deadline, built.tries])
         with self._store.durable() as rows:
             rows.execute("INSERT OR REPLACE INTO desk_intents VALUES (?, ?, ?)", (task, step, body))
 
     def end(self, task: bytes) -> None:
-        """Forget an act: the executor's ledger has its story."""
+        """Delete an act. The executor's ledger keeps its transactions."""
         with self._store.durable() as rows:
             rows.execute("DELETE FROM desk_acts WHERE task = ?", (task,))
             rows.execute("DELETE FROM desk_intents WHERE task = ?", (task,))
 
 
 def fee_cap_of(worth: int, coin_price: int) -> Wei:
-    """Return the most a step's gas may cost in wei: what the act brings before gas, in µUSD."""
+    """Return a step's fee cap in wei, given the act's µUSD before gas."""
     return Wei(worth * MICRO_PER_WEI // coin_price) if coin_price > 0 else Wei(0)
 
 
 async def execute(
     executor: Executor, venue: Venue, begun: StartedAct, keeper: bytes, acts: ActStore
 ) -> ActResult:
-    """Do an act, and return what it earned; the first step that fails ends it.
+    """Execute an act and return what it earned. The first step that fails ends it.
 
     Raises:
-        RemoteFault: the chain cannot be asked; the act stays open.
-        Unsold: what it seized is not sold yet; the act stays open.
+        RemoteFault: the chain cannot be read; the act stays open.
+        UnsoldCollateral: what it seized is not sold yet; the act stays open.
         ValueError: the plan, or a step of it, is not one of this venue's; the act has ended.
     """
     work = _Work(executor, venue, begun, keeper, acts)
     try:
         plan = begun.plan()
-        if acts.built(plan.task, WHOLE) is not None:  # a crash came between: go on with that call
+        if acts.built(plan.task, WHOLE) is not None:  # continue after a crash
             return await work.at_once(plan, None)
         if acts.built(plan.task, plan.steps[0].id) is None:
-            whole = checked(lambda: venue.whole(plan.steps))
+            whole = await whole_of(venue, plan.steps, keeper)
             if whole is not None:
                 return await work.at_once(plan, whole)
         return await work.in_steps(plan)
@@ -198,7 +201,7 @@ async def execute(
 
 @dataclass(frozen=True, slots=True)
 class _Work:
-    """What an act is done with."""
+    """One act and what executing it needs."""
 
     executor: Executor
     venue: Venue
@@ -211,56 +214,56 @@ class _Work:
         return self.executor.mode is Mode.LIVE
 
     async def at_once(self, plan: Plan, whole: Whole | None) -> ActResult:
-        """Do all steps in one call: a new one, rehearsed meanwhile, or the one written down."""
+        """Send all steps as one call: a new one, or with None the one that is stored."""
         if self._live:
             self.acts.begin(self.begun)
-        told, outcomes = [(self.begun.act.profit, "")], list[TaskOutcome]()
-        code = b"" if whole is None else whole.code
-
-        async def submit() -> None:
-            made = whole.call if whole is not None else None
-            outcomes.append(await self._submit(plan, WHOLE, lambda tries: made, code))
-
-        async def rehearse() -> None:
-            assert whole is not None
-            told.append(await self._rehearse(whole, head))
-
-        if whole is None:
-            await submit()
-        else:
-            head = (await self.venue.chain.head()).ref
+        code, simulations = b"" if whole is None else whole.code, list[tuple[Simulation, Fees]]()
+        try:
+            outcome = await self._submit(
+                plan,
+                WHOLE,
+                lambda _: whole.call if whole else None,
+                code,
+                lambda *ran: simulations.append(ran),
+            )
+        except RemoteFault as fault:
+            if not code:
+                raise
+            raise RemoteFault(fault.culprit, fault.reason, f"{UNTRIED} ({fault.detail})") from fault
+        result = ActResult(plan.task, (outcome,), (), self.begun.act.profit, 0)
+        if whole is not None and outcome.status is Status.RECORDED:  # shadow mode simulates here
             try:
-                await together([rehearse, submit])
+                simulations.append(await self._simulate(whole))
             except RemoteFault as fault:
-                if not code:
-                    raise
-                raise RemoteFault(
-                    fault.culprit, fault.reason, f"{UNTRIED} ({fault.detail})"
-                ) from fault
-        receipts = [await self._receipt(outcomes[0])] if outcomes[0].succeeded else []
+                result = replace(result, doubt=f"{UNTRIED}: {ESTIMATED} ({fault})" if code else "")
+        if whole is not None and simulations:
+            result = self._simulated(result, plan, whole, *simulations[0])
+        mined = outcome.status in (Status.SUCCEEDED, Status.REVERTED)  # a revert costs gas too
+        receipts = [await self._receipt(outcome)] if mined else []
         if self._live:
             self.acts.end(plan.task)
-        return self._counted(outcomes, receipts, *told[-1], kept=False)
+        return self._counted(result, receipts, kept=False)
 
-    async def _rehearse(self, whole: Whole, at: BlockRef) -> tuple[int, str]:
-        """Return what a call would bring at a block, and a doubt if the chain cannot tell.
-
-        It stops nothing: the policy's word counts then.
-        """
+    async def _simulate(self, whole: Whole) -> tuple[Simulation, Fees]:
         chain, call = self.venue.chain, whole.call
-        read = Read(call.to, call.data, self.keeper, code=whole.code)
-        try:
-            ran = await chain.simulate(read, at)
-            fees = await gas_of(chain, coin_price_of(self.venue))
-        except RemoteFault as fault:
-            doubt = f"{UNTRIED}: {ESTIMATED} ({fault})"
-            return self.begun.act.profit, doubt if whole.code else ""
-        if ran.ok and ran.output:
-            cost = whole.used(ran.gas) * fees.price_wei * fees.coin_price // MICRO_PER_WEI
-            return whole.gained(ran.output) - cost, ""
-        if not ran.ok and not self._live:  # in live mode the executor says why not
-            return 0, f"the rehearsed call fails: {ran.reason}"
-        return self.begun.act.profit, f"{UNTRIED}: {ESTIMATED}" if whole.code else ""
+        ran = await chain.simulate(Read(call.to, call.data, self.keeper, code=whole.code))
+        return ran, await chain.fees()
+
+    def _simulated(
+        self, result: ActResult, plan: Plan, whole: Whole, ran: Simulation, fees: Fees
+    ) -> ActResult:
+        """Replace the policy's estimate with the profit that the simulation shows."""
+        if ran.ok and not ran.output:  # the endpoint ignored the state override
+            return replace(result, doubt=f"{UNTRIED}: {ESTIMATED}" if whole.code else "")
+        if isinstance(self.venue, IndexedVenue):
+            self.venue.note_simulation(plan.steps, whole.used(ran.gas) if ran.ok else None)
+        if not ran.ok:
+            failure = f"the simulated call fails: {ran.reason}"
+            return replace(
+                result, predicted=0, failure=failure, doubt="" if self._live else failure
+            )
+        cost = (whole.used(ran.gas) * urgent_price(fees) + fees.data) * coin_price_of(self.venue)
+        return replace(result, predicted=whole.gained(ran.output) - cost // MICRO_PER_WEI)
 
     async def in_steps(self, plan: Plan) -> ActResult:
         """Do one step after another."""
@@ -289,19 +292,26 @@ class _Work:
         if self._live:
             self.acts.end(plan.task)
         kept = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
-        return self._counted(outcomes, receipts, self.begun.act.profit, kept=kept)
+        result = ActResult(plan.task, tuple(outcomes), (), self.begun.act.profit, 0)
+        return self._counted(result, receipts, kept=kept)
 
     async def _submit(
-        self, plan: Plan, name: str, call: Callable[[int], Call | None], code: bytes = b""
+        self,
+        plan: Plan,
+        name: str,
+        call: Callable[[int], Call | None],
+        code: bytes = b"",
+        on_simulated: Callable[[Simulation, Fees], None] | None = None,
     ) -> TaskOutcome:
-        """Submit a step as it was written down, or write it down first."""
+        """Submit a step's stored call; build and store it first if there is none."""
         known = self.acts.built(plan.task, name)
         tries = 0 if known is None else known.tries
         if known is None or not known.to:
             made = checked(lambda: call(tries))
-            assert made is not None, "only a call that is written down needs no other"
-            head = await self.venue.chain.head()
-            known = BuiltAct(made.to, made.data, head.timestamp + EXECUTE.life_s, tries)
+            assert made is not None, "a call is passed unless one is stored"
+            now_s = self.begun.now_s if name == WHOLE else 0
+            now_s = now_s or (await self.venue.chain.head()).timestamp
+            known = BuiltAct(made.to, made.data, now_s + EXECUTE.life_s, tries)
             if self._live:
                 self.acts.build(plan.task, name, known)
         again = tries.to_bytes(8, "big") if tries else b""
@@ -317,13 +327,13 @@ class _Work:
             sender=self.keeper,
             code=code,
         )
-        return await self.executor.submit(intent, settled=False)
+        return await self.executor.submit(intent, settled=False, on_simulated=on_simulated)
 
     def _again(self, plan: Plan, step: Step, outcome: TaskOutcome) -> None:
-        """Let the next look build a failed sale anew.
+        """Mark a failed sale to be built again in the next block.
 
         Raises:
-            Unsold: always.
+            UnsoldCollateral: always.
         """
         known = self.acts.built(plan.task, step.id)
         tries = 1 if known is None else known.tries + 1
@@ -335,27 +345,35 @@ class _Work:
 
     async def _receipt(self, outcome: TaskOutcome) -> Receipt:
         receipt = await self.venue.chain.receipt(outcome.transaction)
-        if receipt is None:  # an endpoint behind, or a reorg: the next look goes on from here
+        if receipt is None:  # the endpoint lags, or a reorg; the act continues in the next block
             chain = f"chain {self.venue.chain.id}"
             raise RemoteFault(chain, Reason.MISSING_BLOCK, "no receipt yet")
         return receipt
 
-    def _counted(
-        self,
-        outcomes: Sequence[TaskOutcome],
-        receipts: Sequence[Receipt],
-        predicted: int,
-        doubt: str = "",
-        *,
-        kept: bool,
-    ) -> ActResult:
+    def _counted(self, result: ActResult, receipts: Sequence[Receipt], *, kept: bool) -> ActResult:
         earned = profit(receipts, self.keeper, self.venue.coins)
-        gained = earned.usd_e6 + self.venue.credited(receipts)
-        task = self.begun.act.task
-        done = tuple(outcomes), tuple(receipts)
         moved = [units for (_, token), units in earned.net if token != NATIVE]
-        held = kept and min(moved, default=0) < 0 < max(moved, default=0)
-        return ActResult(task, *done, predicted, gained, earned.unpriced, held, doubt)
+        return replace(
+            result,
+            receipts=tuple(receipts),
+            realised=earned.usd_e6 + self.venue.credited(receipts),
+            unpriced=earned.unpriced,
+            kept=kept and min(moved, default=0) < 0 < max(moved, default=0),
+        )
+
+
+async def whole_of(
+    venue: Venue, steps: Sequence[Step], sender: bytes, tip: int = 0
+) -> Whole | None:
+    """Return an act as one call from `sender`, or None if its steps are sent separately.
+
+    Raises:
+        ValueError: the steps do not belong to this venue, or its sale route failed.
+    """
+    if not isinstance(venue, IndexedVenue):
+        return checked(lambda: venue.whole(steps))
+    swaps = await venue.sale_swaps(steps, sender)
+    return checked(lambda: venue.whole(steps, tip, swaps))
 
 
 def _name(plan: Plan) -> str:
@@ -363,10 +381,10 @@ def _name(plan: Plan) -> str:
 
 
 def checked(work: Callable[[], T]) -> T:
-    """Return what a venue makes of steps, whatever a plug-in wrote there.
+    """Call a venue with a policy's steps, which may be malformed.
 
     Raises:
-        ValueError: it is not this venue's.
+        ValueError: the steps do not belong to this venue.
     """
     try:
         return work()

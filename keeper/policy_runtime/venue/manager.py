@@ -141,7 +141,9 @@ class VenueManager:
         assert self._policy is not None
         venue = await open_venue(spec, self._chains[spec.chain], self._tools.keeper)
         bidder = self._ahead(spec, venue)
-        runner = VenueRunner(spec.name, venue, spec.first_block, self._policy, self._tools, bidder)
+        runner = VenueRunner(
+            spec.name, venue, spec.first_block, self._policy, self._tools, bidder, spec.poll_s
+        )
         self._trouble.pop(spec.name, None)
         self.desks.append(runner)
         try:

@@ -1,11 +1,11 @@
-"""Bids in a venue's price auctions: liquidations that stand right behind the price they need.
+"""Bid in a venue's oracle auction with a liquidation placed directly after the price update.
 
-    event ─▶ foresee ─▶ policy ─▶ the best act ─▶ one call, the bid as its tip ─▶ bundle ─▶ relay
-                                            └─▶ in shadow and dry mode it is only told
+    announced update -> forecast view -> policy -> best act -> one call with a tip -> bundle
 
-Whoever is ill already is the desk's work, not this one's. A bid cannot be rehearsed, as its price
-is not on the chain yet: `Close` holds it to its word there, and what fails is in no block and costs
-nothing. Trouble is shown, and never stops the desk.
+Borrowers that are already liquidatable are left to the venue runner. A bid cannot be simulated,
+because its price is not on the chain yet. `Close` enforces its profit, and a bundle that fails is
+not mined and costs nothing. Shadow and dry mode only count the bids. An error is shown in the
+status and never stops the runner.
 """
 
 from collections import Counter
@@ -24,9 +24,9 @@ from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.venue.execution import (
     MICRO_PER_WEI,
     StartedAct,
-    checked,
     coin_price_of,
     fee_cap_of,
+    whole_of,
 )
 from keeper.policy_runtime.venue.limits import judged, most_profit
 from keeper.transactions import fees
@@ -45,11 +45,13 @@ log = structlog.get_logger(__name__)
 WAITING = 16
 """Updates that wait while one is worked on: more than the feeds that move within a block."""
 AGAIN_S = 5.0
+NO_BIDDER = (1).to_bytes(20)
+"""Stands in for the bidding account in modes that open no key."""
 SETTLE_S = 1.0
 RELAY_S = 4.0
 """A third of a slot: an answer that comes later is of no use."""
 SPARE = 2
-"""Times the usual gas that a bid may use, since nobody can estimate it."""
+"""Times the usual gas that a bid may use, because it cannot be estimated."""
 LATE = 2
 """Blocks after its last that a bid is still looked for: endpoints may be behind."""
 
@@ -58,12 +60,12 @@ def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | 
     """Return the account that bids; None but in live mode.
 
     Raises:
-        ConfigError: a lane sends from it, too.
+        ConfigError: the executor sends from it too.
     """
     signer = equip(executor.mode, {account: key}).signers.get(account)
     if signer is None:
         return None
-    assert isinstance(signer, Signer), "who bids signs texts for the relay too"
+    assert isinstance(signer, Signer), "the bidding account also signs relay requests"
     if signer.address in {executor.address(account[0], lane) for lane in SenderRole}:
         raise ConfigError(
             "the key that bids is one that this keeper sends from",
@@ -76,10 +78,10 @@ class OracleAuctionBidder:
     """Bids for one venue.
 
     Args:
-        venue: as its desk has it.
+        venue: the runner's venue.
         auction: where to listen and to bid.
         seat: the policy, with a memory of its own.
-        signer: the account that bids; None tells what would have been bid.
+        signer: the account that bids; with None, bids are only counted.
         bids: those that are out.
     """
 
@@ -106,6 +108,7 @@ class OracleAuctionBidder:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._seat.run)
             nursery.start_soon(self._listen)
+            nursery.start_soon(self._follow_feeds)
             if self._signer is not None:
                 nursery.start_soon(self._settle, self._signer.address)
             try:
@@ -132,6 +135,11 @@ class OracleAuctionBidder:
         while True:
             await self._guarded("stream", lambda: self._stream.follow(self._opened, self._take))
             await trio.sleep(AGAIN_S)
+
+    async def _follow_feeds(self) -> None:
+        while True:
+            await self._guarded("feeds", self._venue.read_bases)
+            await trio.sleep(SETTLE_S)
 
     def _opened(self) -> None:
         self.trouble.pop("stream", None)
@@ -169,7 +177,9 @@ class OracleAuctionBidder:
         if tip <= 0:
             return
         steps = StartedAct(act, view.view, tip).plan().steps
-        whole = checked(lambda: ahead.whole(steps, tip))
+        whole = await whole_of(
+            ahead, steps, self._signer.address if self._signer else NO_BIDDER, tip
+        )
         if whole is None:
             raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
         log.info("auction_bid", why=act.why, profit=act.profit, tip=tip, sent=bool(self._signer))
@@ -182,8 +192,8 @@ class OracleAuctionBidder:
     async def _offer(
         self, signer: Signer, update: PriceUpdate, whole: Whole, tip: int, gas: int
     ) -> None:
-        """Sign, write down and send one bid."""
-        assert self._relay is not None, "who signs has a relay"
+        """Sign, store and send one bid."""
+        assert self._relay is not None, "a bidder with a key has a relay"
         chain = self._venue.chain
         head = await chain.head()
         market = fees.cautious(await chain.fees(), head.base_fee)
@@ -208,7 +218,7 @@ class OracleAuctionBidder:
             await trio.sleep(SETTLE_S)
 
     async def _look(self, sender: bytes) -> None:
-        """Find out how the bids ended that are out."""
+        """Find out how the open bids ended."""
         bids = self._bids.open()
         if not bids:
             return

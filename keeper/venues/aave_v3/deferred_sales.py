@@ -1,12 +1,11 @@
-"""Sales that have to wait: for a way to sell, or for a pool that has lent out what was seized.
+"""Sales that wait for a route, or for a reserve whose cash is lent out.
 
-all that somebody pledged is lent out ─▶ own funds repay ─▶ its aTokens
-the pool has the money again          ─▶ `Close.redeem` takes it out and sells it, in one call
+If all of a borrower's collateral is lent out, the keeper can repay from its own funds and take
+aTokens. Once the pool has the cash again, `Close.redeem` withdraws and sells it in one call.
 """
 
 from collections.abc import Mapping
 
-from keeper.chain.port import BlockRef, Chain
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
@@ -14,101 +13,96 @@ from keeper.venues import close_contract
 from keeper.venues.aave_v3.calls import number
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import LEAST_LEFT
+from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Pair, Sales
-from keeper.venues.port import outputs
 from keeper.venues.tokens import balance_read
 
 TRIES = 2
-"""Shares are sold for 2 % below the price at least, however long the pool had no money for them."""
+"""Redeemed aTokens are sold like a sale that failed twice: at most 2 % below the current price."""
 
 
 class DeferredSales:
-    """What one venue could not sell yet.
+    """The sales of one venue that cannot be made yet.
 
     Args:
-        chain: where.
-        sales: where it sells; None: nothing is sold.
-        least_ppm: least bonus, less the protocol's share, for which aTokens are taken; None: never.
+        sales: the routes; with None, nothing is sold.
+        min_bonus_ppm: the net bonus for which aTokens are taken; None takes none.
     """
 
-    def __init__(self, chain: Chain, sales: Sales | None, least_ppm: int | None) -> None:
-        self._chain, self._sales, self.least_ppm = chain, sales, least_ppm
-        self._unknown: dict[Pair, int] = {}
-        """Amounts of sales without a way, since the last look; each asks again while it waits."""
-        self._shares: dict[bytes, int] = {}
-        """Amounts of aTokens to be paid out, likewise."""
-        self._ready: Mapping[bytes, int] = {}
-        """Those as of the last look."""
+    def __init__(self, sales: Sales | None, min_bonus_ppm: int | None) -> None:
+        self._sales, self._min_bonus_ppm = sales, min_bonus_ppm
+        self._unrouted: dict[Pair, int] = {}
+        """Amounts without a route. A waiting sale adds itself again on each attempt."""
+        self._requested: dict[bytes, int] = {}
+        """Amounts of aTokens to redeem, likewise."""
+        self._shares: Mapping[bytes, int] = {}
         self._cash: Mapping[bytes, int] = {}
 
-    def takes(self, book: PoolState, who: Borrower) -> bool:
-        """Return whether somebody's collateral can only be had as aTokens, and is wanted so."""
-        if self.least_ppm is None or self._sales is None:
+    def takes(self, state: PoolState, borrower: Borrower) -> bool:
+        """Return whether the collateral is available only as aTokens, and those are accepted."""
+        if self._min_bonus_ppm is None or self._sales is None:
             return False
         lent_out = [
-            (cash := book.market.reserve(asset).cash) < who.size(LegKind.COLLATERAL, asset)
-            and book.worth(asset, cash) < LEAST_LEFT
-            for asset in who.terms
+            (cash := state.market.reserve(asset).cash) < borrower.size(LegKind.COLLATERAL, asset)
+            and state.worth(asset, cash) < LEAST_LEFT
+            for asset in borrower.terms
         ]
-        own = any(leg.kind is LegKind.DEBT and book.funds.get(leg.market) for leg in who.legs)
+        own = any(leg.kind is LegKind.DEBT and state.funds.get(leg.market) for leg in borrower.legs)
         return own and bool(lent_out) and all(lent_out)
 
     def enough(self, bonus_ppm: int, fee_ppm: int) -> bool:
         """Return whether a bonus is worth the wait."""
-        return bonus_ppm * (PPM - fee_ppm) // PPM >= (self.least_ppm or 0)
+        return bonus_ppm * (PPM - fee_ppm) // PPM >= (self._min_bonus_ppm or 0)
 
-    async def prepare(self, book: PoolState, at: BlockRef) -> None:
-        """Learn what the sales that wait need: a way, and what the pool can pay out.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-        """
-        unknown, self._unknown = self._unknown, {}
-        self._ready, self._shares = self._shares, {}
-        if unknown and self._sales is not None:
-            assets = {reserve.asset: book.asset(reserve.asset) for reserve in book.market.reserves}
-            await self._sales.depth(unknown, assets, at)
-        sold = [book.market.reserve(asset) for asset in self._ready]
-        reads = [balance_read(reserve.token, reserve.share) for reserve in sold]
-        found = await outputs(self._chain, reads, at)
-        self._cash = {one.asset: number(data) for one, data in zip(sold, found, strict=True)}
-
-    def allowances(self, book: PoolState) -> list[tuple[bytes, bytes, int]]:
-        """Return the aTokens that `Close` has to be allowed to take."""
-        helper = close_contract.helper_address()
-        return [(book.market.reserve(one).share, helper, size) for one, size in self._ready.items()]
-
-    def way(self, pair: Pair, amount: int) -> bytes:
-        """Return the way of a sale.
+    async def prepare(self, state: PoolState, reader: BlockReader) -> None:
+        """Read what the waiting sales need: a route, and the reserve's cash.
 
         Raises:
-            ValueError: none is known yet; the next look searches for it.
+            RemoteFault: the chain cannot be read.
         """
-        assert self._sales is not None, "who sells has a place for it"
-        way = self._sales.way(*pair)
-        if not way:
-            self._unknown[pair] = amount
+        unrouted, self._unrouted = self._unrouted, {}
+        if unrouted and self._sales is not None:
+            assets = {name: state.asset(name) for pair in unrouted for name in pair}
+            await self._sales.depth(unrouted, assets, reader)
+        if self._requested:
+            self._shares, self._requested = self._requested, {}
+            sold = [state.market.reserve(asset) for asset in self._shares]
+            found = await reader([balance_read(reserve.token, reserve.share) for reserve in sold])
+            self._cash = {r.asset: number(data) for r, data in zip(sold, found, strict=True)}
+
+    def allowances(self, state: PoolState, helper: bytes) -> list[tuple[bytes, bytes, int]]:
+        """Return the aTokens that the helper contract must be allowed to take."""
+        return [(state.market.reserve(a).share, helper, size) for a, size in self._shares.items()]
+
+    def path(self, pair: Pair, amount: int) -> bytes:
+        """Return the Uniswap path of a sale.
+
+        Raises:
+            ValueError: none is known yet; the next view searches for one.
+        """
+        assert self._sales is not None, "a sale needs routes"
+        path = self._sales.path(pair)
+        if not path:
+            self._unrouted[pair] = amount
             sold, bought = map(symbol_text, pair)
             raise ValueError(f"no pool that buys {sold} for {bought} is known yet")
-        return way
+        return path
 
-    def redeem(self, book: PoolState, pair: Pair, amount: int) -> Call:
-        """Return the call that turns aTokens into what was repaid.
+    def redeem(self, state: PoolState, pair: Pair, amount: int) -> Call:
+        """Return the call that turns aTokens into the repaid token.
 
         Raises:
-            ValueError: the pool has not got the money yet, or there is no way.
+            ValueError: the pool does not have the cash yet, or there is no path.
         """
         asset, debt = pair
-        self._shares[asset] = max(amount, self._shares.get(asset, 0))
-        way = self.way(pair, amount) if asset != debt else b""
+        self._requested[asset] = max(amount, self._requested.get(asset, 0))
+        path = self.path(pair, amount) if asset != debt else b""
         if self._cash.get(asset, 0) < amount:
             name = symbol_text(asset)
             raise ValueError(f"all {name} is lent out; it is sold once the pool has it again")
-        assert self._sales is not None, "who sells has a place for it"
-        sold, bought = book.asset(asset), book.asset(debt)
+        assert self._sales is not None, "a sale needs routes"
+        sold, bought, market = state.asset(asset), state.asset(debt), state.market
         least = self._sales.least(amount, sold, bought, TRIES)
-        job = close_contract.ClosingJob(
-            book.market.pool, bytes(20), bought.token, sold.token, amount
-        )
-        share = book.market.reserve(asset).share
-        return close_contract.redeem(job, share, self._sales.dex, way, least, book.market.chain)
+        job = close_contract.ClosingJob(market.pool, bytes(20), bought.token, sold.token, amount)
+        share = market.reserve(asset).share
+        return close_contract.redeem(job, share, self._sales.dex, path, least, market.chain)

@@ -1,17 +1,10 @@
-"""`kind = "aave_v3"` of `[venues.NAME]`: a pool of Aave v3, or of a fork such as Spark.
+"""`kind = "aave_v3"`: a pool of Aave v3, or of a fork such as Spark.
 
-pool, data, oracle    its contracts
-coin                  the reserve that is priced as the chain's coin
-tokens                names of some reserves; the others are called as they call themselves
-router, quoter        of Uniswap v3
-sales                 "all", or pools as "SOLD BOUGHT FEE"; without them what is seized is kept
-morpho                Morpho Blue, whose loans are free; without it the pool itself lends
-shares_ppm            least bonus for which collateral that is lent out is taken as its aToken
-auction               where its price updates are sold (`keeper/venues/price_auction.py`)
+docs/reference/venues.md describes the keys.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from keeper.chain.port import Chain
 from keeper.common.units import PPM, ChainId, symbol
@@ -19,12 +12,13 @@ from keeper.venues import price_auction, uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.venue import AaveVenue
-from keeper.venues.collateral_sales import Pair, open_sales
+from keeper.venues.collateral_sales import Pair, Sales, with_router_version
 from keeper.venues.kind import Kind, Row, address_of
+from keeper.venues.routes.sources import sources_of
 
 ALL = "all"
 DOLLARS = ("USDC", "USDT", "DAI", "USDS")
-"""Reserves that most pools have on one side, the first that is listed."""
+"""The first of these that the pool lists is a hub for Uniswap paths."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +31,10 @@ class AaveSpec:
         coin: symbol of the reserve priced as the native coin.
         dex: where to sell; None keeps what is seized.
         sales: (sold symbol, bought symbol, fee) of chosen pools.
-        morpho: lends for nothing, or empty.
-        auction: where its price updates are sold; None where nobody bids.
-        shares_ppm: least bonus for which aTokens are taken; None takes none.
+        morpho: Morpho Blue, for free flash loans, or empty.
+        auction: where its oracle updates are auctioned; None does not bid.
+        shares_ppm: the minimum bonus for which aTokens are taken; None takes none.
+        routes: the table of optional sale routes.
     """
 
     market: aave_v3.AaveDeployment
@@ -50,6 +45,7 @@ class AaveSpec:
     morpho: bytes = b""
     auction: price_auction.Auction | None = None
     shares_ppm: int | None = None
+    routes: Row = field(default_factory=dict, compare=False)
 
 
 def parse(chain: ChainId, row: Row) -> AaveSpec:
@@ -81,8 +77,13 @@ def parse(chain: ChainId, row: Row) -> AaveSpec:
         raise ValueError(f"shares_ppm = {shares!r} is no bonus in ppm: 30_000 are 3 %")
     if shares is not None and dex is None:
         raise ValueError("shares_ppm needs sales: aTokens are taken to be sold")
+    routes = row.get("routes", {})
+    if dex is not None:
+        sources_of(dex, routes)
+    elif routes:
+        raise ValueError("routes needs sales, router and quoter")
     return AaveSpec(
-        market, tuple(sorted(tokens.items())), coin, dex, sales, morpho, auction, shares
+        market, tuple(sorted(tokens.items())), coin, dex, sales, morpho, auction, shares, routes
     )
 
 
@@ -100,8 +101,8 @@ async def open_aave(what: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
     """Return the venue, its reserves and rules read from its contracts.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
-        ValueError: a contract is not what the section says.
+        RemoteFault: the chain cannot be read.
+        ValueError: a contract does not match the section.
     """
     market = await read_reserves(chain, what.market, what.tokens)
     tokens = {reserve.asset: reserve.token for reserve in market.reserves}
@@ -114,14 +115,15 @@ async def open_aave(what: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
             (sold, bought): uniswap_v3.path_of((tokens[sold], tokens[bought]), (fee,))
             for sold, bought, fee in what.sales
         }
-        sales = await open_sales(chain, what.dex, (tokens[what.coin], *dollars[:1]), chosen)
+        dex = await with_router_version(chain, what.dex)
+        sales = Sales(dex, (tokens[what.coin], *dollars[:1]), chosen, sources_of(dex, what.routes))
     return AaveVenue(chain, market, sales, keeper, what.coin, what.morpho, what.shares_ppm)
 
 
 KIND = Kind(
     "a pool of Aave v3 or of a fork, such as Spark",
     frozenset({"pool", "data", "oracle", "coin"}),
-    frozenset({"tokens", "router", "quoter", "sales", "morpho", "auction", "shares_ppm"}),
+    frozenset({"tokens", "router", "quoter", "sales", "morpho", "auction", "shares_ppm", "routes"}),
     parse,
     open_aave,
 )

@@ -1,17 +1,19 @@
-"""A pool of Aave v3, or of a fork, as a policy meets it.
+"""A pool of Aave v3, or of a fork, as a venue.
 
-    Reader ─▶ Book ─▶ a task for everybody ill: the largest debt that can be repaid now ─▶ view
-    steps ─▶ one call of `Close`, paid from a loan; without it: liquidationCall, then the sale
-    collateral that is all lent out ─▶ its aTokens, if the operator allows it (`deferred_sales.py`)
-
-Health is the pool's own number. The policy picks the collateral, by each borrower's own terms.
+Each liquidatable borrower gets one task, and the policy chooses the collateral. With the helper
+contract, a flash loan, the liquidation and the sale are one call. Without it, the keeper repays
+from its own funds and sells in a second transaction.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
+from functools import partial
 
-from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
+import numpy as np
+
+from keeper.chain.concurrent import gather
+from keeper.chain.port import Chain, Header, Log, Receipt
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, symbol_text
@@ -19,11 +21,16 @@ from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
 from keeper.venues.aave_v3 import calls as aave_v3
+from keeper.venues.aave_v3 import events
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
-from keeper.venues.aave_v3.pool_state import Borrower, PoolReader, PoolState
-from keeper.venues.aave_v3.reserves import read_reserves
-from keeper.venues.aave_v3.rules import LEAST_LEFT, most_value
-from keeper.venues.collateral_sales import Sales
+from keeper.venues.aave_v3.pool_reader import PoolReader
+from keeper.venues.aave_v3.pool_state import Borrower, PoolState
+from keeper.venues.aave_v3.tasks import UNLIMITED, TaskBuilder
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.candidates import MAX_CANDIDATES, top
+from keeper.venues.close_contract import FlashLoanSource
+from keeper.venues.collateral_sales import Pair, Sales
+from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
 from keeper.venues.port import (
     WATCH_PPM,
     Near,
@@ -35,29 +42,32 @@ from keeper.venues.port import (
     seed_of,
     user_of,
 )
+from keeper.venues.position_book import UnitValue
+from keeper.venues.routes.port import Swap
+from keeper.venues.uniswap_v3 import Asset
 from policies import api
-from policies.api import Account, MarketView, Task, Term, Wide
+from policies.api import Account, MarketView, Wide
 
-GAS = {True: 470_000, False: 410_000}
-"""Whether in one call ─▶ gas of a liquidation with its sale, as measured."""
+ASSUMED_GAS = 470_000
 SWAP_SECONDS = 600
-ENDLESS = 2**120
-MARGIN_PPM = 2_000
-"""What is asked for beyond a whole debt: interest until the call is mined. The pool takes less."""
+BASES_S = 3600
+"""How often the feeds behind derived prices are read again; governance changes them rarely."""
 
 
-class AaveVenue:
-    """A pool of Aave v3.
+class AaveVenue(IndexedVenue):
+    """A pool of Aave v3. A position's key is the borrower's address.
 
     Args:
-        chain: where it is.
-        market: the pool, with its reserves.
-        sales: sells what was seized; None keeps it.
-        keeper: address that pays and is paid.
-        coin: asset whose price is the native coin's.
-        morpho: Morpho Blue, whose loans are free, or empty.
-        shares_ppm: least bonus for which aTokens are taken; None takes none.
+        chain: the pool's chain.
+        market: the pool with its reserves.
+        sales: sells seized collateral; with None it is kept.
+        keeper: the account that pays and is paid.
+        coin: the asset that has the native token's price.
+        morpho: Morpho Blue, whose flash loans are free, or empty.
+        shares_ppm: the minimum bonus for which aTokens are taken; None takes none.
     """
+
+    topics = (aave_v3.BORROW,)
 
     def __init__(
         self,
@@ -69,341 +79,314 @@ class AaveVenue:
         morpho: bytes = b"",
         shares_ppm: int | None = None,
     ) -> None:
-        self.chain, self._market, self._sales = chain, market, sales
+        self._pool = PoolReader(market, keeper, morpho)
+        super().__init__(chain, self._pool.book, sales, market.pool, ASSUMED_GAS)
+        self.addresses = (market.pool,)
         self._keeper, self._coin, self._morpho = keeper, coin, morpho
-        self._later = DeferredSales(chain, sales, shares_ppm)
-        self._reader = PoolReader(chain, keeper, coin, sales, morpho)
-        self._tasks = OpenTasks(market.pool)
-        self._book: PoolState | None = None
+        self._deferred = DeferredSales(sales, shares_ppm)
+        self._forecast: PoolState | None = None
         self._head: Header | None = None
-        self.shadow, self.lacks = False, ""
-        self.refused = ""
-        self.near: tuple[Near, ...] = ()
+        self._borrowers: dict[bytes, Borrower] = {}
+        self._refusals: dict[bytes, str] = {}
+        self._bases: Mapping[bytes, frozenset[bytes]] = {}
+        self._bases_due = 0
 
     @property
-    def addresses(self) -> tuple[bytes, ...]:
-        """The pool."""
-        return (self._market.pool,)
+    def _state(self) -> PoolState:
+        return self._forecast or self._pool.state
 
     @property
-    def topics(self) -> tuple[bytes, ...]:
-        """Whoever owes has borrowed."""
-        return (aave_v3.BORROW,)
+    def _builder(self) -> TaskBuilder:
+        state = self._state
+        lends = any(r.lends for r in state.market.reserves) or any(state.free.values())
+        atomic = self._sales is not None and (bool(self.helper) or (self.shadow and lends))
+        return TaskBuilder(state, self._deferred, atomic, self.gas_units)
+
+    @property
+    def _coin_price(self) -> int:
+        """With a forecast, gas counts at the higher price, so a false one cannot hide a cost."""
+        return max(self._state.prices.get(self._coin, 0), self._state.present.get(self._coin, 0))
+
+    # Events.
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
-        """Return who borrowed."""
+        """Return the borrowers that these events name."""
         return frozenset(aave_v3.borrowers(logs))
 
     @property
-    def _known(self) -> PoolState:
-        """What the last view read.
+    def change_filter(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+        """The pool's events, and transfers of its aTokens."""
+        market = self._state.market
+        return (market.pool, *(reserve.share for reserve in market.reserves)), events.CHANGES
 
-        Raises:
-            ValueError: there was none.
-        """
-        if self._book is None:
-            raise ValueError("this venue has not been looked at yet")
-        return self._book
+    def touched(self, logs: Iterable[Log]) -> set[bytes]:
+        """Return the users whose positions changed."""
+        return events.touched(logs)
 
-    @property
-    def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
-        """Own funds for the pool, and near collateral for the router.
-
-        `Close` needs neither, but where aTokens are taken.
-        """
-        book = self._known
-        needed, people = self._later.allowances(book), list(book.near.values())
-        whole = self._is_whole(book)
-        if whole:
-            people = [who for who in people if who.is_ill and self._later.takes(book, who)]
-        for reserve in book.market.reserves:
-            if any(who.size(LegKind.DEBT, reserve.asset) for who in people):
-                needed.append((reserve.token, book.market.pool, book.funds[reserve.asset]))
-            if self._sales is not None and not whole:
-                held = [who.size(LegKind.COLLATERAL, reserve.asset) for who in people]
-                needed.append((reserve.token, self._sales.dex.router, max(held, default=0)))
-        return tuple(one for one in needed if one[2])
-
-    @property
-    def coins(self) -> Mapping[Coin, Price]:
-        """Prices of the reserves' tokens and of gas."""
-        book, chain = self._known, self._market.chain
-        found: dict[Coin, Price] = {
-            (chain, token): Price(book.prices[reserve.asset], reserve.decimals)
-            for reserve in book.market.reserves
-            for token in (reserve.token, reserve.share)
-            if book.prices[reserve.asset]
-        }
-        found[chain, NATIVE] = Price(book.gas.coin_price, 18)
+    def liquidations(self, logs: Iterable[Log]) -> list[ObservedLiquidation]:
+        """Return the liquidations, valued at the latest prices."""
+        state, found = self._state, []
+        names = {reserve.token: reserve.asset for reserve in state.market.reserves}
+        for log in logs:
+            done = aave_v3.closed(state.market, [log])
+            if done is not None and done.debt in names and done.collateral in names:
+                repaid = state.worth(names[done.debt], done.repaid) // 100
+                seized = state.worth(names[done.collateral], done.seized) // 100
+                found.append(ObservedLiquidation(done.user, log, repaid, seized - repaid))
         return found
 
-    # the view
+    def account(self, key: bytes) -> bytes:
+        """Return the address as 32 bytes."""
+        return account_of(key)
+
+    # Reads.
+
+    async def refresh(
+        self, keys: Sequence[bytes], reader: BlockReader, *, verify: bool = False
+    ) -> set[bytes]:
+        """Read positions into the book; a key that is not an address is invalid."""
+        await self._pool.refresh([key for key in keys if len(key) == 20], reader, verify=verify)
+        return {key for key in keys if len(key) != 20}
+
+    async def _read_prices(self, reader: BlockReader) -> None:
+        await self._pool.read_prices(reader)
+
+    async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
+        await gather([partial(self._pool.read_terms, reader), partial(self._read_helper, reader)])
+
+    def _unit_values(self) -> Mapping[int, UnitValue]:
+        return self._pool.unit_values(self._state)
+
+    def _borrowers_of(self, users: Iterable[bytes]) -> list[Borrower]:
+        return [found for user in users if (found := self._pool.borrower(user, self._state))]
+
+    def _needed_sales(self, keys: Sequence[bytes]) -> tuple[dict[Pair, int], dict[bytes, Asset]]:
+        largest: dict[Pair, int] = {}
+        for borrower in self._borrowers_of(keys):
+            for debt in (leg.market for leg in borrower.legs if leg.kind is LegKind.DEBT):
+                for asset in borrower.terms:
+                    size = _rounded_up(borrower.size(LegKind.COLLATERAL, asset))
+                    largest[asset, debt] = max(largest.get((asset, debt), 0), size)
+        return largest, {name: self._state.asset(name) for pair in largest for name in pair}
+
+    # Views.
 
     async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
-        """Return users below a health of 1.2 with their tasks, own funds and the pools' depth."""
-        book = self._book = await self._reader.read(self._market, users, head)
-        self._head = head
-        for user, one in book.standings.items():
-            if one.health_ppm >= PPM:
-                self._tasks.close(user)
-        self.near = tuple(
-            Near(one.health_ppm, user, one.owed // 100)
-            for user, one in book.standings.items()
-            if one.health_ppm < WATCH_PPM
-        )
-        shown = self._shown(book, head)
-        if book.unlisted:
-            await self._relist()
-        await self._later.prepare(book, head.ref)
-        return shown
+        """Return the view, and read what deferred sales are waiting for."""
+        view = await super().view(users, head)
+        await self._deferred.prepare(self._state, BlockReader(self.chain, head))
+        return view
 
-    async def foresee(self, prices: Mapping[bytes, int]) -> "tuple[AaveVenue, MarketView] | None":
-        """Return this venue, and a view of it, as if some prices were others already.
-
-        The view shows only who falls ill by them; None where nobody does. All but the depth is what
-        the last view read.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: there was no view yet, or a price cannot be that of its reserve.
-        """
-        known, head = self._known, self._head
-        assert head is not None, "a book has its block"
-        ahead = copy(self)
-        ahead._tasks = OpenTasks(self._market.pool + b"ahead")
-        ahead._book = book = await self._reader.ahead(known, prices, head.ref)
-        return (ahead, ahead._shown(book, head)) if book.near else None
-
-    def _shown(self, book: PoolState, head: Header) -> MarketView:
-        """Return a book as a policy sees it, with a task for everybody ill."""
-        tasks, refused = [], []
-        for who in book.near.values():
-            if not who.is_ill:
-                continue
-            debt = self._debt_of(book, who)
-            if debt:
-                tasks.append(self._task(book, who, book.market.reserve(debt), head.ref))
+    def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
+        state, builder, tasks = self._state, self._builder, []
+        near = [b for b in self._borrowers_of(keys) if b.standing.health_ppm < WATCH_PPM]
+        self._head, self._borrowers = head, {borrower.user: borrower for borrower in near}
+        self.near = tuple(Near(b.standing.health_ppm, b.user, b.standing.owed // 100) for b in near)
+        self._refusals = {
+            user: why
+            for user, why in self._refusals.items()
+            if user not in self._borrowers and self._is_liquidatable(user)
+        }
+        for borrower in (borrower for borrower in near if borrower.is_liquidatable):
+            if debt := builder.debt_to_repay(borrower):
+                tasks.append(builder.task(self._task_id(borrower.user, head.ref), borrower, debt))
             else:
-                refused.append(f"0x{who.user.hex()}: {self._why_not(book, who)}")
-        self.lacks = close_contract.MISSING if tasks and self.shadow and not book.helper else ""
-        self.refused = "; ".join(refused[:3])
+                self._refusals[borrower.user] = builder.why_not(borrower)
+        refusals = list(self._refusals.items())[:3]
+        self.refused = "; ".join(f"0x{user.hex()}: {why}" for user, why in refusals)
+        self.lacks = self._helper_note()
+        chain = state.market.chain
         return MarketView(
             head.ref.number,
             head.timestamp * 1000,
             seed_of(head.ref),
-            tuple(_row(who) for who in book.near.values()),
+            tuple(_row(borrower) for borrower in near),
             tuple(
-                api.Price(reserve.asset, book.prices[reserve.asset], reserve.decimals, 0)
-                for reserve in book.market.reserves
+                api.Price(reserve.asset, state.prices.get(reserve.asset, 0), reserve.decimals, 0)
+                for reserve in state.market.reserves
             ),
-            book.depth,
-            (book.gas,),
-            tuple(
-                api.Holding(book.market.chain, asset, Wide(amount))
-                for asset, amount in book.funds.items()
-            ),
+            tuple(depth),
+            (self.gas_at(head),),
+            tuple(api.Holding(chain, a, Wide(min(n, UNLIMITED))) for a, n in state.funds.items()),
             tuple(tasks),
-            heads=((book.market.chain, head.ref.number),),
+            heads=((chain, head.ref.number),),
         )
 
-    async def _relist(self) -> None:
-        """Read which reserves there are: somebody owes one that was listed since."""
-        names = [(reserve.asset, reserve.token) for reserve in self._market.reserves]
-        self._market = await read_reserves(self.chain, self._market, names)
+    def skipped(self) -> dict[str, str]:
+        """Add reserves without a price, borrowers that cannot be repaid, and corrections."""
+        found = super().skipped()
+        for asset, price in self._state.prices.items():
+            if not price:
+                found[symbol_text(asset)] = "the oracle has no usable price; its users are skipped"
+        found |= {f"0x{user.hex()}": why for user, why in self._refusals.items()}
+        if count := len(self.book.corrections):
+            found["audit"] = f"the local health factor of {count} accounts needed a correction"
+        return found
 
-    def _is_whole(self, book: PoolState) -> bool:
-        """Return whether acts are one call here: a shadow has it where anything is lent."""
-        if self._sales is None or not (book.helper or self.shadow):
-            return False
-        lends = any(one.lends for one in book.market.reserves)
-        return book.helper or lends or any(book.free.values())
+    def why_skipped(self, key: bytes) -> str:
+        """Add the reason why a borrower's debts could not be repaid."""
+        return super().why_skipped(key) or self._refusals.get(key, "")
 
-    def _borrows(self, book: PoolState, who: Borrower) -> bool:
-        """Return whether what is repaid for somebody is lent, and own funds are not touched."""
-        return self._is_whole(book) and not self._later.takes(book, who)
+    async def read_bases(self) -> None:
+        """Read which prices are derived from which feeds, if that is due; `foresee` uses it."""
+        head = self._head
+        if head is not None and head.timestamp >= self._bases_due:
+            self._bases = await self._pool.read_bases(BlockReader(self.chain, head))
+            self._bases_due = head.timestamp + BASES_S
 
-    def _takes_share(self, book: PoolState, who: Borrower) -> bool:
-        """Return whether somebody is liquidated for aTokens: no call sells them at once."""
-        return self._is_whole(book) and self._later.takes(book, who)
+    async def foresee(self, prices: Mapping[bytes, int]) -> "tuple[AaveVenue, MarketView] | None":
+        """Return a copy of this venue and its view at new prices, or None if they sink no one.
 
-    def _loan(
-        self, book: PoolState, who: Borrower, one: aave_v3.AaveReserve, amount: int
-    ) -> tuple[int, int]:
-        """Return what can be lent within a transaction and what that costs, in ppm.
-
-        Morpho lends for nothing what it has; beyond that the pool lends.
-        """
-        if not self._borrows(book, who):
-            return 0, 0
-        if book.free.get(one.asset, 0) > amount * (PPM + MARGIN_PPM) // PPM:
-            return book.free[one.asset], 0
-        return (one.cash, book.premium_ppm) if one.lends else (0, 0)
-
-    def _debt_of(self, book: PoolState, who: Borrower) -> bytes:
-        """Return the debt of which most can be repaid now, or nothing."""
-        best, chosen = 0, b""
-        for leg in who.legs:
-            one = book.market.reserve(leg.market)
-            if leg.kind is LegKind.DEBT and not one.shut:
-                lent, _ = self._loan(book, who, one, leg.size)
-                can = min(leg.size, lent if self._borrows(book, who) else book.funds[leg.market])
-                if book.worth(leg.market, can) > best:
-                    best, chosen = book.worth(leg.market, can), leg.market
-        return chosen
-
-    def _why_not(self, book: PoolState, who: Borrower) -> str:
-        """Return why none of somebody's debts can be repaid."""
-        debts = [book.market.reserve(leg.market) for leg in who.legs if leg.kind is LegKind.DEBT]
-        missing = "cannot be lent" if self._borrows(book, who) else "is not among own funds"
-        reasons = [f"{symbol_text(debt.asset)} {debt.shut or missing}" for debt in debts]
-        return ", ".join(reasons) or "owes a reserve that is not known yet"
-
-    def _task(
-        self, book: PoolState, who: Borrower, debt: aave_v3.AaveReserve, at: BlockRef
-    ) -> Task:
-        market, owed = book.market, who.size(LegKind.DEBT, debt.asset)
-        lent, premium = self._loan(book, who, debt, owed)
-        most = lent * PPM // (PPM + MARGIN_PPM) if self._borrows(book, who) else owed
-        terms = [self._term(book, who, debt, asset, owed) for asset in who.terms]
-        if [term.asset for term in terms] == [debt.asset]:
-            other = next(
-                reserve.asset for reserve in market.reserves if reserve.asset != debt.asset
-            )
-            terms.append(Term(other, 0, 0))  # a task of one asset alone is a perp's
-        return Task(
-            self._tasks.id_of(who.user, at),
-            account_of(who.user),
-            market.chain,
-            market.pool,
-            debt.asset,
-            Wide(most),
-            tuple(terms),
-            0,
-            0,
-            GAS[self._borrows(book, who)],
-            Wide(_least_left(book, debt)),
-            loan=Wide(lent),
-            loan_ppm=premium,
-        )
-
-    def _term(
-        self, book: PoolState, who: Borrower, debt: aave_v3.AaveReserve, asset: bytes, owed: int
-    ) -> Term:
-        """Return what a borrower's collateral brings, and how much of the debt it may cover."""
-        one, (threshold, bonus) = book.market.reserve(asset), who.terms[asset]
-        value = book.worth(debt.asset, owed)
-        held = book.worth(asset, who.size(LegKind.COLLATERAL, asset))
-        standing = who.standing
-        most = most_value(book.market.rules, standing.health_ppm, standing.owed, value, held)
-        cover = owed if most >= value else most * 10**debt.decimals // book.prices[debt.asset]
-        room = one.cash
-        if self._takes_share(book, who):
-            room = ENDLESS if self._later.enough(bonus, one.fee_ppm) else 0
-        if one.shut or not book.prices[asset]:
-            room = 0
-        left = _least_left(book, one)
-        return Term(asset, bonus, threshold, one.fee_ppm, Wide(left), Wide(room), Wide(cover))
-
-    # calls
-
-    def whole(self, steps: Sequence[Step], tip: int = 0) -> Whole | None:
-        """Return a liquidation and its sale as one call of `Close`, where that stands.
-
-        It keeps at least what the policy asked of the sale, and what its gas costs, with a tip in
-        wei that is sent along.
+        The view holds only borrowers that the new prices make liquidatable. Prices that are derived
+        from a changed feed, such as wstETH's from ETH's, move in proportion.
 
         Raises:
-            ValueError: the steps are not a liquidation here and the sale of what it seizes.
+            RemoteFault: the chain cannot be read.
+            ValueError: there was no view yet, or a price is not half to twice the present one.
         """
-        book = self._known
-        if self._sales is None or not self._is_whole(book):
+        state, head = self._state, self._head
+        if head is None:
+            raise ValueError("this venue has not been read yet")
+        changed: dict[bytes, int] = {}
+        for asset, price in prices.items():
+            now = state.prices.get(asset, 0)
+            if not 0 < now <= 2 * price <= 4 * now:
+                raise ValueError(f"{symbol_text(asset)} costs {now}, but its feed reports {price}")
+            for other, feeds in self._bases.items():
+                if feeds & self._bases.get(asset, frozenset()):
+                    changed[other] = state.prices[other] * price // now
+        changed |= prices
+        future = copy(self)
+        future._tasks, future._open = OpenTasks(state.market.pool + b"ahead"), set()
+        future._forecast = replace(
+            state,
+            prices={**state.prices, **changed},
+            present={asset: state.prices[asset] for asset in changed},
+            funds={},  # the bids come from another account
+        )
+        before = self._score(self._unit_values()).health
+        future._scores = scores = future._score(future._unit_values())
+        rows = np.flatnonzero((before >= 1) & (scores.health < 1))
+        keys = [self.book.keys[row] for row in top(rows, scores.profit, MAX_CANDIDATES)]
+        if not keys or self._sales is None:
+            return None
+        reader = BlockReader(self.chain, head)
+        depth = await self._sales.depth(*future._needed_sales(keys), reader, keep=False)
+        return future, future._build(keys, head, depth)
+
+    @property
+    def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
+        """Own funds for the pool, and collateral for the router; flash loans need neither."""
+        state, builder = self._state, self._builder
+        needed = self._deferred.allowances(state, self.helper.address)
+        borrowers = list(self._borrowers.values())
+        if builder.atomic:
+            borrowers = [b for b in borrowers if b.is_liquidatable and builder.takes_shares(b)]
+        else:
+            at_risk = self._borrowers_of(self._at_risk[:MAX_CANDIDATES])
+            borrowers += [b for b in at_risk if b.standing.health_ppm < WATCH_PPM]
+        for reserve in state.market.reserves if borrowers else ():
+            if any(borrower.size(LegKind.DEBT, reserve.asset) for borrower in borrowers):
+                needed.append((reserve.token, state.market.pool, state.funds.get(reserve.asset, 0)))
+            if self._sales is not None and not builder.atomic:
+                held = max(b.size(LegKind.COLLATERAL, reserve.asset) for b in borrowers)
+                needed.append((reserve.token, self._sales.dex.router, held))
+        return tuple(row for row in needed if row[2])
+
+    @property
+    def coins(self) -> Mapping[Coin, Price]:
+        """The prices of the reserves, their aTokens and the native token."""
+        state, chain = self._state, self._state.market.chain
+        found: dict[Coin, Price] = {
+            (chain, token): Price(price, reserve.decimals)
+            for reserve in state.market.reserves
+            for token in (reserve.token, reserve.share)
+            if (price := state.prices.get(reserve.asset))
+        }
+        found[chain, NATIVE] = Price(self._coin_price, 18)
+        return found
+
+    # Calls.
+
+    def whole(
+        self, steps: Sequence[Step], tip: int = 0, swaps: Sequence[Swap] = ()
+    ) -> Whole | None:
+        """Return a liquidation and its sale as one call, or None if they are sent separately.
+
+        The call reverts unless it keeps what the policy asked of the sale, and at least its gas
+        and a tip in wei.
+
+        Raises:
+            ValueError: the steps are not the liquidation of a borrower in the view.
+        """
+        state, builder = self._state, self._builder
+        if self._sales is None or not builder.atomic:
             return None
         first, *sales = steps
         user, debt, collateral = user_of(first), named(first, "market"), named(first, "collateral")
-        who = book.near.get(user)
-        if who is None:
-            raise ValueError(f"step {first.id!r} is no liquidation of somebody in the view")
-        if self._takes_share(book, who):
+        borrower = self._borrowers.get(user)
+        if borrower is None or self._head is None:
+            raise ValueError(f"step {first.id!r} does not liquidate a borrower of the view")
+        if builder.takes_shares(borrower):
             return None
-        paid, size = book.market.reserve(debt), counted(first, "size")
-        cover = self._asked(user, debt, collateral, size)
-        _, premium = self._loan(book, who, paid, cover)
-        lender = close_contract.FlashLoanSource.POOL, book.market.pool
-        if not premium and book.free.get(debt, 0) >= cover:
-            lender = close_contract.FlashLoanSource.MORPHO, self._morpho
-        gas = (GAS[True] * book.gas.price_wei + tip) * book.gas.coin_price // 10**20
-        least = gas * 10 ** (paid.decimals + 2) // book.sure(debt)
+        paid, size = state.market.reserve(debt), counted(first, "size")
+        cover = builder.amount_to_ask(borrower, debt, collateral, size)
+        _, premium = builder.loan(borrower, paid, cover)
+        lender = FlashLoanSource.POOL, state.market.pool
+        if not premium and state.free.get(debt, 0) >= cover:
+            lender = FlashLoanSource.MORPHO, self._morpho
+        gas = self.gas_at(self._head)
+        cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // 10**20
+        least = cost * 10 ** (paid.decimals + 2) // state.lower_price(debt)
         if sales:
-            cost = size + cover * premium // PPM + 1
-            least = max(least, counted(sales[0], "least_out") - cost)
-        token = book.market.reserve(collateral).token
-        job = close_contract.ClosingJob(book.market.pool, user, paid.token, token, cover)
-        way = self._sales.way(collateral, debt) if collateral != debt else b""
-        call = close_contract.close(job, self._sales.dex, way, lender, least, book.market.chain)
-        code = b"" if book.helper else close_contract.helper_code()
-        return Whole(
-            call, Price(book.prices[debt], paid.decimals), close_contract.RETURNED_PPM, code
-        )
-
-    def _asked(self, user: bytes, debt: bytes, collateral: bytes, size: int) -> int:
-        """Return what to ask the pool for: more than all where all is meant, as interest runs."""
-        book = self._known
-        who = book.near.get(user)
-        if who is None:
-            return size
-        bonus = who.terms.get(collateral, (0, 0))[1]
-        held = book.worth(collateral, who.size(LegKind.COLLATERAL, collateral))
-        owed = book.worth(debt, who.size(LegKind.DEBT, debt))
-        whole = min(owed, held * PPM // (PPM + bonus))
-        is_part = book.worth(debt, size) * PPM < whole * (PPM - 100)
-        return size if is_part else size * (PPM + MARGIN_PPM) // PPM + 1
+            owed = size + cover * premium // PPM + 1
+            least = max(least, counted(sales[0], "least_out") - owed)
+        token = state.market.reserve(collateral).token
+        job = close_contract.ClosingJob(state.market.pool, user, paid.token, token, cover)
+        path = self._sales.path((collateral, debt))
+        call = close_contract.close(job, self._sales.dex, path, lender, least, state.market.chain)
+        price, refund = Price(state.prices[debt], paid.decimals), close_contract.RETURNED_PPM
+        return Whole(self.helper.send(call, swaps), price, refund, self.helper.override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
-        """Return the call of a step; a sale sells what the liquidation before it seized.
+        """Return the call of one step. A sale sells what the liquidation before it seized.
 
         Raises:
-            ValueError: the step names a venue, an account or a pair that is not here.
+            ValueError: the step names another venue, or a pair without a route.
         """
+        state, builder = self._state, self._builder
         if step.kind is StepKind.LIQUIDATE:
             user = user_of(step)
-            names = named(step, "market"), named(step, "collateral")
-            asked = self._asked(user, *names, counted(step, "size"))
-            step = replace(step, args=tuple(sorted({**dict(step.args), "size": asked}.items())))
-            who = self._known.near.get(user)
-            as_share = who is not None and self._takes_share(self._known, who)
-            return aave_v3.liquidate(self._market, step, user, as_share=as_share)
+            borrower = self._borrowers.get(user)
+            if borrower is not None:
+                names = named(step, "market"), named(step, "collateral")
+                size = builder.amount_to_ask(borrower, *names, counted(step, "size"))
+                step = replace(step, args=tuple(sorted({**dict(step.args), "size": size}.items())))
+            as_share = borrower is not None and builder.takes_shares(borrower)
+            return aave_v3.liquidate(state.market, step, user, as_share=as_share)
         if self._sales is None or step.venue != self._sales.dex.router:
             raise ValueError(f"step {step.id!r} sells through no pool of this venue")
         pair = named(step, "asset_in"), named(step, "asset_out")
         amount, least = counted(step, "amount"), counted(step, "least_out")
-        closed = aave_v3.closed(self._market, before[-1].logs) if before else None
+        closed = aave_v3.closed(state.market, before[-1].logs) if before else None
         if closed is not None:
             amount, least = closed.seized, least * closed.seized // max(1, amount)
             if closed.as_share:
-                return self._later.redeem(self._known, pair, amount)
-        self._later.way(pair, amount)
+                return self.helper.send(self._deferred.redeem(state, pair, amount))
+        self._deferred.path(pair, amount)
         if tries:
-            sold, bought = (self._known.asset(name) for name in pair)
-            least = self._sales.least(amount, sold, bought, tries)
+            least = self._sales.least(amount, state.asset(pair[0]), state.asset(pair[1]), tries)
         until_s = (0 if self._head is None else self._head.timestamp) + SWAP_SECONDS
         return self._sales.swap(pair, amount, least, self._keeper, until_s)
 
-    def acted(self, task: bytes) -> None:
-        """Let the next task of that person have another id."""
-        self._tasks.acted(task)
 
-    def credited(self, receipts: Sequence[Receipt]) -> int:
-        """Return nothing: Aave pays in tokens."""
-        return 0
+def _rounded_up(size: int) -> int:
+    """Round up to 8 significant bits, so that local and confirmed amounts share their quotes."""
+    shift = max(0, size.bit_length() - 8)
+    return ((size >> shift) + 1) << shift
 
 
-def _least_left(book: PoolState, one: aave_v3.AaveReserve) -> int:
-    """Return how much of a reserve a liquidation has to leave, if it leaves any."""
-    price = book.prices[one.asset]
-    return LEAST_LEFT * 10**one.decimals // price if book.market.rules.dust and price else 0
-
-
-def _row(who: Borrower) -> Account:
-    health = who.standing.health_ppm
-    packed = b"".join(leg.pack() for leg in who.legs)
-    return Account(account_of(who.user), health - PPM, 0, 0, 0, health, packed)
+def _row(borrower: Borrower) -> Account:
+    health = borrower.standing.health_ppm
+    packed = b"".join(leg.pack() for leg in borrower.legs)
+    return Account(account_of(borrower.user), health - PPM, 0, 0, 0, health, packed)

@@ -1,17 +1,18 @@
-"""All markets of Morpho Blue on one chain, as a policy meets them.
+"""All markets of Morpho Blue on one chain, as a venue.
 
-    1  positions looked at, their markets' sums and prices, dollars of the loans' tokens
-    2  interest since then; what the collateral of the ill would bring at Uniswap      ─▶ view
-    steps ─▶ `Close`: Morpho gives the collateral first, it is sold, the debt is taken
-
-A person here is a market and an address, as the same address may borrow in many. A liquidator needs
-no funds and no loan; without `Close` on the chain nothing is done, and the status says so.
+A position's key is the market's id, or a pre-liquidation contract, followed by the borrower's
+address. Morpho sends the collateral before it takes the debt, so a liquidation needs no funds and
+no flash loan. It does need the helper contract.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
-from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
+from keeper.chain.concurrent import gather
+from keeper.chain.port import Call as Read
+from keeper.chain.port import Chain, Header, Log, Receipt
+from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step
@@ -19,297 +20,326 @@ from keeper.common.units import PPM, symbol
 from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
-from keeper.venues.collateral_sales import Sales
-from keeper.venues.morpho_blue import calls
-from keeper.venues.port import (
-    WATCH_PPM,
-    Near,
-    OpenTasks,
-    Whole,
-    counted,
-    gas_of,
-    named,
-    outputs,
-    seed_of,
-    together,
-)
-from keeper.venues.tokens import Names, price_read
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.collateral_sales import Pair, Sales
+from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
+from keeper.venues.morpho_blue import calls, events, pre_liquidation
+from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoPosition, Pool
+from keeper.venues.morpho_blue.markets import MAX_AMOUNT, Market, MarketTable, MorphoContracts
+from keeper.venues.port import WATCH_PPM, Near, Whole, counted, named, seed_of
+from keeper.venues.position_book import PositionBook, UnitValue
+from keeper.venues.routes.port import Swap
+from keeper.venues.tokens import Names
 from keeper.venues.uniswap_v3 import Asset
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 
-MOST = 64
-"""Positions shown in one block, the ill with the largest debts first."""
-GAS = 230_000
-"""Of a liquidation with its sale, as measured."""
+ASSUMED_GAS = 230_000
+_POSITION = keccak(b"position(bytes32,address)")[:4]
+_COLLATERAL, _DEBT = 0, 1
 
 
 @dataclass(frozen=True, slots=True)
 class _Borrower:
-    """One position, with its market and the market's state."""
+    """One position. The collateral's name includes the market, because each has its own price."""
 
-    market: calls.MorphoMarketParams
-    pool: calls.Pool
-    position: calls.MorphoPosition
-    user: bytes
-    account: bytes
-    loan: bytes
-    pledged: bytes
-    """Names of its two tokens; the collateral's is its market's own, as each has its own price."""
-
-    @property
-    def health_ppm(self) -> int:
-        return self.position.health_ppm(self.market, self.pool)
+    key: bytes
+    market: Market
+    pool: Pool
+    position: MorphoPosition
+    names: Pair
+    assets: tuple[Asset, Asset]
+    """The loan token and the collateral."""
 
     @property
     def owed(self) -> int:
         return self.pool.owed(self.position.shares)
 
-
-class MorphoVenue:
-    """Morpho Blue on one chain.
-
-    Args:
-        chain: where it is.
-        blue: its contract.
-        oracle: an AaveOracle, which tells what the loans' tokens and the coin cost in dollars.
-        coin: the wrapped native coin.
-        sales: sells what was seized.
-        keeper: address that is paid.
-    """
-
-    def __init__(
-        self, chain: Chain, blue: bytes, oracle: bytes, coin: bytes, sales: Sales, keeper: bytes
-    ) -> None:
-        self.chain, self._blue, self._oracle, self._coin = chain, blue, oracle, coin
-        self._sales, self._keeper, self._names = sales, keeper, Names(chain)
-        self._markets: dict[bytes, calls.MorphoMarketParams] = {}
-        self._dollars: dict[bytes, int] = {}
-        self._near: dict[bytes, _Borrower] = {}
-        self._tasks = OpenTasks(blue)
-        self._gas_cost = 0
-        self.near: tuple[Near, ...] = ()
-        self.shadow, self.lacks, self._helper = False, "", False
-        self.refused = ""
+    @property
+    def value(self) -> int:
+        """The collateral in units of the loan token."""
+        return self.position.collateral * self.pool.price // PRICE_SCALE
 
     @property
-    def addresses(self) -> tuple[bytes, ...]:
-        """The one contract."""
-        return (self._blue,)
+    def health_ppm(self) -> int:
+        return self.value * self.market.lltv // WAD * PPM // max(1, self.owed)
 
     @property
-    def topics(self) -> tuple[bytes, ...]:
-        """Whoever owes has borrowed."""
-        return (calls.BORROW,)
+    def terms(self) -> tuple[int, int] | None:
+        """The close factor in wad and the bonus in ppm; None if it cannot be liquidated."""
+        params, pre = self.market.params, self.market.pre
+        if pre is None:
+            return (WAD, params.bonus_ppm) if self.health_ppm < PPM else None
+        found = pre.at(self.owed, self.value, params.lltv)
+        return found and (found[0], (found[1] - WAD) * PPM // WAD)
+
+
+class MorphoVenue(IndexedVenue):
+    """Morpho Blue on one chain."""
+
+    allowances: tuple[tuple[bytes, bytes, int], ...] = ()
+
+    def __init__(self, chain: Chain, contracts: MorphoContracts, sales: Sales) -> None:
+        self._names = Names(chain)
+        self._table = MarketTable(contracts, self._names)
+        super().__init__(
+            chain, PositionBook(self._table.offset), sales, contracts.blue, ASSUMED_GAS
+        )
+        self._contracts, self._routes = contracts, sales
+        self.addresses = (contracts.blue,)
+        self._pre_topics = (events.SET_AUTHORIZATION,) if contracts.factory else ()
+        self.topics = (calls.BORROW, *self._pre_topics)
+        self._borrowers: dict[bytes, _Borrower] = {}
+        """By account id."""
+        self._head: Header | None = None
 
     @property
-    def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
-        """None: no own token is spent."""
-        return ()
+    def _coin_price(self) -> int:
+        return self._table.dollars.get(self._contracts.coin, 0)
 
     @property
     def coins(self) -> Mapping[Coin, Price]:
-        """Prices of the loans' tokens and of gas."""
+        """The prices of loan tokens, of the collateral in the view, and of the native token."""
         chain = self.chain.id
-        found: dict[Coin, Price] = {
-            (chain, token): Price(price, self._names.decimals(token))
-            for token, price in self._dollars.items()
-            if price and token in self._names
-        }
-        found[chain, NATIVE] = Price(self._dollars.get(self._coin, 0), 18)
+        held = [borrower.assets[1] for borrower in self._borrowers.values()]
+        found: dict[Coin, Price] = {(chain, a.token): Price(a.price, a.decimals) for a in held}
+        for token, price in self._table.dollars.items():
+            if price and token in self._names:
+                found[chain, token] = Price(price, self._names.decimals(token))
+        found[chain, NATIVE] = Price(self._coin_price, 18)
         return found
 
+    # Events.
+
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
-        """Return who borrowed where."""
-        return calls.borrowers(logs)
+        """Return the positions that borrowed, or that authorized a possible pre-liquidation."""
+        logs = list(logs)
+        authorized = events.authorizations(logs) if self._contracts.factory else set()
+        return calls.borrowers(logs) | {k for k in authorized if k[:20] not in self._table.invalid}
 
-    async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
-        """Return positions below a health of 1.2 with their tasks."""
-        at, gas = head.ref, list[api.Gas]()
-        await self._learn({user[:32] for user in users}, at)
-        found: list[_Borrower] = []
+    @property
+    def change_filter(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+        """Morpho's events about debt, collateral and authorizations."""
+        return self.addresses, (*events.CHANGES, *self._pre_topics)
 
-        async def read() -> None:
-            found.extend(await self._positions(users, head))
+    def touched(self, logs: Iterable[Log]) -> set[bytes]:
+        """Return the changed positions, also under their market's pre-liquidation contracts."""
+        logs = list(logs)
+        keys = events.touched(logs)
+        contracts = [(each, m.params.id) for each, m in self._table.markets.items() if m.pre]
+        pre = {each + key[32:] for key in keys for each, market in contracts if market == key[:32]}
+        return keys | pre | events.authorizations(logs)
 
-        async def price_gas() -> None:
-            gas.append(await gas_of(self.chain, 0))
+    def liquidations(self, logs: Iterable[Log]) -> list[ObservedLiquidation]:
+        """Return the liquidations. Those in quarantined markets have no value."""
+        found = []
+        for log in logs:
+            if len(log.topics) == 4 and log.topics[0] == events.LIQUIDATE:
+                market, repaid, bonus = self._table.markets.get(log.topics[1]), 0, 0
+                if market is not None and not market.problem:
+                    amount = min(int.from_bytes(log.data[:32]), MAX_AMOUNT)
+                    repaid = min(int(self._table.debt_usd(market, amount) * 10**6), 2**60)
+                    bonus = repaid * market.params.bonus_ppm // PPM
+                key = log.topics[1] + log.topics[3][12:]
+                found.append(ObservedLiquidation(key, log, repaid, bonus))
+        return found
 
-        await together([read, price_gas])
-        now = api.Gas(gas[0].chain, gas[0].price_wei, self._dollars[self._coin])
-        self._gas_cost = GAS * now.price_wei * now.coin_price // 10**20
-        near = [borrower for borrower in found if borrower.health_ppm < WATCH_PPM]
-        for one in found:
-            if one.health_ppm >= PPM:
-                self._tasks.close(one.account)
-        self.near = tuple(
-            Near(borrower.health_ppm, borrower.market.id + borrower.user, self._worth(borrower))
-            for borrower in near
-        )
-        near.sort(key=lambda one: (one.health_ppm >= PPM, -self._worth(one)))
-        self._near = {borrower.account: borrower for borrower in near[:MOST]}
-        return await self._shown(head, now)
+    def account(self, key: bytes) -> bytes:
+        """Return the key's hash."""
+        return keccak(key)
 
-    def _worth(self, one: _Borrower) -> int:
-        """Return µUSD that a position owes."""
-        unit: int = 10 ** (self._names.decimals(one.market.loan) + 2)
-        return one.owed * self._dollars.get(one.market.loan, 0) // unit
+    def _guarded_keys(self) -> Iterable[bytes]:
+        return [market + user for user in self.guarded for market in self._table.offsets]
 
-    async def _learn(self, wanted: set[bytes], at: BlockRef) -> None:
-        """Read what markets not met before are, and what their tokens are called."""
-        fresh = sorted(wanted.difference(self._markets))
-        found = await outputs(
-            self.chain, [calls.params_read(self._blue, token) for token in fresh], at
-        )
-        made = [calls.market_of(one, data) for one, data in zip(fresh, found, strict=True) if data]
-        tokens = {token for market in made for token in (market.loan, market.collateral)}
-        await self._names.learn(tokens | {self._coin}, at)
-        self._markets |= {market.id: market for market in made}
+    def why_skipped(self, key: bytes) -> str:
+        """Add the reason why the position's market is skipped."""
+        market = self._table.markets.get(key[:-20])
+        problem = f"its market is skipped: {market.problem}" if market and market.problem else ""
+        return super().why_skipped(key) or problem
 
-    async def _positions(self, users: Sequence[bytes], head: Header) -> list[_Borrower]:
-        markets = [
-            self._markets[market]
-            for market in sorted({user[:32] for user in users})
-            if market in self._markets
-        ]
-        tokens = sorted({market.loan for market in markets} | {self._coin})
-        prices = [price_read(self._oracle, token) for token in tokens]
-        states = [read for market in markets for read in calls.state_reads(self._blue, market)]
-        people = [calls.position_read(self._blue, user[:32], user[32:]) for user in users]
-        found = await outputs(self.chain, [*prices, *states, *people], head.ref)
-        cut = len(prices) + len(states)
-        self._dollars = {
-            token: int.from_bytes(data[:32], "big")
-            for token, data in zip(tokens, found, strict=False)
-        }
-        known = found[len(prices) : cut]  # without a price nobody is liquidated, and none is ill
-        whole = [
-            place for place in range(len(markets)) if known[2 * place] and any(known[2 * place + 1])
-        ]
-        asked = [calls.rate_read(markets[place], known[2 * place]) for place in whole]
-        rates = await outputs(self.chain, asked, head.ref)
-        pools = {
-            markets[place].id: calls.pool_of(
-                (*known[2 * place : 2 * place + 2], rate), head.timestamp
+    def skipped(self) -> dict[str, str]:
+        """Add quarantined markets by name, and the number of markets outside the allowlist."""
+        table = self._table
+        markets = {each: table.markets[each] for each in table.offsets if each in table.markets}
+        found = super().skipped() | table.problems
+        if outside := sum(not table.is_allowed(market) for market in markets.values()):
+            found["allowlist"] = f"{outside} markets with borrowers are not on it"
+        for each, market in markets.items():
+            if market.problem and market.totals:
+                found[table.name(each)] = market.problem
+        return found
+
+    # Reads.
+
+    async def refresh(
+        self, keys: Sequence[bytes], reader: BlockReader, *, verify: bool = False
+    ) -> set[bytes]:
+        """Read positions into the book; a key of an unknown market is invalid.
+
+        Raises:
+            ValueError: Morpho does not respond.
+        """
+        blue, markets = self._contracts.blue, self._table.markets
+        await self._table.learn({key[:-20] for key in keys}, reader)
+        valid = [key for key in keys if key[:-20] in markets]
+        pre = [key for key in valid if markets[key[:-20]].pre]
+        reads = [Read(blue, _POSITION + markets[k[:-20]].params.id + word(k[-20:])) for k in valid]
+        reads += [pre_liquidation.authorized_read(blue, key[20:], key[:20]) for key in pre]
+        found = await reader(reads)
+        if not all(found):
+            raise ValueError(f"0x{blue.hex()} does not answer as Morpho Blue")
+        revoked = {key for key, data in zip(pre, found[len(valid) :], strict=True) if not any(data)}
+        positions = {}
+        for key, data in zip(valid, found, strict=False):
+            shares, collateral = int.from_bytes(data[32:64]), int.from_bytes(data[64:96])
+            owes = shares and key not in revoked
+            positions[key] = [(_COLLATERAL, collateral), (_DEBT, shares)] if owes else []
+        self.book.update(positions, reader.head.ref)
+        return set(keys) - positions.keys()
+
+    async def _read_prices(self, reader: BlockReader) -> None:
+        await self._table.read_prices(reader)
+
+    async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
+        terms = partial(self._table.read_all, reader)
+        if keys is not None:
+            terms = partial(self._table.read_totals, reader, {key[:-20] for key in keys})
+        await gather([terms, partial(self._read_helper, reader)])
+
+    def _unit_values(self) -> Mapping[int, UnitValue]:
+        return self._table.unit_values()
+
+    def _borrowers_of(self, keys: Iterable[bytes]) -> list[_Borrower]:
+        found = []
+        for key in keys:
+            market, legs = self._table.markets.get(key[:-20]), self.book.legs(key)
+            if market is None or market.problem or not legs or legs[_COLLATERAL] >= MAX_AMOUNT:
+                continue
+            params, text = market.params, self._names.text
+            names = symbol(f"{text(params.collateral)}@{key[:4].hex()}"), symbol(text(params.loan))
+            position, assets = (
+                MorphoPosition(legs[_DEBT], legs[_COLLATERAL]),
+                self._table.assets(market),
             )
-            for place, rate in zip(whole, rates, strict=True)
-        }
-        return [
-            self._borrower(user, pools[user[:32]], calls.position_of(data))
-            for user, data in zip(users, found[cut:], strict=True)
-            if data and user[:32] in pools
-        ]
+            found.append(_Borrower(key, market, market.pool, position, names, assets))
+        return found
 
-    def _borrower(self, user: bytes, pool: calls.Pool, position: calls.MorphoPosition) -> _Borrower:
-        market = self._markets[user[:32]]
-        pledged = f"{self._names.text(market.collateral)}@{market.id[:4].hex()}"
-        loan, account = symbol(self._names.text(market.loan)), keccak(user)
-        return _Borrower(market, pool, position, user[32:], account, loan, symbol(pledged))
+    def _needed_sales(self, keys: Sequence[bytes]) -> tuple[dict[Pair, int], dict[bytes, Asset]]:
+        borrowers, largest = self._borrowers_of(keys), dict[Pair, int]()
+        for each in borrowers:
+            largest[each.names] = max(largest.get(each.names, 0), each.position.collateral)
+        return largest, _assets(borrowers)
 
-    async def _shown(self, head: Header, gas: api.Gas) -> MarketView:
-        ill = [borrower for borrower in self._near.values() if borrower.health_ppm < PPM]
-        assets: dict[bytes, Asset] = {}
-        largest: dict[tuple[bytes, bytes], int] = {}
-        for borrower in self._near.values():
-            assets[borrower.loan], assets[borrower.pledged] = self._assets(borrower)
-        for borrower in ill:
-            pair = borrower.pledged, borrower.loan
-            largest[pair] = max(largest.get(pair, 0), borrower.position.collateral)
-        curves, (helper,) = (
-            await self._sales.depth(largest, assets, head.ref),
-            await outputs(self.chain, [close_contract.helper_read()], head.ref),
+    # Views.
+
+    def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
+        near = [each for each in self._borrowers_of(keys) if each.health_ppm < WATCH_PPM]
+        self._head, self._borrowers = head, {self.account(each.key): each for each in near}
+        self.near = tuple(
+            Near(each.health_ppm, each.key, int(self._table.debt_usd(each.market, each.owed) * 1e6))
+            for each in near
         )
-        tasks = [self._task(borrower, head.ref) for borrower in ill if assets[borrower.loan].price]
-        self.refused, self._helper = "", bool(helper)
-        self.lacks = close_contract.MISSING if tasks and self.shadow and not helper else ""
-        if tasks and not helper and not self.shadow:
-            self.refused = f"{len(tasks)} positions could be liquidated; {close_contract.MISSING}"
+        tasks = [
+            self._task(each, *terms, head)
+            for each in near
+            if (terms := each.terms) and not (each.market.pre and self.helper.outdated)
+        ]
+        self.lacks, self.refused = self._helper_note(), ""
+        if not self.helper and not self.shadow:
+            tasks = []
+            if self._open:
+                self.refused = (
+                    f"{len(self._open)} positions could be liquidated; {close_contract.MISSING}"
+                )
         return MarketView(
             head.ref.number,
             head.timestamp * 1000,
             seed_of(head.ref),
-            tuple(self._row(borrower) for borrower in self._near.values()),
-            tuple(api.Price(name, one.price, one.decimals, 0) for name, one in assets.items()),
-            curves,
-            (gas,),
+            tuple(self._row(each) for each in near),
+            tuple(api.Price(name, a.price, a.decimals, 0) for name, a in _assets(near).items()),
+            tuple(depth),
+            (self.gas_at(head),),
             (),
-            tuple(tasks) if helper or self.shadow else (),
+            tuple(tasks),
             heads=((self.chain.id, head.ref.number),),
         )
 
-    def _assets(self, one: _Borrower) -> tuple[Asset, Asset]:
-        """Return the loan's token and the collateral, priced as its market prices it."""
-        market, names = one.market, self._names
-        dollars, decimals = self._dollars[market.loan], names.decimals(market.loan)
-        held = names.decimals(market.collateral)
-        price = one.pool.price * 10**held * dollars // (calls.PRICE_SCALE * 10**decimals)
-        return Asset(market.loan, decimals, dollars), Asset(market.collateral, held, price)
-
-    def _row(self, one: _Borrower) -> Account:
+    def _row(self, borrower: _Borrower) -> Account:
+        place, (pledged, loan) = (self.chain.id, self._contracts.blue), borrower.names
         legs = [
-            Leg(
-                self.chain.id, self._blue, one.pledged, LegKind.COLLATERAL, one.position.collateral
-            ),
-            Leg(self.chain.id, self._blue, one.loan, LegKind.DEBT, one.owed),
+            Leg(*place, pledged, LegKind.COLLATERAL, borrower.position.collateral),
+            Leg(*place, loan, LegKind.DEBT, borrower.owed),
         ]
         packed = b"".join(leg.pack() for leg in sorted(legs, key=lambda leg: leg.key) if leg.size)
-        return Account(one.account, one.health_ppm - PPM, 0, 0, 0, one.health_ppm, packed)
+        health = borrower.health_ppm
+        return Account(self.account(borrower.key), health - PPM, 0, 0, 0, health, packed)
 
-    def _task(self, one: _Borrower, at: BlockRef) -> Task:
-        threshold = one.market.lltv * PPM // calls.WAD
+    def _task(self, borrower: _Borrower, close_factor: int, bonus_ppm: int, head: Header) -> Task:
+        pledged, loan = borrower.names
         return Task(
-            self._tasks.id_of(one.account, at),
-            one.account,
+            self._task_id(borrower.key, head.ref),
+            self.account(borrower.key),
             self.chain.id,
-            self._blue,
-            one.loan,
-            Wide(one.owed),
-            (Term(one.pledged, one.market.bonus_ppm, threshold),),
+            self._contracts.blue,
+            loan,
+            Wide(borrower.owed * close_factor // WAD),
+            (Term(pledged, bonus_ppm, borrower.market.lltv * PPM // WAD),),
             0,
             0,
-            GAS,
-            loan=Wide(one.owed),
+            self.gas_units,
+            loan=Wide(borrower.owed),
         )
 
-    def whole(self, steps: Sequence[Step]) -> Whole | None:
-        """Return a liquidation and its sale as one call.
+    # Calls.
+
+    def whole(
+        self, steps: Sequence[Step], tip: int = 0, swaps: Sequence[Swap] = ()
+    ) -> Whole | None:
+        """Return a liquidation and its sale as one call, which reverts unless it pays for its gas.
 
         Raises:
-            ValueError: the steps are not a liquidation of a position in the view.
+            ValueError: the steps are not the liquidation of a position in the view.
         """
-        one = self._near.get(named(steps[0], "account"))
-        if one is None:
-            raise ValueError(f"step {steps[0].id!r} is no liquidation of a position in the view")
-        size, loan = counted(steps[0], "size"), self._assets(one)[0]
-        shares = min(one.position.shares, one.pool.shares_of(size))
-        bonus = PPM + one.market.bonus_ppm
-        value = one.position.collateral * one.pool.price // calls.PRICE_SCALE
-        amounts = (0, one.position.shares if size >= one.owed else shares)
-        covers = one.owed * bonus < value * PPM  # all of it would repay more than is owed
-        if not covers and size * bonus >= value * (PPM - 1_000):  # the collateral is taken whole
-            amounts = (one.position.collateral, 0)
-        least = self._gas_cost * 10 ** (loan.decimals + 2) // loan.price
+        borrower = self._borrowers.get(named(steps[0], "account"))
+        if borrower is None or self._head is None or (terms := borrower.terms) is None:
+            raise ValueError(f"step {steps[0].id!r} does not liquidate a position of the view")
+        size, loan, position = counted(steps[0], "size"), borrower.assets[0], borrower.position
+        shares = position.shares if size >= borrower.owed else borrower.pool.shares_of(size)
+        shares = min(shares, position.shares * terms[0] // WAD)
+        gas = self.gas_at(self._head)
+        cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // 10**20
+        least = cost * 10 ** (loan.decimals + 2) // loan.price
         if len(steps) > 1:
             least = max(least, counted(steps[1], "least_out") - size)
-        way = self._sales.dex, self._sales.way(one.pledged, one.loan)
-        call = close_contract.close_morpho(
-            self._blue, one.market.params, one.user, amounts, way, least
-        )
-        code = b"" if self._helper else close_contract.helper_code()
-        return Whole(call, Price(loan.price, loan.decimals), close_contract.RETURNED_PPM, code)
+        params, user = borrower.market.params, borrower.key[-20:]
+        route = self._routes.dex, self._routes.path(borrower.names)
+        if borrower.market.pre:
+            contract = borrower.key[:20]
+            job = close_contract.ClosingJob(contract, user, params.loan, params.collateral, shares)
+            call = close_contract.pre_liquidate(job, *route, least)
+        else:
+            factor, value = PPM + terms[1], borrower.value
+            takes_all = borrower.owed * factor >= value * PPM and size * factor >= value * (
+                PPM - 1_000
+            )
+            amounts = (position.collateral, 0) if takes_all else (0, shares)
+            blue = self._contracts.blue
+            call = close_contract.close_morpho(blue, params.params, user, amounts, route, least)
+        price, refund = Price(loan.price, loan.decimals), close_contract.RETURNED_PPM
+        return Whole(self.helper.send(call, swaps), price, refund, self.helper.override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
-        """Refuse: an act here is one call.
+        """Refuse a separate step.
 
         Raises:
             ValueError: always.
         """
-        raise ValueError(f"step {step.id!r} cannot be done alone")
+        raise ValueError(f"step {step.id!r} cannot be sent alone on Morpho Blue")
 
-    def acted(self, task: bytes) -> None:
-        """Let the next task of that person have another id."""
-        self._tasks.acted(task)
 
-    def credited(self, receipts: Sequence[Receipt]) -> int:
-        """Return nothing: Morpho pays in tokens."""
-        return 0
+def _assets(borrowers: Iterable[_Borrower]) -> dict[bytes, Asset]:
+    return {
+        name: asset
+        for each in borrowers
+        for name, asset in zip(each.names, each.assets[::-1], strict=True)
+    }

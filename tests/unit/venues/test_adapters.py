@@ -5,22 +5,20 @@ from dataclasses import replace
 import pytest
 from eth_abi.abi import encode
 
-from keeper.chain.port import BlockRef, Header, Log
-from keeper.chain.simulated import SimulatedChain
+from keeper.chain.port import BlockRef, Log
 from keeper.common.abi import answers, calldata
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
-from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
+from keeper.common.units import BlockNumber, ChainId, symbol
 from keeper.venues import uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.pool_state import MOST, Borrower, PoolState, most_pressing
+from keeper.venues.aave_v3.deferred_sales import DeferredSales
+from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import Rules, most_value
-from keeper.venues.aave_v3.venue import AaveVenue
-from keeper.venues.collateral_sales import Sales
+from keeper.venues.aave_v3.tasks import TaskBuilder
 from keeper.venues.perpetual_v2 import calls as perp_v2
 from keeper.venues.tokens import name_of
-from policies.api import Gas
 
 CHAIN = ChainId(10)
 WETH, USDC, ETH = symbol("WETH"), symbol("USDC"), symbol("ETH-USD")
@@ -111,31 +109,23 @@ def test_aave_says_which_rules_it_follows_and_who_uses_what() -> None:
 
 
 def test_one_call_repays_what_is_lent_and_no_more() -> None:
-    """`Close` works with loans: own funds beyond them would only have it refused in each block."""
-    chain, user = SimulatedChain(CHAIN), aave_v3.UserStanding(10**12, 10**12, 900_000)
-    venue = AaveVenue(chain, AAVE, Sales(chain, DEX, (), {}), USER, WETH)
+    """A call that needs more than the flash loan would be refused in every block."""
     debts = [Leg(CHAIN, POOL, asset, LegKind.DEBT, 10**20) for asset in (USDC, WETH)]
-    who = Borrower(USER, user, tuple(debts), {WETH: (825_000, 50_000)})
+    standing = aave_v3.UserStanding(10**12, 10**12, 900_000)
+    who = Borrower(USER, standing, tuple(debts), {WETH: (825_000, 50_000)})
     lends = replace(AAVE.reserves[1], cash=10**18)
-    book = PoolState(
-        replace(AAVE, reserves=(AAVE.reserves[0], lends)), {USDC: 10**8, WETH: 2_000 * 10**8},
-        Gas(CHAIN, 1, 2_000 * 10**8), {USER: user}, {USDC: 10**12, WETH: 5 * 10**18},
-        helper=True, near={USER: who},
-    )  # fmt: skip
-    head = Header(AT, bytes(32), Timestamp(1), b"", b"", Wei(1), 0, 0)
-    (task,) = venue._shown(book, head).tasks
+    state = PoolState(
+        replace(AAVE, reserves=(AAVE.reserves[0], lends)),
+        {USDC: 10**8, WETH: 2_000 * 10**8},
+        {USDC: 10**12, WETH: 5 * 10**18},
+    )
+    atomic = TaskBuilder(state, DeferredSales(None, None), True, 1)
+    task = atomic.task(b"t", who, atomic.debt_to_repay(who))
     assert (task.market, int(task.loan)) == (WETH, 10**18)
-    assert 997 * 10**15 < task.max_size < 10**18, "interest until the call is lent, too"
-    (alone,) = venue._shown(replace(book, helper=False), head).tasks
-    assert (alone.market, int(alone.loan)) == (USDC, 0), "two steps spend own funds"
-
-
-def test_bad_debts_crowd_nobody_out() -> None:
-    bad = {bytes([n]) * 20: aave_v3.UserStanding(0, 10**15, 0) for n in range(MOST)}
-    ill = {b"ill": aave_v3.UserStanding(10**12, 9 * 10**11, 950_000)}
-    well = {b"well": aave_v3.UserStanding(10**14, 9 * 10**13, 1_050_000)}
-    found = list(most_pressing(bad | well | ill))
-    assert (found[0], len(found)) == (b"ill", MOST)
+    assert 997 * 10**15 < task.max_size < 10**18, "the loan also covers interest until it is mined"
+    steps = replace(atomic, atomic=False)
+    task = steps.task(b"t", who, steps.debt_to_repay(who))
+    assert (task.market, int(task.loan)) == (USDC, 0), "two transactions spend own funds"
 
 
 def test_aave_liquidation_calldata() -> None:

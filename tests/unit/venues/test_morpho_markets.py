@@ -45,6 +45,9 @@ class Chain:
     async def head(self) -> Header:
         return HEAD
 
+    async def block(self, block_hash: bytes) -> Header:
+        return HEAD
+
     async def fees(self) -> Fees:
         return Fees(Wei(1), Wei(1))
 
@@ -72,7 +75,7 @@ class Chain:
 
 
 def venue_of(chain: Any) -> MorphoVenue:
-    return MorphoVenue(chain, BLUE, PRICES, COIN, Sales(chain, DEX, (), {}), bytes(20))
+    return MorphoVenue(chain, MorphoSpec(BLUE, PRICES, COIN, b"", DEX), Sales(DEX))
 
 
 async def test_a_silent_oracle_makes_nobody_ill() -> None:
@@ -101,8 +104,8 @@ async def test_collateral_is_taken_whole_only_where_more_is_owed(
     """Morpho takes no more shares of a debt than there are."""
     probe = venue_of(Chain(PRICE_SCALE))
     await probe.view([MARKET + WHO], HEAD)
-    (one,) = probe._near.values()
-    due = OWED * (PPM + one.market.bonus_ppm) // PPM * cover_ppm // PPM
+    (one,) = probe._borrowers.values()
+    due = OWED * (PPM + one.market.params.bonus_ppm) // PPM * cover_ppm // PPM
     venue = venue_of(Chain(due * PRICE_SCALE // COLLATERAL))
     view = await venue.view([MARKET + WHO], HEAD)
     size = min(OWED, OWED * cover_ppm // PPM)

@@ -17,7 +17,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.policy_runtime.auction.market_view import wishes_of
 from keeper.policy_runtime.reload import fixed_changes
-from keeper.policy_runtime.venue import runner
+from keeper.policy_runtime.venue import dispatcher
 from keeper.policy_runtime.venue.borrowers import FRESH, MAX_NEAR, SLICE, BorrowerSet
 from keeper.policy_runtime.venue.execution import ActResult
 from keeper.policy_runtime.venue.limits import MAX_LOSS_PPM, act_fault, judged, most_profit
@@ -304,16 +304,13 @@ def test_a_view_without_the_act_is_another_view() -> None:
     assert "not the task's" in act_fault(other, ACT)
 
 
-async def test_what_kept_a_desk_from_an_act_is_over_with_the_next_block(
+async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """An endpoint that failed once must not leave a keeper unready until it next liquidates."""
     chain, blocks = ChainId(CHAIN), count(1)
     silent = down("http://one", "no answer")
     answers = iter([silent, None, silent])
-
-    async def head(*_: object) -> Any:
-        return SimpleNamespace(ref=BlockRef(chain, BlockNumber(next(blocks)), b""))
 
     async def view(*_: object) -> MarketView:
         return shown
@@ -326,10 +323,15 @@ async def test_what_kept_a_desk_from_an_act_is_over_with_the_next_block(
             raise fault
         return ActResult(TASK.task, (TaskOutcome(b"", Status.REHEARSED),), (), 5, 0)
 
-    monkeypatch.setattr(runner, "execute", execute)
-    monkeypatch.setattr(runner, "coin_price_of", lambda _: 1)
+    async def examine() -> None:
+        ref = BlockRef(chain, BlockNumber(next(blocks)), b"")
+        async with trio.open_nursery() as nursery:
+            await desk.examine(cast(Any, SimpleNamespace(ref=ref, timestamp=1)), nursery)
+
+    monkeypatch.setattr(dispatcher, "execute", execute)
+    monkeypatch.setattr(dispatcher, "coin_price_of", lambda _: 1)
     venue = SimpleNamespace(
-        chain=SimpleNamespace(id=chain, head=head), view=view, near=(), refused="", lacks=""
+        chain=SimpleNamespace(id=chain), view=view, near=(), refused="", lacks=""
     )
     store, executor = Store(":memory:"), SimpleNamespace(mode=Mode.SHADOW)
     turns = {int(chain): trio.Lock()}
@@ -338,15 +340,15 @@ async def test_what_kept_a_desk_from_an_act_is_over_with_the_next_block(
     )
     policy = PolicySpec("x", "policies.liquidation:Liquidation", {})
     desk = VenueRunner("one", cast(Any, venue), 0, policy, tools)
-    desk.seat = cast(Any, SimpleNamespace(decide=decide, host=desk.seat.host))
+    desk.policy = cast(Any, SimpleNamespace(decide=decide, host=desk.policy.host))
     shown = VIEW
-    await desk._look()
+    await examine()
     assert "no answer" in desk.status()["trouble"]
-    await desk._look()
+    await examine()
     assert (desk.status()["trouble"], desk.ended["rehearsed"]) == ("", 1), "it is tried again"
     shown = change(VIEW, tasks=(change(TASK, task=b"u" * 32),))
-    await desk._look()
+    await examine()
     assert "no answer" in desk.status()["trouble"]
     shown = change(VIEW, tasks=())
-    await desk._look()
-    assert desk.status()["trouble"] == "", "somebody else was faster"
+    await examine()
+    assert desk.status()["trouble"] == "", "another liquidator was faster"

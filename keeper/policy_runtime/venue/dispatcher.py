@@ -1,0 +1,292 @@
+"""Run a venue's acts in the background, so that blocks are examined while one is pending.
+
+An act that uses a flash loan is independent of all others. Acts that spend the keeper's own funds,
+and the approvals that they need, hold the chain's lock, because all venues share one account.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+import structlog
+import trio
+
+from keeper.chain.port import Call as Read
+from keeper.chain.port import Header
+from keeper.common.abi import calldata
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.units import Wei
+from keeper.policy_runtime.venue.execution import (
+    ActResult,
+    ActStore,
+    StartedAct,
+    UnsoldCollateral,
+    coin_price_of,
+    execute,
+    fee_cap_of,
+)
+from keeper.policy_runtime.venue.limits import judged, most_profit
+from keeper.policy_runtime.venue.scoreboard import Scoreboard
+from keeper.policy_runtime.venue.services import RunnerServices
+from keeper.transactions.request import Intent, Mode, SenderRole, Status
+from keeper.venues.port import Venue, outputs
+from policies.api import Act, Decision, MarketView, Skip
+from policies.records.format import Received, Sent
+
+log = structlog.get_logger(__name__)
+
+MAX_ACTS = 16
+"""Acts under way at once: the number of transactions that an account can have pending."""
+ALLOWANCE_FEE, ALLOWANCE_S = Wei(10**17), 600
+OVERDUE_S = 90
+"""An act that is pending for longer is reported. A liquidation's deadline is 60 s."""
+_MAX_REPORTED = 100_000
+"""Tasks remembered outside live mode; beyond it, those that are still open count again."""
+NOT_SENT = (Status.RECORDED.value, Status.REHEARSED.value)
+"""How acts end in shadow and dry mode. Their predicted profit is counted too."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Running:
+    account: bytes
+    since: float
+
+
+class ActDispatcher:
+    """Starts the acts of one venue and counts their results, in µUSD since the node's start.
+
+    Args:
+        name, venue: the venue.
+        services: shared by all venues.
+        report: called with a subject and an error, or with an empty text when the error is over.
+        scoreboard: records the decisions, if the venue has one.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        venue: Venue,
+        services: RunnerServices,
+        report: Callable[[str, str], None],
+        scoreboard: Scoreboard | None = None,
+    ) -> None:
+        self._name, self._venue, self._services = name, venue, services
+        self._report, self._scoreboard = report, scoreboard
+        self._live = services.executor.mode is Mode.LIVE
+        self._store = ActStore(services.store, name)
+        self._unfinished = {begun.act.task: begun for begun in self._store.open()}
+        """Acts that a crash, an RPC fault or a failed sale left open."""
+        self._running: dict[bytes, _Running] = {}
+        self._mined_at: dict[bytes, int] = {}
+        """Account → the block in which its last act ended. Earlier views of it are outdated."""
+        self._reported: set[bytes] = set()
+        """Tasks that shadow or dry mode has already counted."""
+        self._allowances: dict[tuple[bytes, bytes], int] = {}
+        self._approved: set[tuple[bytes, bytes, int]] = set()
+        self.ended: Counter[str] = Counter()
+        self.predicted = self.realised = self.kept = 0
+        self.doubt = ""
+        self._acts_total = services.metrics.counter(
+            "keeper_desk_acts_total",
+            "Acts on venues outside the network, by how they ended.",
+            ("venue", "status"),
+        )
+        self._gauge = services.metrics.gauge(
+            "keeper_desk_realised_micro_usd",
+            "What receipts of acts brought, since start.",
+            ("venue",),
+        )
+
+    @property
+    def pending_accounts(self) -> set[bytes]:
+        """The accounts that an act is running on."""
+        return {running.account for running in self._running.values()}
+
+    @property
+    def overdue(self) -> str:
+        """An error text if acts have been pending for too long."""
+        late = [r for r in self._running.values() if trio.current_time() - r.since > OVERDUE_S]
+        return f"{len(late)} transactions have been pending for over {OVERDUE_S} s" if late else ""
+
+    def dispatch(
+        self, view: MarketView, decisions: Sequence[Decision], head: Header, nursery: trio.Nursery
+    ) -> None:
+        """Start the view's acts by falling profit, and continue unfinished ones."""
+        tasks = {task.task: task for task in view.tasks}
+        self._mined_at = {a: block for a, block in self._mined_at.items() if block > view.view}
+        if not tasks and not self._unfinished:
+            self._report("act", "")
+        for skip in decisions:
+            if isinstance(skip, Skip) and skip.task in tasks:
+                self._decided(tasks[skip.task].account, view.view, 0, skip.why)
+        lock = self._services.turns[self._venue.chain.id]
+        can_spend = not lock.locked()
+        funded = [
+            b for b in self._unfinished.values() if can_spend and b.act.task not in self._running
+        ]
+        self._running |= {b.act.task: _Running(b"", trio.current_time()) for b in funded}
+        for act, fault in sorted(judged(view, decisions), key=lambda each: -each[0].profit):
+            if fault:
+                self._refuse(act, fault)
+                continue
+            task = tasks[act.task]
+            uses_loan = task.loan >= act.size or not self._live
+            if not self._is_new(act, task.account) or not (uses_loan or can_spend):
+                continue
+            self._decided(task.account, view.view, act.profit)
+            cap = fee_cap_of(most_profit(view, act), coin_price_of(self._venue))
+            begun = StartedAct(act, view.view, cap, head.timestamp)
+            self._running[act.task] = _Running(task.account, trio.current_time())
+            if uses_loan:
+                nursery.start_soon(self._act, begun)
+            else:
+                funded.append(begun)
+        missing = self._missing_allowances() if self._live and can_spend else []
+        if funded or missing:
+            nursery.start_soon(self._spend, lock, funded, missing, head)
+
+    def _is_new(self, act: Act, account: bytes) -> bool:
+        busy = act.task in self._unfinished or account in self.pending_accounts
+        if busy or account in self._mined_at or len(self._running) >= MAX_ACTS:
+            return False
+        return act.task not in self._reported
+
+    def _decided(self, account: bytes, block: int, expected: int, refusal: str = "") -> None:
+        if self._scoreboard is not None and account:
+            self._scoreboard.decided(account, block, expected, refusal)
+
+    async def _spend(
+        self,
+        lock: trio.Lock,
+        acts: Sequence[StartedAct],
+        allowances: Sequence[tuple[bytes, bytes, int]],
+        head: Header,
+    ) -> None:
+        async with lock, trio.open_nursery() as nursery:
+            try:
+                await self._approve(allowances, head)
+            except RemoteFault as fault:
+                self._report("allowance", str(fault))
+            for begun in acts:  # approvals take blocks, so a deadline starts from the head then
+                nursery.start_soon(self._act, replace(begun, now_s=0) if allowances else begun)
+            if acts:
+                self._allowances.clear()
+
+    async def _act(self, begun: StartedAct) -> None:
+        services, task = self._services, begun.act.task
+        try:
+            done = await execute(
+                services.executor, self._venue, begun, services.keeper, self._store
+            )
+        except (RemoteFault, UnsoldCollateral) as fault:
+            self._report("act", str(fault))
+            if self._live:
+                self._unfinished = {each.act.task: each for each in self._store.open()}
+        except ValueError as fault:  # the venue cannot turn a step into a call
+            self._unfinished.pop(task, None)
+            self._decided(self._running[task].account, begun.view, 0, str(fault))
+            self._refuse(begun.act, str(fault))
+        else:
+            self._unfinished.pop(task, None)
+            self._report("act", "")
+            self._finish(begun, done)
+        finally:
+            del self._running[task]
+            if self._live:
+                self._venue.acted(task)
+
+    def _refuse(self, act: Act, fault: str) -> None:
+        self.ended["refused"] += 1
+        self._acts_total.labels(self._name, "refused").inc()
+        log.warning("desk_act_refused", venue=self._name, task=act.task.hex(), error=fault)
+
+    def _finish(self, begun: StartedAct, done: ActResult) -> None:
+        account, self.doubt = self._running[done.task].account, done.doubt
+        if self._live and done.outcomes and done.outcomes[0].status is not Status.REFUSED:
+            self._mined_at[account] = max(done.outcomes[0].block, begun.view + 1)
+        if not self._live:
+            self._remember(done.task)
+        self._decided(account, begun.view, done.predicted, done.failure)
+        if self._scoreboard is not None:
+            self._scoreboard.sent(receipt.transaction for receipt in done.receipts)
+        status = done.outcomes[-1].status.value if done.outcomes else "refused"
+        self.ended[status] += 1
+        self._acts_total.labels(self._name, status).inc()
+        if done.receipts and done.kept:
+            self.kept += done.realised
+        elif done.receipts or status in NOT_SENT:
+            self.predicted += done.predicted
+            self.realised += done.realised
+            self._gauge.labels(self._name).set(self.realised)
+        log.info(
+            "desk_act",
+            venue=self._name,
+            task=done.task.hex(),
+            status=status,
+            detail=done.outcomes[-1].detail if done.outcomes else "",
+            why=begun.act.why,
+            predicted=done.predicted,
+            realised=done.realised if done.receipts else None,
+            unpriced=[token.hex() for _, token in done.unpriced],
+        )
+        record, last = self._services.record, len(done.receipts) - 1
+        for at, (step, receipt) in enumerate(zip(begun.act.steps, done.receipts, strict=False)):
+            place = (done.task, step.id, int(receipt.block.chain), receipt.transaction)
+            profits = (done.predicted, done.realised) if at == last else (0, 0)
+            gas = receipt.gas_used, receipt.gas_price
+            record(Sent(*place))
+            record(Received(*place, int(receipt.succeeded), *gas, *profits))
+
+    def _remember(self, task: bytes) -> None:
+        if len(self._reported) >= _MAX_REPORTED:
+            self._reported.clear()
+        self._reported.add(task)
+
+    # Allowances.
+
+    def _missing_allowances(self) -> list[tuple[bytes, bytes, int]]:
+        known: Mapping[tuple[bytes, bytes], int] = self._allowances
+        missing = [row for row in self._venue.allowances if known.get(row[:2], 0) < row[2]]
+        if not missing:
+            self._report("allowance", "")
+        return missing
+
+    async def _approve(self, needed: Sequence[tuple[bytes, bytes, int]], head: Header) -> None:
+        """Let the venue's contracts take what the next calls spend."""
+        short = []
+        for (token, spender, amount), allowed in zip(needed, await self._read(needed), strict=True):
+            if allowed < amount and (token, spender, allowed) in self._approved:
+                short.append(token.hex())  # approving again would give the same result
+            elif allowed < amount:
+                for value in (0, 2**256 - 1) if allowed else (2**256 - 1,):  # USDT needs the 0
+                    await self._send_approval(token, spender, value, head)
+                (result,) = await self._read([(token, spender, amount)])
+                self._approved.add((token, spender, result))
+        if short:
+            self._report("allowance", f"these tokens allow less than is needed: {', '.join(short)}")
+
+    async def _read(self, pairs: Sequence[tuple[bytes, bytes, int]]) -> list[int]:
+        if not pairs:
+            return []
+        chain, owner = self._venue.chain, self._services.keeper
+        reads = [Read(t, calldata("allowance(address,address)", owner, s)) for t, s, _ in pairs]
+        found = await outputs(chain, reads, (await chain.head()).ref)
+        amounts = [int.from_bytes(data[:32]) for data in found]
+        self._allowances |= {pair[:2]: amount for pair, amount in zip(pairs, amounts, strict=True)}
+        return amounts
+
+    async def _send_approval(self, token: bytes, spender: bytes, amount: int, head: Header) -> None:
+        data = calldata("approve(address,uint256)", spender, amount)
+        intent = Intent(
+            key=keccak(token + data + head.ref.hash),
+            chain=self._venue.chain.id,
+            lane=SenderRole.URGENT,
+            to=token,
+            data=data,
+            deadline=head.timestamp + ALLOWANCE_S,
+            fee_cap=ALLOWANCE_FEE,
+            why=f"let {self._name} take a token",
+        )
+        outcome = await self._services.executor.submit(intent, settled=False)
+        log.info("desk_allowance", venue=self._name, status=outcome.status.value)

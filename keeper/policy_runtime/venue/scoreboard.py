@@ -1,0 +1,209 @@
+"""Compare each liquidation that happened on the chain with what this keeper had decided.
+
+A decision at block N can be mined in block N + 1 at the earliest. `lead` is the number of blocks by
+which that would have preceded the real liquidation.
+"""
+
+from collections import Counter, deque
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import astuple, dataclass
+from enum import StrEnum
+from typing import Any
+
+from keeper.chain.port import Header, Log
+from keeper.common.store import Store
+from keeper.policy_runtime.venue.borrowers import BorrowerSet
+from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
+
+MAX_ROWS = 10_000
+"""Liquidations kept per venue; older ones are deleted."""
+DECISION_S = 120
+"""A decision expires when its task has not been in a view for this long: four reviews."""
+SAVE_S = 60
+"""How often the observed time and the RPC rate are stored. A longer gap counts as downtime."""
+_MAX_NUMBER = 2**48
+
+
+class Verdict(StrEnum):
+    """How this keeper compares with the real liquidator."""
+
+    WON = "won"
+    EARLIER = "earlier"
+    SAME_BLOCK = "same_block"
+    LATER = "later"
+    DECLINED = "declined"
+    MISSED = "missed"
+
+
+@dataclass(frozen=True, slots=True)
+class Score:
+    """One real liquidation. Amounts are µUSD; `expected` is this keeper's profit after gas."""
+
+    transaction: bytes
+    key: bytes
+    block: int
+    verdict: str
+    lead: int | None
+    repaid: int
+    bonus: int
+    expected: int
+    reason: str
+
+
+@dataclass(slots=True)
+class _Decision:
+    block: int
+    seen_s: int
+    expected: int
+    refusal: str
+
+
+class ScoreStore:
+    """The stored scores of one venue, and how long it has been observed."""
+
+    def __init__(self, store: Store, venue: str) -> None:
+        store.table(
+            "venue_scores",
+            1,
+            "CREATE TABLE venue_scores (venue TEXT, tx BLOB, key BLOB, block INTEGER, verdict TEXT,"
+            " lead INTEGER, repaid INTEGER, bonus INTEGER, expected INTEGER, reason TEXT,"
+            " PRIMARY KEY (venue, tx, key))",
+            "CREATE TABLE venue_observed (venue TEXT PRIMARY KEY, seconds INTEGER, calls INTEGER)",
+        )
+        self._store, self._venue = store, venue
+
+    def add(self, scores: Sequence[Score]) -> None:
+        """Store scores. A liquidation that is seen again after a reorg keeps its first score."""
+        with self._store.cached() as rows:
+            rows.executemany(
+                "INSERT OR IGNORE INTO venue_scores VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                [(self._venue, *astuple(score)) for score in scores],
+            )
+            rows.execute(
+                "DELETE FROM venue_scores WHERE rowid IN (SELECT rowid FROM venue_scores"
+                " WHERE venue = ? ORDER BY block DESC LIMIT -1 OFFSET ?)",
+                (self._venue, MAX_ROWS),
+            )
+
+    def add_time(self, seconds: int, calls_a_day: int) -> None:
+        """Count observed time, and store the latest rate of RPC calls."""
+        with self._store.cached() as rows:
+            rows.execute(
+                "INSERT INTO venue_observed VALUES (?, ?, ?) ON CONFLICT (venue)"
+                " DO UPDATE SET seconds = seconds + excluded.seconds, calls = excluded.calls",
+                (self._venue, seconds, calls_a_day),
+            )
+
+    def scores(self, limit: int = MAX_ROWS) -> list[Score]:
+        """Return the newest scores first."""
+        query = "SELECT * FROM venue_scores WHERE venue = ? ORDER BY block DESC LIMIT ?"
+        return [Score(*row[1:]) for row in self._store.read(query, (self._venue, limit))]
+
+    def summary(self) -> dict[str, Any]:
+        """Return the totals that the status and `keeper venue report` show."""
+        query = (
+            "SELECT verdict, count(*), sum(expected) FROM venue_scores WHERE venue = ? GROUP BY 1"
+        )
+        rows = self._store.read(query, (self._venue,))
+        expected = Counter({verdict: total for verdict, _, total in rows})
+        observed = "SELECT seconds, calls FROM venue_observed WHERE venue = ?"
+        seconds, calls = next(iter(self._store.read(observed, (self._venue,))), (0, 0))
+        return {
+            "observed_s": seconds,
+            "calls_a_day": calls,
+            "liquidations": {verdict: count for verdict, count, _ in rows},
+            "ahead_uusd": expected[Verdict.WON] + expected[Verdict.EARLIER],
+            "contested_uusd": expected[Verdict.SAME_BLOCK],
+        }
+
+
+class Scoreboard:
+    """Remembers this keeper's recent decisions on one venue, and scores real liquidations."""
+
+    def __init__(self, venue: IndexedVenue, borrowers: BorrowerSet, store: ScoreStore) -> None:
+        self._venue, self._borrowers, self._store = venue, borrowers, store
+        self.summary = store.summary()
+        self._decisions: dict[bytes, _Decision] = {}
+        self._own: deque[bytes] = deque(maxlen=256)
+        self._postponed: list[ObservedLiquidation] = []
+        self._first_block: int | None = None
+        self._now_s = self._saved_s = 0
+
+    def examined(self, head: Header, accounts: Iterable[bytes]) -> None:
+        """Record an examined block, and the accounts that had a task in it."""
+        self._now_s = head.timestamp
+        if self._first_block is None:
+            self._first_block, self._saved_s = head.ref.number, head.timestamp
+        for account in accounts:
+            if account in self._decisions:
+                self._decisions[account].seen_s = head.timestamp
+
+    def decided(self, account: bytes, block: int, expected: int, refusal: str = "") -> None:
+        """Record that the keeper would liquidate an account, or why it would not."""
+        earlier = self._decisions.get(account)
+        if earlier is not None and not earlier.refusal and not refusal:
+            block = earlier.block
+        self._decisions[account] = _Decision(block, self._now_s, expected, refusal)
+
+    def sent(self, transactions: Iterable[bytes]) -> None:
+        """Record transactions of this keeper that were mined."""
+        self._own.extend(transactions)
+
+    def observe(self, logs: Sequence[Log], pending: Collection[bytes]) -> None:
+        """Score the liquidations among new events, except those of accounts with a pending act."""
+        found, self._postponed = [*self._postponed, *self._venue.liquidations(logs)], []
+        scores = []
+        for each in found:
+            if self._venue.account(each.key) in pending:
+                self._postponed.append(each)
+            elif self._first_block is not None and each.log.block.number > self._first_block:
+                scores.append(self._score(each))
+        self._decisions = {
+            account: decision
+            for account, decision in self._decisions.items()
+            if decision.seen_s + DECISION_S > self._now_s
+        }
+        if scores:
+            self._store.add(scores)
+        elapsed = self._now_s - self._saved_s
+        if elapsed >= SAVE_S or scores:
+            self._store.add_time(max(0, min(elapsed, 2 * SAVE_S)), self._venue.chain.calls_a_day)
+            self._saved_s, self.summary = self._now_s, self._store.summary()
+
+    def _score(self, real: ObservedLiquidation) -> Score:
+        block, decision = (
+            real.log.block.number,
+            self._decisions.pop(self._venue.account(real.key), None),
+        )
+        lead, expected, reason = None, 0, ""
+        if real.log.transaction in self._own:
+            verdict, expected = Verdict.WON, decision.expected if decision else 0
+        elif decision is not None and decision.refusal:
+            verdict, reason = Verdict.DECLINED, decision.refusal
+        elif decision is not None:
+            lead, expected = block - decision.block - 1, decision.expected
+            verdict = Verdict.EARLIER if lead > 0 else Verdict.LATER if lead else Verdict.SAME_BLOCK
+        else:
+            verdict, reason = self._without_decision(real)
+        repaid, bonus, expected = (
+            max(-_MAX_NUMBER, min(n, _MAX_NUMBER)) for n in (real.repaid, real.bonus, expected)
+        )
+        transaction = real.log.transaction
+        return Score(
+            transaction, real.key, block, verdict, lead, repaid, bonus, expected, reason[:200]
+        )
+
+    def _without_decision(self, real: ObservedLiquidation) -> tuple[Verdict, str]:
+        venue = self._venue
+        if reason := venue.why_skipped(real.key):
+            return Verdict.DECLINED, reason
+        if real.key not in self._borrowers:
+            return Verdict.MISSED, "the scan had not found this borrower yet"
+        if real.key not in venue.book:
+            return Verdict.MISSED, "the position had not been read yet"
+        if real.bonus < venue.gas_cost_uusd:
+            return Verdict.DECLINED, "the bonus is smaller than this keeper's gas"
+        return Verdict.LATER, (
+            "it was not liquidatable in any block that the keeper examined;"
+            " an auction winner or a faster bot followed the price directly"
+        )

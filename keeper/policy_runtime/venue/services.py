@@ -1,0 +1,37 @@
+"""What all venue runners of a node share."""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.transactions.executor import Executor
+from policies.records.format import Entry
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerServices:
+    """The node's parts that a runner uses.
+
+    Args:
+        home: the node's home, whose `keeper.toml` has the policy's settings.
+        store: the database.
+        executor: sends transactions.
+        keeper: the address of the urgent sender, which pays and is paid.
+        record: takes entries for the node's record.
+        metrics: the node's metrics.
+        turns: one lock per chain, held while the keeper's own funds are spent.
+        guarded: returns the addresses that must not be liquidated.
+    """
+
+    home: Path
+    store: Store
+    executor: Executor
+    keeper: bytes
+    record: Callable[[Entry], None]
+    metrics: Metrics
+    turns: Mapping[int, trio.Lock]
+    guarded: Callable[[], Collection[bytes]] = frozenset

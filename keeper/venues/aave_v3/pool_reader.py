@@ -1,0 +1,285 @@
+"""Read an Aave v3 pool: prices and interest indexes, terms, and borrowers' scaled balances.
+
+A slot of the position book is `eMode << 8 | reserve id << 1 | is debt`, and its amount is a scaled
+balance. Collateral that the user has not enabled is left out, and so is a user without debt.
+"""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from keeper.chain.concurrent import gather
+from keeper.chain.port import BlockRef
+from keeper.chain.port import Call as Read
+from keeper.common.abi import calldata, word
+from keeper.common.hashing import keccak
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ceil_div
+from keeper.venues.aave_v3 import calls as aave_v3
+from keeper.venues.aave_v3.calls import number
+from keeper.venues.aave_v3.pool_state import Borrower, PoolState
+from keeper.venues.aave_v3.reserves import read_reserves
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.position_book import PositionBook, UnitValue
+from keeper.venues.pricing import bounded_price
+from keeper.venues.tokens import balance_read
+
+RAY, YEAR_S = 10**27, 365 * 86_400
+TOLERANCE = 0.001
+"""A local health factor that differs from the pool's by more than this share is corrected."""
+_CONFIGURATION, _EMODE, _SCALED_BALANCE = (
+    keccak(f"{name}(address)".encode())[:4]
+    for name in ("getUserConfiguration", "getUserEMode", "scaledBalanceOf")
+)
+_DEBT_BITS = int("01" * 128, 2)
+"""The bits of a user's configuration that mark debts; the bit above each marks collateral."""
+_DERIVED = ("BASE_TO_USD_AGGREGATOR()", "ASSET_TO_USD_AGGREGATOR()")
+"""Getters by which Aave's price cap adapters name the feed that they build on."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Indexes:
+    """A reserve's configuration word, its debt token, and its (supply, debt) indexes in ray."""
+
+    configuration: int
+    debt_token: bytes
+    indexes: tuple[int, int]
+
+
+def _indexes_of(data: bytes, now_s: int) -> _Indexes:
+    """Return the indexes from `getReserveData`, with the interest since their last update."""
+    bits, supply, supply_rate, debt, debt_rate, _, updated = (
+        number(data[at : at + 32]) for at in range(0, 7 * 32, 32)
+    )
+    elapsed = max(0, now_s - updated)
+    supply += supply * supply_rate * elapsed // (YEAR_S * RAY)
+    x = debt_rate * elapsed // YEAR_S  # compounded by three terms of the series, as in the pool
+    debt += debt * (x + x * x // (2 * RAY) + x**3 // (6 * RAY * RAY)) // RAY
+    return _Indexes(bits, data[10 * 32 + 12 : 11 * 32], (supply, debt))
+
+
+def _sides(configuration: int) -> Iterator[int]:
+    """Yield `reserve id << 1 | is debt` for each set bit. The pool's low bit means debt."""
+    while configuration:
+        bit = (configuration & -configuration).bit_length() - 1
+        configuration &= configuration - 1
+        yield bit ^ 1
+
+
+class PoolReader:
+    """Keeps `state` and `book` of one pool.
+
+    Args:
+        market: the pool with its reserves.
+        keeper: the account whose funds are read.
+        morpho: Morpho Blue, or empty.
+    """
+
+    def __init__(self, market: aave_v3.AaveDeployment, keeper: bytes, morpho: bytes) -> None:
+        self.state, self.book = PoolState(market), PositionBook()
+        self._keeper, self._morpho = keeper, morpho
+        self._indexes: dict[int, _Indexes] = {}
+        """By reserve id."""
+        self._categories: dict[int, aave_v3.Category] = {}
+        self._priced_at: BlockRef | None = None
+        self._exact: dict[bytes, tuple[BlockRef, aave_v3.UserStanding, tuple[Leg, ...]]] = {}
+        """The pool's own numbers of the users that were last verified."""
+
+    async def read_prices(self, reader: BlockReader) -> None:
+        """Read prices, indexes and the eModes in use.
+
+        Raises:
+            ValueError: the pool does not respond as a pool.
+        """
+        market, head = self.state.market, reader.head
+        modes = sorted({column >> 8 for column in self.book.columns} - {0})
+        reads = [aave_v3.stored_read(market, reserve.token) for reserve in market.reserves]
+        reads += [read for mode in modes for read in aave_v3.category_reads(market, mode)]
+        found = await reader([*aave_v3.price_reads(market), *reads])
+        count = len(market.reserves)
+        if not any(found[count : 2 * count]):
+            raise ValueError(f"0x{market.pool.hex()} does not answer as an Aave v3 pool")
+        indexes = {
+            reserve.place: _indexes_of(data, head.timestamp)
+            for reserve, data in zip(market.reserves, found[count:], strict=False)
+        }
+        if any(
+            old.configuration != indexes.get(place, old).configuration
+            for place, old in self._indexes.items()
+        ):
+            await self.read_terms(reader)
+        rest = iter(found[2 * count :])
+        self._categories = {
+            mode: aave_v3.category_of(self.state.market, mode, (next(rest), next(rest)))
+            for mode in modes
+        }
+        self._indexes |= indexes
+        assets = [reserve.asset for reserve in market.reserves]
+        prices = dict(zip(assets, map(bounded_price, found), strict=False))
+        self.state, self._priced_at = replace(self.state, prices=prices), head.ref
+
+    async def read_terms(self, reader: BlockReader) -> None:
+        """Read the reserves' configuration and cash, own funds, and what can be borrowed."""
+        market = self.state.market
+        terms = aave_v3.state_reads(market)
+        owners = [self._keeper, *filter(None, [self._morpho])]
+        funds = [balance_read(r.token, owner) for owner in owners for r in market.reserves]
+        found = iter(await reader([*terms, *funds, aave_v3.premium_read(market)]))
+        if len(self.state.market.reserves) != len(market.reserves):
+            return  # a reserve was listed meanwhile, and `_relist` reads the terms again
+        market = aave_v3.state_of(market, [next(found) for _ in terms], reader.head.timestamp)
+        own, *free = [{r.asset: number(next(found)) for r in market.reserves} for _ in owners]
+        premium = aave_v3.premium_of(next(found))
+        self.state = PoolState(market, self.state.prices, own, free[0] if free else {}, premium)
+
+    async def _relist(self, reader: BlockReader) -> None:
+        market = self.state.market
+        names = [(reserve.asset, reserve.token) for reserve in market.reserves]
+        if self._indexes:
+            self.state = replace(
+                self.state, market=await read_reserves(reader.chain, market, names)
+            )
+            await self.read_terms(reader)
+        await self.read_prices(reader)
+
+    # Positions.
+
+    async def refresh(self, users: Sequence[bytes], reader: BlockReader, *, verify: bool) -> None:
+        """Read positions into the book; one round trip unless a user's set of reserves changed.
+
+        Raises:
+            ValueError: the pool or one of its tokens does not respond.
+        """
+        if not self._indexes:
+            await self._relist(reader)
+        pool = self.state.market.pool
+        expected = {user: [slot & 255 for slot in self.book.legs(user)] for user in users}
+        found: dict[Read, bytes] = {}
+
+        async def fetch(reads: Sequence[Read]) -> None:
+            missing = [read for read in reads if read not in found]
+            found.update(zip(missing, await reader(missing), strict=True))
+
+        uses = {user: Read(pool, _CONFIGURATION + word(user)) for user in users}
+        guessed = [read for user in users for read in self._position_reads(user, expected[user])]
+        checks = {user: self._check_reads(user, expected[user]) for user in users if verify}
+        await fetch([*uses.values(), *guessed, *(r for reads in checks.values() for r in reads)])
+        bits = {user: number(found[read]) for user, read in uses.items()}
+        sides = {user: list(_sides(b)) if b & _DEBT_BITS else [] for user, b in bits.items()}
+        if any(side >> 1 not in self._indexes for each in sides.values() for side in each):
+            await self._relist(reader)
+            sides = {u: [s for s in each if s >> 1 in self._indexes] for u, each in sides.items()}
+        needed = {user: self._position_reads(user, sides[user]) for user in users}
+        await fetch([read for reads in needed.values() for read in reads])
+        positions = {}
+        for user in users:
+            if not all(found[read] for read in (uses[user], *needed[user])):
+                raise ValueError(f"the pool did not return the position of 0x{user.hex()}")
+            mode, *amounts = [number(found[read]) for read in needed[user]] or [0]
+            legs = zip(sides[user], amounts, strict=True)
+            positions[user] = [
+                ((mode & 255) << 8 | side, amount) for side, amount in legs if amount
+            ]
+        self.book.update(positions, reader.head.ref)
+        if verify:
+            self._exact = {u: row for u, row in self._exact.items() if row[0] == reader.head.ref}
+        for user, reads in checks.items():
+            responses = [found[read] for read in reads]
+            if responses and all(responses) and set(sides[user]) == set(expected[user]):
+                self._verify(user, sides[user], responses, reader.head.ref)
+
+    def _position_reads(self, user: bytes, sides: Sequence[int]) -> list[Read]:
+        """Return the reads of a user's eMode and of each scaled balance."""
+        if not sides or any(side >> 1 not in self._indexes for side in sides):
+            return []
+        market, argument = self.state.market, word(user)
+        shares = {reserve.place: reserve.share for reserve in market.reserves}
+        tokens = [self._indexes[s >> 1].debt_token if s & 1 else shares[s >> 1] for s in sides]
+        balances = [Read(token, _SCALED_BALANCE + argument) for token in tokens]
+        return [Read(market.pool, _EMODE + argument), *balances]
+
+    def _part(self, sides: Sequence[int]) -> aave_v3.AaveDeployment:
+        return self.state.market.within(sum({1 << (side >> 1) for side in sides}))
+
+    def _check_reads(self, user: bytes, sides: Sequence[int]) -> list[Read]:
+        if not sides:
+            return []
+        part = self._part(sides)
+        return [aave_v3.account_data_read(part, user), *aave_v3.account_reads(part, user)]
+
+    def _verify(
+        self, user: bytes, sides: Sequence[int], responses: Sequence[bytes], at: BlockRef
+    ) -> None:
+        """Keep the pool's own numbers, and correct a local health factor that differs from them.
+
+        Forks can differ from the local formula, for example by stable-rate debt.
+        """
+        standing = aave_v3.standing_of(responses[0])
+        legs = aave_v3.legs_of(self._part(sides), responses[1:])
+        self._exact.pop(user, None)
+        local = self.borrower(user, self.state)
+        self._exact[user] = at, standing, tuple(sorted(legs, key=lambda leg: leg.key))
+        if local is None or at != self._priced_at or local.standing.owed < 10**8:
+            return  # below a dollar, rounding alone exceeds the tolerance
+        ours, row = local.standing.health_ppm, self.book.row(user)
+        if ours and not math.isclose(ours, standing.health_ppm, rel_tol=TOLERANCE):
+            self.book.corrections[row] = standing.health_ppm / ours
+        else:
+            self.book.corrections.pop(row, None)
+
+    def borrower(self, user: bytes, state: PoolState) -> Borrower | None:
+        """Return a user's position, with the pool's own numbers if they are of this block.
+
+        It is None if the user has no debt, or an asset of the position has no price.
+        """
+        market, stored = state.market, self.book.legs(user)
+        reserves = {reserve.place: reserve for reserve in market.reserves}
+        mode, legs = next(iter(stored), 0) >> 8, []
+        for slot, scaled in stored.items():
+            reserve = reserves.get((slot & 255) >> 1)
+            if reserve is None or not state.prices.get(reserve.asset):
+                return None
+            amount = scaled * self._indexes[reserve.place].indexes[slot & 1]
+            kind, size = (LegKind.COLLATERAL, amount // RAY)
+            if slot & 1:
+                kind, size = LegKind.DEBT, ceil_div(amount, RAY)
+            legs.append(Leg(market.chain, market.pool, reserve.asset, kind, size))
+        if not legs or (mode and mode not in self._categories):
+            return None
+        at, standing, exact = self._exact.get(user, (None, None, ()))
+        if at != self._priced_at or state.present:
+            standing, exact = None, tuple(sorted(legs, key=lambda leg: leg.key))
+        terms = aave_v3.terms_of(market, exact, self._categories.get(mode))
+        return Borrower(user, standing or state.standing(exact, terms), exact, terms)
+
+    def unit_values(self, state: PoolState) -> dict[int, UnitValue]:
+        """Return the value of one scaled unit of each column."""
+        reserves = {reserve.place: reserve for reserve in state.market.reserves}
+        values = {}
+        for column in self.book.columns:
+            mode, reserve = column >> 8, reserves.get((column & 255) >> 1)
+            price = state.prices.get(reserve.asset) if reserve else None
+            if reserve is None or not price or (mode and mode not in self._categories):
+                continue
+            index = self._indexes[reserve.place].indexes[column & 1]
+            terms: aave_v3.AaveReserve | aave_v3.Category = reserve
+            if mode and self._categories[mode].collateral >> reserve.place & 1:
+                terms = self._categories[mode]
+            bonus = terms.bonus_ppm * (PPM - reserve.fee_ppm) / PPM**2
+            dollars = price * index / (RAY * 10 ** (8 + reserve.decimals))
+            values[column] = UnitValue(dollars, terms.threshold_ppm / PPM, bonus)
+        return values
+
+    async def read_bases(self, reader: BlockReader) -> Mapping[bytes, frozenset[bytes]]:
+        """Return asset → the feeds that its price is proportional to: its own, and its base."""
+        market = self.state.market
+        reads = [aave_v3.source_read(market.oracle, reserve.token) for reserve in market.reserves]
+        sources = [data[12:32] or bytes(20) for data in await reader(reads)]
+        bases = await gather(
+            [partial(reader, [Read(s, calldata(getter)) for getter in _DERIVED]) for s in sources]
+        )
+        return {
+            reserve.asset: frozenset({source, *(data[12:32] for data in found)} - {b"", bytes(20)})
+            for reserve, source, found in zip(market.reserves, sources, bases, strict=True)
+        }

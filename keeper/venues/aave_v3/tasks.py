@@ -1,0 +1,130 @@
+"""Turn a liquidatable Aave borrower into a task: which debt, how much, and with whose funds."""
+
+from dataclasses import dataclass
+
+from keeper.common.legs import LegKind
+from keeper.common.units import PPM, symbol_text
+from keeper.venues.aave_v3.calls import AaveReserve
+from keeper.venues.aave_v3.deferred_sales import DeferredSales
+from keeper.venues.aave_v3.pool_state import Borrower, PoolState
+from keeper.venues.aave_v3.rules import LEAST_LEFT, most_value
+from keeper.venues.port import account_of
+from policies.api import Task, Term, Wide
+
+UNLIMITED = 2**120
+MARGIN_PPM = 2_000
+"""Added when a whole debt is repaid, for the interest until the call is mined."""
+TWO_STEP_GAS = 410_000
+"""The measured gas of a liquidation and a separate sale, which cannot be simulated together."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaskBuilder:
+    """Builds tasks at one state of the pool.
+
+    Args:
+        state: the pool.
+        deferred: decides when aTokens are taken.
+        atomic: whether liquidation and sale are one call of the helper contract.
+        gas_units: the gas of that call.
+    """
+
+    state: PoolState
+    deferred: DeferredSales
+    atomic: bool
+    gas_units: int
+
+    def takes_shares(self, borrower: Borrower) -> bool:
+        """Return whether the borrower is liquidated for aTokens, which are sold later."""
+        return self.atomic and self.deferred.takes(self.state, borrower)
+
+    def uses_loan(self, borrower: Borrower) -> bool:
+        """Return whether a flash loan repays the debt, so that own funds are not spent."""
+        return self.atomic and not self.deferred.takes(self.state, borrower)
+
+    def loan(self, borrower: Borrower, debt: AaveReserve, amount: int) -> tuple[int, int]:
+        """Return the largest flash loan and its fee in ppm. Morpho's free loans come first."""
+        if not self.uses_loan(borrower):
+            return 0, 0
+        free = self.state.free.get(debt.asset, 0)
+        if free > amount * (PPM + MARGIN_PPM) // PPM:
+            return min(free, UNLIMITED), 0
+        return (min(debt.cash, UNLIMITED), self.state.premium_ppm) if debt.lends else (0, 0)
+
+    def debt_to_repay(self, borrower: Borrower) -> AaveReserve | None:
+        """Return the debt of which the highest value can be repaid now."""
+        state, best, chosen = self.state, 0, None
+        for leg in borrower.legs:
+            reserve = state.market.reserve(leg.market)
+            if leg.kind is LegKind.DEBT and not reserve.shut:
+                lent, _ = self.loan(borrower, reserve, leg.size)
+                funds = lent if self.uses_loan(borrower) else state.funds.get(leg.market, 0)
+                worth = state.worth(leg.market, min(leg.size, funds))
+                if worth > best:
+                    best, chosen = worth, reserve
+        return chosen
+
+    def why_not(self, borrower: Borrower) -> str:
+        """Return why none of the borrower's debts can be repaid."""
+        market = self.state.market
+        debts = [market.reserve(leg.market) for leg in borrower.legs if leg.kind is LegKind.DEBT]
+        missing = "cannot be lent" if self.uses_loan(borrower) else "is not among own funds"
+        return ", ".join(f"{symbol_text(debt.asset)} {debt.shut or missing}" for debt in debts)
+
+    def task(self, task_id: bytes, borrower: Borrower, debt: AaveReserve) -> Task:
+        """Return the task of repaying one debt."""
+        market, owed = self.state.market, borrower.size(LegKind.DEBT, debt.asset)
+        lent, premium = self.loan(borrower, debt, owed)
+        uses_loan = self.uses_loan(borrower)
+        terms = [self._term(borrower, debt, asset, owed) for asset in borrower.terms]
+        if [term.asset for term in terms] == [debt.asset]:
+            other = next(r.asset for r in market.reserves if r.asset != debt.asset)
+            terms.append(Term(other, 0, 0))  # policies take a task of one asset for a perpetual
+        return Task(
+            task_id,
+            account_of(borrower.user),
+            market.chain,
+            market.pool,
+            debt.asset,
+            Wide(lent * PPM // (PPM + MARGIN_PPM) if uses_loan else 2**100),
+            tuple(terms),
+            0,
+            0,
+            self.gas_units if uses_loan else TWO_STEP_GAS,
+            Wide(self._min_left(debt)),
+            loan=Wide(lent),
+            loan_ppm=premium,
+        )
+
+    def _term(self, borrower: Borrower, debt: AaveReserve, asset: bytes, owed: int) -> Term:
+        """Return a collateral's bonus, and how much of the debt may be repaid against it."""
+        state, standing = self.state, borrower.standing
+        reserve, (threshold, bonus) = state.market.reserve(asset), borrower.terms[asset]
+        value = state.worth(debt.asset, owed)
+        held = state.worth(asset, borrower.size(LegKind.COLLATERAL, asset))
+        limit = most_value(state.market.rules, standing.health_ppm, standing.owed, value, held)
+        cover = owed if limit >= value else limit * 10**debt.decimals // state.prices[debt.asset]
+        available = min(reserve.cash, UNLIMITED)
+        if self.takes_shares(borrower):
+            available = UNLIMITED if self.deferred.enough(bonus, reserve.fee_ppm) else 0
+        if reserve.shut:
+            available = 0
+        left = Wide(self._min_left(reserve))
+        return Term(asset, bonus, threshold, reserve.fee_ppm, left, Wide(available), Wide(cover))
+
+    def _min_left(self, reserve: AaveReserve) -> int:
+        """Return the amount that a partial liquidation must leave."""
+        price = self.state.prices.get(reserve.asset)
+        if not (self.state.market.rules.dust and price):
+            return 0
+        return int(LEAST_LEFT * 10**reserve.decimals // price)
+
+    def amount_to_ask(self, borrower: Borrower, debt: bytes, collateral: bytes, size: int) -> int:
+        """Return the amount to pass to the pool: a little more than all, if all is meant."""
+        state = self.state
+        bonus = borrower.terms.get(collateral, (0, 0))[1]
+        held = state.worth(collateral, borrower.size(LegKind.COLLATERAL, collateral))
+        owed = state.worth(debt, borrower.size(LegKind.DEBT, debt))
+        whole = min(owed, held * PPM // (PPM + bonus))
+        is_partial = state.worth(debt, size) * PPM < whole * (PPM - 100)
+        return size if is_partial else size * (PPM + MARGIN_PPM) // PPM + 1

@@ -1,0 +1,64 @@
+"""Merge the reads of concurrent tasks at one block into one aggregated call."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import trio
+
+from keeper.chain.port import Call as Read
+from keeper.chain.port import Chain, Header
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.venues.port import outputs
+
+_SCHEDULER_TURNS = 8
+"""How long a batch stays open. Tasks that were started together reach it within this many turns."""
+
+
+@dataclass(slots=True)
+class _Batch:
+    reads: list[Read] = field(default_factory=list)
+    done: trio.Event = field(default_factory=trio.Event)
+    result: list[bytes] | RemoteFault | None = None
+
+
+class BlockReader:
+    """Reads contracts at the block `head`. Providers bill each call, so reads are merged."""
+
+    def __init__(self, chain: Chain, head: Header) -> None:
+        self.chain, self.head = chain, head
+        self._open: _Batch | None = None
+
+    async def __call__(self, reads: Sequence[Read]) -> list[bytes]:
+        """Return each read's output, which is empty if the call failed.
+
+        Raises:
+            RemoteFault: the chain cannot be read.
+        """
+        if not reads:
+            return []
+        is_first = self._open is None
+        batch = self._open = self._open or _Batch()
+        start = len(batch.reads)
+        batch.reads += reads
+        if is_first:
+            await self._send(batch)
+        await batch.done.wait()
+        if batch.result is None:
+            raise RemoteFault(f"chain {self.chain.id}", Reason.UNREACHABLE, "a read was cancelled")
+        if isinstance(batch.result, RemoteFault):
+            raise batch.result
+        return batch.result[start : start + len(reads)]
+
+    async def _send(self, batch: _Batch) -> None:
+        try:
+            for _ in range(_SCHEDULER_TURNS):
+                await trio.lowlevel.checkpoint()
+            self._open = None
+            batch.result = await outputs(self.chain, batch.reads, self.head.ref)
+        except RemoteFault as fault:
+            batch.result = fault
+        finally:
+            if self._open is batch:
+                self._open = None
+            batch.done.set()

@@ -1,0 +1,73 @@
+"""Choose which liquidatable positions are read from the chain and shown to the policy.
+
+Real markets always hold positions that cannot be liquidated at a profit, for example because the
+collateral has no buyer. They must neither cost a read in every block nor hide a position that pays.
+
+- A position is active for `ACTIVE_S` after it becomes liquidatable or its health factor moves.
+  Afterwards it is chosen only in a review, every `REVIEW_S`.
+- Half of the places go to the highest profit. The other half go to the positions that have waited
+  longest, new ones first, so every position is reached.
+"""
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from keeper.venues.position_book import Floats, Rows, Scores, grown
+
+MAX_CANDIDATES = 64
+"""Positions in one view: four times the transactions that an account can have pending."""
+ACTIVE_S = REVIEW_S = 30
+MARGIN = 1.00001
+"""Positions below this local health factor are checked on chain. It covers rounding."""
+MOVED = 0.005
+"""The change of a health factor that makes a position active again."""
+_STATE = np.dtype([("since", "f8"), ("health", "f8"), ("chosen", "i8")])
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The chosen rows by falling profit, those of them that are new, and the rows left as dust."""
+
+    rows: list[int]
+    new: list[int]
+    dust: int
+
+
+def top(rows: Rows, score: Floats, count: int) -> Rows:
+    """Return the `count` rows with the highest score, in falling order."""
+    if len(rows) > count:
+        rows = rows[np.argpartition(-score[rows], count)[:count]]
+    return rows[np.argsort(-score[rows], kind="stable")]
+
+
+class CandidateSelector:
+    """Remembers since when each row is liquidatable, and when it was last chosen."""
+
+    def __init__(self) -> None:
+        self._state = np.zeros(0, _STATE)
+        self._liquidatable: Rows = np.zeros(0, np.intp)
+        self._turn = self._review_s = 0
+
+    def select(self, scores: Scores, min_profit: float, now_s: int) -> Selection:
+        """Return the rows to examine now. Rows whose profit is below `min_profit` are dust."""
+        state = self._state = grown(self._state, len(scores.health))
+        below = np.flatnonzero(scores.health < MARGIN)
+        rows = below[scores.profit[below] > min_profit]
+        state[np.setdiff1d(self._liquidatable, rows, assume_unique=True)] = 0
+        self._liquidatable, dust = rows, len(below) - len(rows)
+        moved = rows[np.abs(scores.health[rows] - state["health"][rows]) > MOVED]
+        state["since"][moved], state["health"][moved] = now_s, scores.health[moved]
+        if now_s >= self._review_s:
+            self._review_s = now_s + REVIEW_S
+        else:
+            rows = rows[(state["since"][rows] + ACTIVE_S > now_s) | (state["chosen"][rows] == 0)]
+        richest = top(rows, scores.profit, MAX_CANDIDATES // 2)
+        others = np.setdiff1d(rows, richest, assume_unique=True)
+        waiting = others[np.lexsort((-scores.profit[others], state["chosen"][others]))]
+        chosen = np.concatenate((richest, waiting[: MAX_CANDIDATES - len(richest)]))
+        chosen = top(chosen, scores.profit, MAX_CANDIDATES)
+        new = chosen[state["chosen"][chosen] == 0]
+        self._turn += 1
+        state["chosen"][chosen] = self._turn
+        return Selection(chosen.tolist(), new.tolist(), dust)

@@ -1,0 +1,318 @@
+"""The base of lending venues that compute health factors from a local position book.
+
+Each block costs one aggregated read of prices. Only if a position may be liquidatable does a second
+read confirm it and quote its collateral. In live mode a new candidate does not wait for that read:
+it is shown from the book and recent quotes, because its transaction is simulated before it is sent
+and reverts unless it pays. The runner then asks for the confirmed view at once.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+import numpy as np
+
+from keeper.chain.concurrent import gather
+from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
+from keeper.common.plan import Step
+from keeper.common.units import PPM
+from keeper.contracts.port import Call
+from keeper.transactions.profit import Coin, Price
+from keeper.venues import close_contract
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.candidates import MARGIN, CandidateSelector, top
+from keeper.venues.close_contract import Helper
+from keeper.venues.collateral_sales import Pair, Sales
+from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, gas_of, named
+from keeper.venues.position_book import PositionBook, Scores, UnitValue
+from keeper.venues.routes.port import Swap
+from keeper.venues.uniswap_v3 import Asset
+from policies import api
+from policies.api import MarketView
+
+MAINTAIN_S = 60
+"""How often slowly changing terms, the tip and the quotes of positions at risk are refreshed."""
+AT_RISK, AT_RISK_HEALTH, AT_RISK_PAIRS = 256, 2.0, 16
+"""Quotes are prepared for this many positions below this health factor, and this many pairs."""
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedLiquidation:
+    """A liquidation by any account: the position's key, and µUSD repaid and gained before gas."""
+
+    key: bytes
+    log: Log
+    repaid: int
+    bonus: int
+
+
+class IndexedVenue(ABC):
+    """A `Venue` with a position book. A position's key ends with the borrower's address."""
+
+    def __init__(
+        self, chain: Chain, book: PositionBook, sales: Sales | None, place: bytes, gas_units: int
+    ) -> None:
+        self.chain, self.book, self._sales = chain, book, sales
+        self.shadow, self.lacks, self.refused = False, "", ""
+        self.near: tuple[Near, ...] = ()
+        self.near_count = self.debtor_count = 0
+        self.guarded: Collection[bytes] = frozenset()
+        """Addresses that must not be liquidated."""
+        self.unconfirmed = False
+        """Whether the last view came from the book alone."""
+        self.gas_units = gas_units
+        """The gas of one liquidation with its sale: an assumption until one has been simulated."""
+        self.gas_cost_uusd = 0
+        self.helper = Helper()
+        self._tasks = OpenTasks(place)
+        self._open: set[bytes] = set()
+        self._selector = CandidateSelector()
+        self._at_risk: list[bytes] = []
+        self._priced: tuple[BlockRef, int] | None = None
+        self._maintained = 0, -1
+        """When `maintain` last ran, and the size of the book then."""
+        self._fees: tuple[Header, int] | None = None
+        self._scores = Scores(np.zeros(0), np.zeros(0))
+        self._dust = 0
+
+    # What a kind of venue provides.
+
+    @property
+    @abstractmethod
+    def change_filter(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+        """The contracts and topics of all events that change a position."""
+
+    @abstractmethod
+    def touched(self, logs: Iterable[Log]) -> set[bytes]:
+        """Return the keys that these events may have changed; unknown keys are ignored later."""
+
+    @abstractmethod
+    def liquidations(self, logs: Iterable[Log]) -> list[ObservedLiquidation]:
+        """Return the liquidations among these events."""
+
+    @abstractmethod
+    def account(self, key: bytes) -> bytes:
+        """Return the id under which a position is shown to the policy."""
+
+    @abstractmethod
+    async def refresh(
+        self, keys: Sequence[bytes], reader: BlockReader, *, verify: bool = False
+    ) -> set[bytes]:
+        """Read positions into the book, and return the keys that name no position at all.
+
+        With `verify`, also compare with the venue's own health factor if it has one.
+        """
+
+    @abstractmethod
+    async def _read_prices(self, reader: BlockReader) -> None:
+        """Read what can change health factors from one block to the next."""
+
+    @abstractmethod
+    async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
+        """Read what liquidating these positions needs; with None, for all positions."""
+
+    @abstractmethod
+    def _unit_values(self) -> Mapping[int, UnitValue]:
+        """Return the value of each of the book's columns."""
+
+    @abstractmethod
+    def _needed_sales(self, keys: Sequence[bytes]) -> tuple[dict[Pair, int], dict[bytes, Asset]]:
+        """Return the largest collateral of each pair among these positions, and the tokens."""
+
+    @abstractmethod
+    def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
+        """Return the view of these positions."""
+
+    @property
+    @abstractmethod
+    def _coin_price(self) -> int:
+        """The native token's price in 10**-8 USD."""
+
+    @property
+    @abstractmethod
+    def coins(self) -> Mapping[Coin, Price]:
+        """See `Venue`."""
+
+    @abstractmethod
+    def whole(
+        self, steps: Sequence[Step], tip: int = 0, swaps: Sequence[Swap] = ()
+    ) -> Whole | None:
+        """Return a liquidation and its sale as one call; `swaps` come from `sale_swaps`."""
+
+    @abstractmethod
+    def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
+        """See `Venue`."""
+
+    def _guarded_keys(self) -> Iterable[bytes]:
+        return self.guarded
+
+    def why_skipped(self, key: bytes) -> str:
+        """Return why a position is never shown to the policy, or an empty text."""
+        return "the account is guarded by this keeper" if key[-20:] in self.guarded else ""
+
+    # Views.
+
+    async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
+        """Return those of `users` that are near liquidation; with none, the book's candidates."""
+        reader = BlockReader(self.chain, head)
+        if unknown := [key for key in users if key not in self.book]:
+            await self.refresh(unknown, reader)
+        if self._fees is None:
+            await self._read_slow(reader)
+        await self._price(reader)
+        gas = self.gas_at(head)
+        self.gas_cost_uusd = self.gas_units * gas.price_wei * gas.coin_price // 10**20
+        selection = self._selector.select(self._rescore(), self.gas_cost_uusd / 1e6, head.timestamp)
+        self._dust = selection.dust
+        new = [self.book.keys[row] for row in selection.new]
+        was_unconfirmed, self.unconfirmed = self.unconfirmed, False
+        if new and self._sales and self.helper and not (users or self.shadow or was_unconfirmed):
+            depth = self._sales.cached(self._needed_sales(new)[0], head.timestamp)
+            if depth is not None:
+                self.unconfirmed = True
+                return self._build(new, head, depth)
+        wanted = users or [self.book.keys[row] for row in selection.rows]
+        keys = [key for key in dict.fromkeys(wanted) if key in self.book]
+        keys = [key for key in keys if key[-20:] not in self.guarded]
+        if not keys:
+            return self._build((), head, ())
+        confirm: list[Callable[[], Awaitable[object]]] = [
+            partial(self.refresh, keys, reader, verify=True),
+            partial(self._read_terms, reader, keys),
+            partial(self._depth, keys, reader),
+        ]
+        await gather(confirm)
+        await self._price(reader)
+        self._rescore()
+        return self._build(keys, head, await self._depth(keys, reader))
+
+    async def _price(self, reader: BlockReader) -> None:
+        key = reader.head.ref, len(self.book.columns)
+        if key != self._priced:
+            await self._read_prices(reader)
+            self._priced = key
+
+    def _score(self, values: Mapping[int, UnitValue]) -> Scores:
+        guarded = [self.book.row(key) for key in self._guarded_keys() if key in self.book]
+        return self.book.scores(values, guarded)
+
+    def _rescore(self) -> Scores:
+        self._scores = self._score(self._unit_values())
+        health = self._scores.health
+        self.near_count = int(np.count_nonzero(health < WATCH_PPM / PPM))
+        self.debtor_count = int(np.count_nonzero(health != np.inf))
+        for key in [key for key in self._open if not self._is_liquidatable(key)]:
+            self._close(key)
+        return self._scores
+
+    def _is_liquidatable(self, key: bytes) -> bool:
+        row, health = self.book.row(key), self._scores.health
+        return row < len(health) and bool(health[row] < MARGIN)
+
+    def _close(self, key: bytes) -> None:
+        self._open.discard(key)
+        self._tasks.close(key)
+
+    def _task_id(self, key: bytes, at: BlockRef) -> bytes:
+        self._open.add(key)
+        return self._tasks.id_of(key, at)
+
+    async def _depth(self, keys: Sequence[bytes], reader: BlockReader) -> tuple[api.Depth, ...]:
+        if self._sales is None:
+            return ()
+        liquidatable = [key for key in keys if self._is_liquidatable(key)]
+        return await self._sales.depth(*self._needed_sales(liquidatable), reader)
+
+    def gas_at(self, head: Header) -> api.Gas:
+        """Return the gas price: the last estimate, moved by the change of the base fee since."""
+        price: int = head.base_fee
+        if self._fees is not None:
+            then, estimate = self._fees
+            price = max(price, estimate + head.base_fee - then.base_fee)
+        return api.Gas(self.chain.id, price, self._coin_price)
+
+    # Work between blocks.
+
+    async def _read_slow(self, reader: BlockReader) -> None:
+        async def fees() -> int:
+            return (await gas_of(self.chain, 0)).price_wei
+
+        async def terms() -> int:
+            await self._read_terms(reader, None)
+            return 0
+
+        estimate, _ = await gather([fees, terms])
+        self._fees = reader.head, estimate
+
+    async def _read_helper(self, reader: BlockReader) -> None:
+        self.helper = Helper.of(await reader(Helper.reads()))
+        if self._sales is not None:
+            self._sales.sandbox = not self.helper.outdated and (self.shadow or bool(self.helper))
+
+    def _helper_note(self) -> str:
+        """Return what the helper contract lacks; in live mode a missing one is an error instead."""
+        if self._sales is not None and self.helper.outdated:
+            return close_contract.OUTDATED
+        missing = self._sales is not None and self.shadow and not self.helper
+        return close_contract.MISSING if missing and self._open else ""
+
+    async def maintain(self, head: Header) -> None:
+        """Refresh slow terms, and quote the collateral of the positions most at risk.
+
+        It does nothing until `MAINTAIN_S` has passed or the book has doubled.
+        """
+        last_s, size = self._maintained
+        health, profit = self._scores.health, self._scores.profit
+        if 0 <= head.timestamp - last_s < MAINTAIN_S and len(health) <= 2 * size:
+            return
+        reader = BlockReader(self.chain, head)
+        await self._read_slow(reader)
+        rows = np.flatnonzero((health >= 1) & (health < AT_RISK_HEALTH))
+        with np.errstate(all="ignore"):
+            urgency = np.log1p(profit) / (health - 0.9)  # size counts little, so loops do not win
+        self._at_risk = [self.book.keys[row] for row in top(rows, urgency, AT_RISK)]
+        if self._sales is not None and not self.shadow:
+            largest, assets = self._needed_sales(self._at_risk)
+            pairs = {pair: 2 * size for pair, size in list(largest.items())[:AT_RISK_PAIRS]}
+            await self._sales.depth(pairs, assets, reader)
+        self._maintained = head.timestamp, len(health)
+
+    # Acts.
+
+    async def sale_swaps(self, steps: Sequence[Step], sender: bytes) -> list[Swap]:
+        """Return the sandbox calls of an act's sale; none if it follows a Uniswap path.
+
+        Raises:
+            ValueError: the route's source failed.
+        """
+        if self._sales is None or len(steps) < 2:
+            return []
+        sandbox, amount = close_contract.sandbox_address(sender), counted(steps[1], "amount")
+        return await self._sales.swaps(_pair(steps[1]), amount, sandbox, sender)
+
+    def note_simulation(self, steps: Sequence[Step], gas_used: int | None) -> None:
+        """Learn from the simulation of an act's single call; None means that it failed."""
+        if gas_used:  # one expensive route or token must not make every other position look small
+            self.gas_units = min(gas_used, self.gas_units * 5 // 4)
+        if self._sales is not None and len(steps) > 1:
+            self._sales.note_result(_pair(steps[1]), succeeded=gas_used is not None)
+
+    def acted(self, task: bytes) -> None:
+        """Give the position's next task a new id."""
+        self._tasks.acted(task)
+
+    def credited(self, receipts: Sequence[Receipt]) -> int:
+        """Return 0, because lending venues pay in tokens."""
+        return 0
+
+    def skipped(self) -> dict[str, str]:
+        """Return everything that is not being liquidated, with the reason."""
+        found = dict(self._sales.problems) if self._sales is not None else {}
+        if self._dust:
+            found["dust"] = f"{self._dust} liquidatable positions pay less than their gas"
+        return found
+
+
+def _pair(sale: Step) -> Pair:
+    return named(sale, "asset_in"), named(sale, "asset_out")

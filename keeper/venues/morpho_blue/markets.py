@@ -1,0 +1,290 @@
+"""The markets of Morpho Blue, read as untrusted input.
+
+Any account can create a market with any tokens and any oracle. Each read of such a contract
+therefore has a gas limit, and each number has a bound. A market that fails is quarantined with a
+reason and is read again at the next slow refresh. The other markets are not affected.
+
+A pre-liquidation contract is listed as a market of its own, under its address.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+
+from keeper.chain.concurrent import gather
+from keeper.chain.port import Call as Read
+from keeper.chain.reads import read
+from keeper.common.abi import calldata
+from keeper.common.units import PPM
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.morpho_blue import calls, pre_liquidation
+from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketParams, Pool
+from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms
+from keeper.venues.position_book import UnitValue
+from keeper.venues.pricing import MAX_PRICE, bounded_price, usd_prices
+from keeper.venues.tokens import Names, price_read
+from keeper.venues.uniswap_v3 import Asset, Dex
+
+ORACLE_GAS = 1_000_000
+"""The gas limit of an oracle or a rate model."""
+MAX_RATE = 100 * WAD // (365 * 86_400)
+"""Interest per second: 10,000 % a year."""
+MAX_AMOUNT, MAX_DEBT_USD = 2**120, 10**11
+"""Bounds that keep amounts within 128 bits and µUSD within 64 bits in a policy's view."""
+DORMANT_USD = 10
+"""The oracle of a market with less debt is read only at the slow refresh."""
+QUOTE_S, QUOTED_TOKENS = 1800, 8
+"""How long a price from Uniswap is kept, and how many tokens are priced in one refresh."""
+MAX_VAULT_MARKETS = 30
+"""The maximum length of a MetaMorpho vault's withdraw queue."""
+
+
+@dataclass(frozen=True, slots=True)
+class MorphoContracts:
+    """What a section names.
+
+    Args:
+        blue: Morpho Blue.
+        oracle: an AaveOracle for dollar prices.
+        coin: the wrapped native token.
+        dollar: a stablecoin that most pools have on one side, or empty.
+        dex: where collateral is sold.
+        markets, vaults: the allowlist; if both are empty, every market is served.
+        factory: the PreLiquidationFactory, or empty.
+    """
+
+    blue: bytes
+    oracle: bytes
+    coin: bytes
+    dollar: bytes
+    dex: Dex
+    markets: frozenset[bytes] = frozenset()
+    vaults: tuple[bytes, ...] = ()
+    factory: bytes = b""
+
+
+@dataclass(slots=True)
+class Market:
+    """One market, with the latest responses about it."""
+
+    params: MorphoMarketParams
+    pre: PreLiquidationTerms | None = None
+    totals: bytes = b""
+    rate: bytes = b""
+    price: bytes = b""
+    watched: bool = False
+    """Whether its oracle is read in every block."""
+    problem: str = "it has not been read yet"
+    pool: Pool = field(default=Pool(0, 0, 0))
+
+    @property
+    def lltv(self) -> int:
+        """The LTV above which a position can be liquidated."""
+        return self.pre.lltv if self.pre else self.params.lltv
+
+    @property
+    def price_read(self) -> Read:
+        """The read of its oracle."""
+        return Read(self.pre.oracle if self.pre else self.params.oracle, _PRICE)
+
+
+_PRICE = calldata("price()")
+
+
+class MarketTable:
+    """All markets that have a position in the book."""
+
+    def __init__(self, contracts: MorphoContracts, names: Names) -> None:
+        self.markets: dict[bytes, Market] = {}
+        self.offsets: dict[bytes, int] = {}
+        """Market → its first column in the position book."""
+        self.dollars: dict[bytes, int] = {}
+        self.invalid: set[bytes] = set()
+        """Ids that name no market, and addresses that are not pre-liquidation contracts."""
+        self.problems: dict[str, str] = {}
+        self._contracts, self._names = contracts, names
+        self._allowed = set(contracts.markets)
+        self._quote_due: dict[bytes, int] = {}
+
+    def offset(self, key: bytes) -> int:
+        """Return the first column of a position's market."""
+        return self.offsets.setdefault(key[:-20], 2 * len(self.offsets))
+
+    def is_allowed(self, market: Market) -> bool:
+        """Return whether the allowlist admits a market."""
+        restricted = self._contracts.markets or self._contracts.vaults
+        return not restricted or market.params.id in self._allowed
+
+    async def learn(self, ids: Iterable[bytes], reader: BlockReader) -> None:
+        """Read the fixed parameters of markets and pre-liquidation contracts that are new.
+
+        Raises:
+            ValueError: Morpho or the factory does not respond.
+        """
+        new = sorted(set(ids) - self.markets.keys() - self.invalid)
+        blue, factory = self._contracts.blue, self._contracts.factory
+        contracts = [each for each in new if len(each) == 20 and factory]
+        checks = await reader([pre_liquidation.factory_read(factory, c) for c in contracts])
+        if not all(checks):
+            raise ValueError(f"0x{factory.hex()} does not answer as a PreLiquidationFactory")
+        contracts = [each for each, data in zip(contracts, checks, strict=True) if any(data)]
+        found = await gather([partial(reader, pre_liquidation.terms_reads(c)) for c in contracts])
+        terms = dict(zip(contracts, map(pre_liquidation.terms_of, found), strict=True))
+        wanted = {each: each for each in new if len(each) == 32}
+        wanted |= {contract: each.market for contract, each in terms.items()}
+        responses = await reader([calls.params_read(blue, each) for each in wanted.values()])
+        for (each, market_id), data in zip(wanted.items(), responses, strict=True):
+            params = calls.market_of(market_id, data)
+            if any(data):
+                self.markets.setdefault(each, Market(params, terms.get(each)))
+        self.invalid |= set(new) - self.markets.keys()
+
+    async def read_prices(self, reader: BlockReader) -> None:
+        """Read the oracles of the watched markets, and everything about markets that are new."""
+        await self.learn(self.offsets, reader)
+        if new := [each for each in self.offsets if self._is_unread(each)]:
+            await self.read_all(reader, new)
+        watched = [market for market in self.markets.values() if market.watched]
+        reads = [market.price_read for market in watched]
+        coin = price_read(self._contracts.oracle, self._contracts.coin)
+        *prices, dollars = await _untrusted(reader, [*reads, coin])
+        self.dollars[self._contracts.coin] = bounded_price(dollars)
+        for market, data in zip(watched, prices, strict=True):
+            market.price = data
+            self._check(market, reader.head.timestamp)
+
+    def _is_unread(self, market_id: bytes) -> bool:
+        market = self.markets.get(market_id)
+        return market is not None and not market.totals and self.is_allowed(market)
+
+    async def read_totals(self, reader: BlockReader, ids: Collection[bytes]) -> None:
+        """Read the total debt and shares of some markets."""
+        markets = [self.markets[each] for each in ids if each in self.markets]
+        reads = [calls.state_reads(self._contracts.blue, m.params)[0] for m in markets]
+        for market, data in zip(markets, await reader(reads), strict=True):
+            if market.totals and data:
+                market.totals = data
+                self._check(market, reader.head.timestamp)
+
+    async def read_all(self, reader: BlockReader, ids: Collection[bytes] | None = None) -> None:
+        """Read tokens, totals, rates and prices of some markets; with None, of all and the vaults.
+
+        Raises:
+            ValueError: Morpho does not respond.
+        """
+        if ids is None:
+            await self._read_vaults(reader)
+        known = [self.markets.get(each) for each in (self.offsets if ids is None else ids)]
+        markets = [market for market in known if market and self.is_allowed(market)]
+        for market in known:
+            if market and not self.is_allowed(market):
+                market.watched, market.totals = False, b""
+                market.problem = "it is not on the allowlist"
+        loans = sorted({market.params.loan for market in markets})
+        tokens = {self._contracts.coin, *loans, *(m.params.collateral for m in markets)}
+        await self._names.learn(tokens, reader.head.ref)
+        reads = [calls.state_reads(self._contracts.blue, m.params)[0] for m in markets]
+        listed = [price_read(self._contracts.oracle, token) for token in loans]
+        found = await reader([*reads, *listed])
+        totals = found[: len(markets)]
+        if not all(totals):
+            raise ValueError(f"0x{self._contracts.blue.hex()} does not answer as Morpho Blue")
+        await self._price_loans(dict(zip(loans, found[len(markets) :], strict=True)), reader)
+        rates = [calls.rate_read(m.params, data) for m, data in zip(markets, totals, strict=True)]
+        found = await _untrusted(reader, [*rates, *(market.price_read for market in markets)])
+        for place, market in enumerate(markets):
+            market.totals = totals[place]
+            market.rate = found[place] if any(market.params.rates) else bytes(32)
+            if not market.watched:  # a watched market may already have the price of a later block
+                market.price = found[len(markets) + place]
+            self._check(market, reader.head.timestamp)
+            debt = self.debt_usd(market, market.pool.borrowed)
+            market.watched = not market.problem and debt >= DORMANT_USD
+
+    async def _read_vaults(self, reader: BlockReader) -> None:
+        """Allow the markets in each vault's withdraw queue; reads past its end fail."""
+        reads = [
+            Read(vault, calldata("withdrawQueue(uint256)", place))
+            for vault in self._contracts.vaults
+            for place in range(MAX_VAULT_MARKETS)
+        ]
+        found = await reader(reads)
+        self._allowed = set(self._contracts.markets) | {data for data in found if len(data) == 32}
+        firsts = zip(self._contracts.vaults, found[::MAX_VAULT_MARKETS], strict=True)
+        self.problems = {
+            f"vault 0x{vault.hex()}": "it has no withdraw queue, so it allows no market"
+            for vault, data in firsts
+            if not data
+        }
+
+    async def _price_loans(self, listed: dict[bytes, bytes], reader: BlockReader) -> None:
+        prices = {token: bounded_price(data) for token, data in listed.items()}
+        self.dollars |= {token: price for token, price in prices.items() if price}
+        now, where = reader.head.timestamp, self._contracts
+        due = [t for t, price in prices.items() if not price and self._quote_due.get(t, 0) <= now]
+        due = sorted(due, key=lambda token: self._quote_due.get(token, 0))[:QUOTED_TOKENS]
+        if due:
+            hubs, at = (where.dollar, where.coin), reader.head.ref
+            self.dollars |= await usd_prices(reader.chain, where.oracle, where.dex, hubs, due, at)
+            self._quote_due |= dict.fromkeys(due, now + QUOTE_S)
+
+    def _check(self, market: Market, now_s: int) -> None:
+        """Compute the market's state from its responses, or quarantine it."""
+        loan = market.params.loan
+        if len(market.price) < 32 or not any(market.price[:32]):
+            market.problem = "its oracle fails or returns 0"
+        elif len(market.rate) < 32 or int.from_bytes(market.rate[:32]) > MAX_RATE:
+            market.problem = "its interest rate model fails or returns more than 10,000 % a year"
+        elif not self.dollars.get(loan):
+            market.problem = f"neither the oracle nor Uniswap prices {self._names.text(loan)}"
+        else:
+            market.pool = calls.pool_of((market.totals, market.price, market.rate), now_s)
+            borrowed, market.problem = market.pool.borrowed, ""
+            if borrowed >= MAX_AMOUNT or self.debt_usd(market, borrowed) > MAX_DEBT_USD:
+                market.problem = "its total debt is implausibly large"
+            elif not 0 < self.assets(market)[1].price <= MAX_PRICE:
+                market.problem = "its oracle's price is out of range, probably by a wrong scale"
+
+    def debt_usd(self, market: Market, amount: int) -> float:
+        """Return the dollars of an amount of the loan token."""
+        loan = market.params.loan
+        unit: int = 10 ** (self._names.decimals(loan) + 8)
+        return amount * self.dollars.get(loan, 0) / unit
+
+    def assets(self, market: Market) -> tuple[Asset, Asset]:
+        """Return the loan token, and the collateral at the price of the market's oracle."""
+        params, names = market.params, self._names
+        dollars, decimals = self.dollars[params.loan], names.decimals(params.loan)
+        held = names.decimals(params.collateral)
+        price = market.pool.price * 10**held * dollars // (PRICE_SCALE * 10**decimals)
+        return Asset(params.loan, decimals, dollars), Asset(params.collateral, held, price)
+
+    def unit_values(self) -> dict[int, UnitValue]:
+        """Return the value of one unit of collateral and one debt share of each sound market."""
+        values = {}
+        for market_id, offset in self.offsets.items():
+            market = self.markets.get(market_id)
+            if market is None or market.problem:
+                continue
+            pool, unit = market.pool, self.debt_usd(market, 1)
+            bonus = (
+                market.pre.incentives[1] / WAD - 1 if market.pre else market.params.bonus_ppm / PPM
+            )
+            values[offset] = UnitValue(unit * pool.price / PRICE_SCALE, market.lltv / WAD, bonus)
+            shares = pool.shares + calls.VIRTUAL_SHARES
+            values[offset + 1] = UnitValue(unit * (pool.borrowed + calls.VIRTUAL_ASSETS) / shares)
+        return values
+
+    def name(self, market_id: bytes) -> str:
+        """Return a market's tokens and its id, for the status."""
+        params, names = self.markets[market_id].params, self._names
+        pair = [names.text(t) for t in (params.collateral, params.loan) if t in names]
+        return f"{'/'.join(pair) or 'market'} 0x{market_id.hex()}"
+
+
+async def _untrusted(reader: BlockReader, reads: Sequence[Read]) -> list[bytes]:
+    """Read views with a tight gas limit; a failure gives an empty response."""
+    if not reads:
+        return []
+    reading = await read(reader.chain, reads, reader.head.ref, gas=ORACLE_GAS)
+    return [result.output[:32] if result.ok else b"" for result in reading.results]

@@ -1,0 +1,1 @@
+"""Ways to sell seized collateral. `port.py` is the interface that plug-ins implement."""

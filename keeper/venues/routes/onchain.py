@@ -1,0 +1,106 @@
+"""Routes that need only the chain: Uniswap v3 paths, ERC-4626 redemption, and unwrapping."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from keeper.chain.port import Call as Read
+from keeper.common.abi import calldata
+from keeper.venues import uniswap_v3
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.routes.port import Route, Swap
+from keeper.venues.uniswap_v3 import Dex
+
+_NO_DEADLINE = 2**40
+_SELECTOR, _WORD = 4, 32
+
+
+@dataclass(frozen=True, slots=True)
+class UniswapRoute:
+    """A path through one to three Uniswap v3 pools. It needs no sandbox."""
+
+    dex: Dex
+    path: bytes
+    name: str = "uniswap_v3"
+
+    async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
+        """Return the quoter's results."""
+        found = await reader(uniswap_v3.quote_reads(self.dex, self.path, sizes))
+        return [uniswap_v3.quoted(data) for data in found]
+
+    async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
+        """Return one swap of the whole balance."""
+        call = uniswap_v3.swap(self.dex, self.path, amount, 0, sandbox, _NO_DEADLINE)
+        words = 3 if self.dex.newer else 4  # two offsets, the recipient, and the deadline if any
+        return [Swap(self.path[:20], call.to, call.data, _SELECTOR + words * _WORD)]
+
+
+@dataclass(frozen=True, slots=True)
+class UniswapSource:
+    """Finds the best path; `hubs` are the tokens that most pools have on one side."""
+
+    dex: Dex
+    hubs: tuple[bytes, ...]
+
+    async def find(
+        self, sold: bytes, bought: bytes, size: int, reader: BlockReader
+    ) -> Sequence[UniswapRoute]:
+        """Return the path with the highest proceeds, if any has a quote."""
+        paths = uniswap_v3.candidates(sold, bought, self.hubs)
+        reads = [uniswap_v3.quote_reads(self.dex, path, (size,))[0] for path in paths]
+        path = uniswap_v3.best(paths, await reader(reads))
+        return [UniswapRoute(self.dex, path)] if path else []
+
+
+@dataclass(frozen=True, slots=True)
+class UnwrapRoute:
+    """Redeem a vault share or unwrap a token, then sell the underlying token if necessary."""
+
+    token: bytes
+    is_vault: bool
+    then: UniswapRoute | None = None
+
+    @property
+    def name(self) -> str:
+        """The kind of token."""
+        return "erc4626" if self.is_vault else "wrapper"
+
+    async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
+        """Return the proceeds. A wrapper returns its underlying token one to one."""
+        if self.is_vault:
+            reads = [Read(self.token, calldata("previewRedeem(uint256)", size)) for size in sizes]
+            sizes = [uniswap_v3.quoted(data) for data in await reader(reads)]
+        return sizes if self.then is None else await self.then.quote(sizes, reader)
+
+    async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
+        """Return the redemption of the whole balance, and the sale after it."""
+        if self.is_vault:
+            data, at = calldata("redeem(uint256,address,address)", 0, sandbox, sandbox), _SELECTOR
+        else:
+            data, at = calldata("withdrawTo(address,uint256)", sandbox, 0), _SELECTOR + _WORD
+        rest = [] if self.then is None else await self.then.swaps(0, sandbox, sender)
+        return [Swap(self.token, self.token, data, at), *rest]
+
+
+@dataclass(frozen=True, slots=True)
+class UnwrapSource:
+    """Finds ERC-4626 vaults by `asset()`, and OpenZeppelin's ERC20Wrapper by `underlying()`."""
+
+    uniswap: UniswapSource
+
+    async def find(
+        self, sold: bytes, bought: bytes, size: int, reader: BlockReader
+    ) -> Sequence[Route]:
+        """Return a route through the underlying token, if `sold` has one."""
+        asset, underlying = await reader(
+            [Read(sold, calldata("asset()")), Read(sold, calldata("underlying()"))]
+        )
+        is_vault = len(asset) == _WORD
+        inner = (asset if is_vault else underlying)[12:]
+        if len(inner) != 20 or not any(inner):
+            return []
+        unwrap = UnwrapRoute(sold, is_vault)
+        if inner == bought:
+            return [unwrap]
+        (amount,) = await unwrap.quote([size], reader)
+        paths = await self.uniswap.find(inner, bought, amount, reader) if amount else []
+        return [UnwrapRoute(sold, is_vault, path) for path in paths]

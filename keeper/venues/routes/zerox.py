@@ -1,0 +1,117 @@
+"""Sell through the 0x Swap API, version 2, with its AllowanceHolder contract.
+
+The API is not trusted. Its call data runs in the sandbox, and the helper's profit check decides.
+Source: docs.0x.org, "getPrice (Allowance Holder)" and "getQuote (Allowance Holder)".
+"""
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from keeper.chain.concurrent import gather
+from keeper.common import endpoint_url
+from keeper.common.units import PPM
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.kind import address_of
+from keeper.venues.routes.port import Route, Swap
+from keeper.venues.uniswap_v3 import Dex
+from keeper.web.client import request
+
+TIMEOUT_S = 2.0
+MAX_BYTES = 1 << 18
+SOLD_PPM = 998_000
+"""The API's call data sells a fixed amount, so it is kept a little below the expected one."""
+SMALL_SHARE = 16
+"""A depth curve takes two requests: its largest size, and this fraction of it."""
+
+
+class ZeroExSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """`routes.zerox`: the environment variable that holds the API key, and the API's URL."""
+
+    key_env: str = "ZEROX_API_KEY"
+    url: str = "https://api.0x.org"
+
+
+class _Transaction(msgspec.Struct):
+    to: str
+    data: str
+
+
+class _Response(msgspec.Struct, rename="camel"):
+    liquidity_available: bool
+    buy_amount: str = "0"
+    allowance_target: str | None = None
+    transaction: _Transaction | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ZeroExRoute:
+    """One pair at the API."""
+
+    settings: ZeroExSettings
+    chain: int
+    sold: bytes
+    bought: bytes
+    name: str = field(default="zerox", init=False)
+
+    async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
+        """Price each size at the rate of the next larger size that was requested."""
+        asked = [max(1, sizes[-1] // SMALL_SHARE), sizes[-1]]
+        found = await gather([partial(self._get, "price", size) for size in asked])
+        proceeds = [int(each.buy_amount) if each.liquidity_available else 0 for each in found]
+        points = [int(size > asked[0]) for size in sizes]
+        return [
+            proceeds[point] * size * SOLD_PPM // (asked[point] * PPM)
+            for size, point in zip(sizes, points, strict=True)
+        ]
+
+    async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
+        """Return the call of a firm quote."""
+        accounts = {"taker": "0x" + sandbox.hex(), "txOrigin": "0x" + sender.hex()}
+        found = await self._get("quote", amount * SOLD_PPM // PPM, **accounts)
+        if not found.liquidity_available or found.transaction is None:
+            raise ValueError("the 0x API has no liquidity for this sale")
+        target = address_of(found.transaction.to)
+        spender = address_of(found.allowance_target) if found.allowance_target else target
+        data = bytes.fromhex(found.transaction.data.removeprefix("0x"))
+        return [Swap(self.sold, target, data, spender=spender)]
+
+    async def _get(self, endpoint: str, amount: int, **more: str) -> _Response:
+        key = os.environ.get(self.settings.key_env, "")
+        if not key:
+            raise ValueError(f"set {self.settings.key_env} to your 0x API key")
+        params = {
+            "chainId": str(self.chain),
+            "sellToken": "0x" + self.sold.hex(),
+            "buyToken": "0x" + self.bought.hex(),
+            "sellAmount": str(amount),
+        }
+        response = await request(
+            "GET",
+            f"{self.settings.url.rstrip('/')}/swap/allowance-holder/{endpoint}",
+            params=params | more,
+            headers={"0x-api-key": key, "0x-version": "v2"},
+            timeout_s=TIMEOUT_S,
+            max_bytes=MAX_BYTES,
+        )
+        if response.status != 200:
+            raise ValueError(f"the 0x API returned HTTP {response.status}")
+        return msgspec.json.decode(response.body, type=_Response)
+
+
+class ZeroExSource:
+    """Offers the API for every pair."""
+
+    def __init__(self, dex: Dex, row: Mapping[str, Any]) -> None:
+        self._chain, self._settings = dex.chain, msgspec.convert(row, ZeroExSettings)
+        endpoint_url.parse(self._settings.url, ("http", "https"))
+
+    async def find(
+        self, sold: bytes, bought: bytes, size: int, reader: BlockReader
+    ) -> Sequence[Route]:
+        """Return the pair's route; its quote shows whether there is liquidity."""
+        return [ZeroExRoute(self._settings, self._chain, sold, bought)]

@@ -1,0 +1,120 @@
+"""Sale routes: loss limits, the minimum profit, both helper versions, and failing plug-ins."""
+
+from dataclasses import dataclass
+from importlib.metadata import EntryPoint
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.chain.port import BlockRef, Simulation
+from keeper.common.abi import answers
+from keeper.common.units import symbol
+from keeper.venues import close_contract
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.close_contract import ClosingJob, FlashLoanSource, Helper
+from keeper.venues.collateral_sales import Sales
+from keeper.venues.routes import sources
+from keeper.venues.routes.port import GROUP, Swap
+from keeper.venues.uniswap_v3 import Asset, Dex
+
+DEX = Dex(1, b"\x01" * 20, b"\x02" * 20)
+SOLD, BOUGHT = Asset(b"\x03" * 20, 18, 2_000 * 10**8), Asset(b"\x04" * 20, 6, 10**8)
+PAIR = symbol("WETH"), symbol("USDC")
+ASSETS = dict(zip(PAIR, (SOLD, BOUGHT), strict=True))
+JOB = ClosingJob(*(bytes([n]) * 20 for n in range(5, 9)), 1_000)
+
+
+@pytest.mark.parametrize(("tries", "dollars"), [(0, 1_990), (1, 1_980), (4, 1_900), (99, 1_900)])
+def test_a_failed_sale_never_accepts_more_than_five_percent_loss(tries, dollars):
+    assert Sales(DEX).least(10**18, SOLD, BOUGHT, tries) == dollars * 10**6
+
+
+def test_every_call_carries_its_minimum_profit():
+    job, exit_ = "(address,address,address,address,uint256)", "(address,bool,bytes)"
+    market = (JOB.pool, JOB.pool, JOB.pool, JOB.pool, 1)
+    calls = {
+        (job, exit_, "address", "uint256"): close_contract.close(
+            JOB, DEX, b"", (FlashLoanSource.POOL, JOB.pool), 77, 1
+        ),
+        ("address", job, "address", "uint256", "uint256", exit_): close_contract.close_morpho(
+            JOB.pool, market, JOB.borrower, (0, 1), (DEX, b""), 77
+        ),
+        (job, "address", exit_): close_contract.redeem(JOB, JOB.pool, DEX, b"", 77, 1),
+        (job, exit_): close_contract.pre_liquidate(JOB, DEX, b"", 77),
+    }
+    for types, call in calls.items():
+        assert answers((*types, "uint256"), call.data[4:])[-1] == 77
+
+
+def test_the_first_helper_is_used_until_the_current_one_is_deployed():
+    call = close_contract.pre_liquidate(JOB, DEX, b"", 0)
+    first, both = Helper.of([b"", b"\x01"]), Helper.of([b"\x02", b"\x01"])
+    assert (first.send(call).to, first.override) == (close_contract.FIRST_ADDRESS, b"")
+    assert both.send(call).to == close_contract.helper_address() != close_contract.FIRST_ADDRESS
+    with pytest.raises(ValueError, match="deploy-helper"):
+        first.send(call, [Swap(SOLD.token, DEX.router, b"")])
+    with pytest.raises(ValueError, match="the limits are"):
+        both.send(call, [Swap(SOLD.token, DEX.router, bytes(20_000))])
+
+
+@dataclass
+class Plugin:
+    """A source with one route at a fixed price."""
+
+    name: str
+    dollars: int | None
+
+    async def find(self, sold, bought, size, reader):
+        if self.dollars is None:
+            raise KeyError("a bug")
+        return [self]
+
+    async def quote(self, sizes, reader):
+        return [size * self.dollars // 10**12 for size in sizes]
+
+
+class NoPools:
+    id, requests = 1, 0
+
+    async def calls(self, reads, at):
+        self.requests += 1
+        return [Simulation(False, b"")] * len(reads)
+
+
+async def test_the_best_source_wins_and_a_broken_one_is_named():
+    plugins = {
+        name: Plugin(name, price) for name, price in zip("abc", (1_900, 1_990, None), strict=True)
+    }
+    sales, chain = Sales(DEX, optional=plugins), NoPools()
+    sales.sandbox = True
+    reader = BlockReader(chain, SimpleNamespace(ref=BlockRef(1, 1, b""), timestamp=1))
+    (curve,) = await sales.depth({PAIR: 10**18}, ASSETS, reader)
+    assert (sales.route(PAIR).name, curve.points[-1]) == ("b", (10**18, 5_001))
+    assert sales.problems == {"route c": "KeyError('a bug')"}
+    assert chain.requests == 1, "the on-chain sources share one call"
+    assert sales.cached({PAIR: 10**18}, 2) == (curve,)
+    assert sales.cached({PAIR: 2 * 10**18}, 2) is sales.cached({PAIR: 10**18}, 999) is None
+    for _ in range(2):
+        sales.note_result(PAIR, succeeded=False)
+    assert sales.route(PAIR).name == "a", "a route whose simulations fail is dropped"
+    sales.sandbox = False
+    assert sales.route(PAIR) is None
+
+
+def test_a_package_adds_a_source(monkeypatch):
+    entries = [
+        EntryPoint("mine", f"{__name__}:Plugin", GROUP),
+        EntryPoint("bad", "no.such:x", GROUP),
+    ]
+    monkeypatch.setattr(
+        sources, "entry_points", lambda group, name="": [e for e in entries if name in ("", e.name)]
+    )
+    assert isinstance(sources.sources_of(DEX, {"mine": {}})["mine"], Plugin)
+    for table, why in (
+        ({"bad": {}}, "cannot be loaded"),
+        ({"other": {}}, "choose from bad, mine, zerox"),
+        ({"zerox": {"key": "x"}}, "unknown field"),
+        (["zerox"], "table of tables"),
+    ):
+        with pytest.raises(ValueError, match=why):
+            sources.sources_of(DEX, table)
