@@ -19,7 +19,6 @@ from typing import Annotated, Any
 
 import trio
 import typer
-from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
@@ -28,6 +27,7 @@ from keeper.chain.port import Call
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.cli.network_contracts import contract_versions
 from keeper.cli.network_costs import costs
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
@@ -132,32 +132,11 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
 
 
 async def _versions(plan: NetworkPlan, spec: NetworkSpec) -> dict[ChainId, dict[str, int]]:
-    """Return chain → contract name → contract version.
-
-    Raises:
-        LocalError: a contract's code belongs to no release.
-    """
-    versions, unknown = dict[ChainId, dict[str, int]](), []
-
-    async def codes(port: EvmChain) -> dict[str, str]:
-        return {
-            name: await port.endpoints.call("eth_getCode", [to_checksum_address(at), "latest"])
-            for name, at in spec.chain(port.id).contracts
-        }
-
-    for chain in plan.chains:
-        for name, code in (await over(chain.rpc, chain.id, codes)).items():
-            version = releases.release_of(name, bytes.fromhex(code[2:]))
-            if version is None:
-                unknown.append(f"{name} on chain {chain.id}")
-            else:
-                versions.setdefault(chain.id, {})[name] = version
-    if unknown:
-        raise LocalError(
-            f"the code of {', '.join(unknown)} belongs to no known release",
-            remedy="check the descriptor and the endpoints, or install a newer release",
-        )
-    return versions
+    """Return chain → contract name → contract version."""
+    return {
+        one.id: await over(one.rpc, one.id, partial(contract_versions, chain=spec.chain(one.id)))
+        for one in plan.chains
+    }
 
 
 def _descriptor(path: Path) -> Path:

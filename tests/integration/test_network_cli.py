@@ -125,6 +125,11 @@ async def test_a_network_is_made_of_one_file(
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
         other = json.loads((tmp_path / "mine.json").read_text())
         contracts: dict[str, Any] = other["chains"][0]["contracts"]
+        unbound = BatchCall(None, deploy_data("Intents", contracts["Snapshots"], 60))
+        (made,) = await BatchSender(hub.rpc, hub.chain, hub.key(0)).send(unbound)
+        contracts["Intents"] = "0x" + made.contract.hex()
+        (tmp_path / "mine.json").write_text(json.dumps(other))
+        assert "Intents is bound to" in await invoke("verify", str(file), code=1)
         contracts["Vault"], contracts["Awards"] = contracts["Awards"], contracts["Vault"]
         (tmp_path / "mine.json").write_text(json.dumps(other))
         assert "Awards on chain 31501" in await invoke("verify", str(file), code=1)
