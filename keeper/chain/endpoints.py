@@ -40,7 +40,7 @@ _OPEN_AFTER = 3
 _OPEN_S = 5.0
 _HEDGE_FACTOR = 3.0
 _HEDGE_FLOOR_S = 0.05
-"""Another endpoint is asked after three usual answer times, and never sooner than this."""
+"""A request is hedged after three times the usual latency, and never sooner than this."""
 _REST_S = {EndpointRefusal.RATE: 1.0, EndpointRefusal.QUOTA: 600.0, EndpointRefusal.KEY: 600.0}
 """The first cooldown when there is no Retry-After. It doubles each time, up to the longest."""
 HEAVY_S = 15.0
@@ -54,7 +54,7 @@ _UNUSED_S = 1200.0
 
 
 class TooFewAnswers(RemoteFault):
-    """Too few endpoints could answer, some for reasons of their own."""
+    """There is no quorum, and some endpoints refused because of their own limits."""
 
     def __init__(self, detail: str, refusals: frozenset[EndpointRefusal]) -> None:
         super().__init__("endpoints", Reason.NO_QUORUM, detail)
@@ -348,7 +348,7 @@ class Endpoints:
         *,
         skip_open: bool = True,
     ) -> list[tuple[EndpointHealth, T]]:
-        """Return the endpoints' answers: everybody's, or `enough` and what comes in time then.
+        """Return the answers of all endpoints, or `enough` of them and any that follow soon.
 
         Args:
             action: what to ask.
@@ -402,10 +402,10 @@ class Endpoints:
     async def hear(
         self, action: Callable[[Rpc], Awaitable[T]], enough: int | None = None
     ) -> list[tuple[EndpointHealth, T]]:
-        """Return what `poll` does, if anybody answers.
+        """Return the result of `poll`, which must not be empty.
 
         Raises:
-            RemoteFault: nobody does, and why.
+            RemoteFault: no endpoint answers.
         """
         answers = await self.poll(action, enough)
         if not answers:
@@ -414,14 +414,14 @@ class Endpoints:
 
     @property
     def said(self) -> str:
-        """Why endpoints did not answer, in their own words."""
+        """The last error of each endpoint."""
         return "; ".join(each.last_error for each in self.health if each.last_error)
 
     async def tell(self, method: str, params: Sequence[Any]) -> list[Any]:
-        """Bring a call to every endpoint; return each one's result or fault.
+        """Send a call to every endpoint; return each one's result or fault.
 
-        Once one has taken it, the others get no longer than in `poll`: they have the call by then,
-        only their answers are missing.
+        After the first acceptance, the others get the same short time as in `poll`. The request has
+        reached them by then, and only their answers are missing.
         """
         faults: list[RemoteFault] = []
 

@@ -38,17 +38,17 @@ SCHEDULES: Mapping[SenderRole, Schedule] = {
 
 
 class Executor:
-    """Turns intents into effects on chains, each at most once.
+    """Executes each intent at most once.
 
     Args:
-        ledger: where everything is written first.
+        ledger: stores every step before it is taken.
         chains: the chains it may act on.
-        mode: how far it goes.
-        keys: per (chain, lane) where the private key comes from; asked in live mode only.
-        schedules: how eager each lane is.
-        poll_s: how often a lane looks when nothing wakes it.
-        clock: tells unix seconds, for the ledger's story.
-        coin_price: of a chain's native coin in 10**-8 dollars, 0 where it is not known.
+        mode: whether intents are only logged, simulated, or sent.
+        keys: the source of each sender's key; used in live mode only.
+        schedules: the fee schedule of each sender.
+        poll_s: the shortest polling interval of a sender with open tasks.
+        clock: returns unix seconds, for the ledger's history.
+        coin_price: the price of a chain's native token in 10**-8 dollars, or 0 if unknown.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Executor:
         }
 
     def up_to(self, mode: Mode) -> Self:
-        """Return this executor for somebody who may go less far: same ledger, no accounts."""
+        """Return this executor limited to a lower mode, with the same ledger and no keys."""
         order = list(Mode)
         if order.index(mode) >= order.index(self.mode):
             return self
@@ -86,12 +86,12 @@ class Executor:
         return lower
 
     def address(self, chain: ChainId, lane: SenderRole) -> bytes | None:
-        """Return the account of a lane, in live mode."""
+        """Return the account of a sender, in live mode."""
         found = self._lanes.get((chain, lane))
         return None if found is None else found.signer.address
 
     def _signers(self) -> set[Sender]:
-        """Return who signs for the lanes; one account may do so on several chains."""
+        """Return the signers; one account can sign on several chains."""
         return {lane.signer for lane in self._lanes.values()}
 
     def unsigned(self) -> dict[bytes, str]:
@@ -108,7 +108,7 @@ class Executor:
                 nursery.start_soon(lane.run)
 
     def poke(self, chain: ChainId) -> None:
-        """Look at a chain's lanes now: call it at every chain event."""
+        """Wake the senders of a chain, so that they do not wait for their next poll."""
         for (each, _), lane in self._lanes.items():
             if each == chain:
                 lane.wake.set()
@@ -201,7 +201,7 @@ class Executor:
         return [await self.wait(each.key, settled=settled) for each in intents]
 
     def _capped(self, intent: Intent) -> Intent:
-        """Return the intent with its cap in dollars as coin."""
+        """Return the intent with its dollar fee cap converted to the native token."""
         price = self._coin_price(intent.chain)
         if not intent.cap_usd or price <= 0:
             return intent

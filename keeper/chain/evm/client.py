@@ -1,12 +1,12 @@
-"""An EVM chain over several JSON-RPC endpoints that need not be trusted one by one.
+"""An EVM chain over several JSON-RPC endpoints, none of which has to be trusted alone.
 
-    heads        a quorum agrees on one block hash; `follower.py` makes events of them
-    headers      prove themselves: the fields hash to the hash that was asked for
-    state        at that hash, by EIP-1898; proven (`proof`) or by quorum (`calls`, `logs`)
-    sent         to everybody (`broadcast`)
+    heads          a quorum agrees on one block hash; `follower.py` turns them into events
+    headers        verified by hashing their fields
+    state          read at that hash (EIP-1898), with a proof or from a quorum
+    transactions   sent to every endpoint or relay (`broadcast.py`)
 
-Subscriptions only wake the follower. A quorum on "latest" would fail whenever heads differ, so a
-hash is agreed first and everything else is read at it.
+A quorum on "latest" would fail whenever heads differ, so a hash is agreed first. The exceptions are
+`aggregate` without a block and a standalone keeper's `preflight`, which trust one endpoint.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -53,14 +53,14 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 
 _TAGS = {Level.UNSAFE: "latest", Level.SAFE: "safe", Level.FINAL: "finalized"}
 _TRIES, _RETRY_S = 5, 1.0
-"""Of one span of history, with longer and longer pauses."""
+"""Retries of one range of history, with growing pauses."""
 _CALL_GAS = 8_000_000
 """Gas limit of each aggregated call of `calls`, which is also used for swap quotes."""
 _AGGREGATE_S = 5.0
 """Timeout of an aggregated read; geth ends an `eth_call` after the same time."""
 _REVERTS = 3
-"""A revert without a word is asked for so often: a node that mines says so now and then while it
-puts the new state in place, and whoever believes it drops a task that was there to be done."""
+"""A revert without data is simulated this often. A mining node occasionally returns one while
+it installs the new state, and a valid task would be dropped."""
 
 
 def _tagged(tag: str) -> Request:
@@ -68,7 +68,7 @@ def _tagged(tag: str) -> Request:
 
 
 class _Asked:
-    """A chain whose heads are asked for, and not what its follower knows."""
+    """The follower's header source, which bypasses the follower's own cached head."""
 
     def __init__(self, chain: "EvmChain") -> None:
         self.block, self.by_number, self.ancestors = chain.block, chain.by_number, chain.ancestors
@@ -119,7 +119,7 @@ class EvmChain:
         sample: bool = False,
     ) -> None:
         self._finals: dict[Rpc, object] = {}
-        """Endpoint → the final block that it told with the head, until somebody asks for it."""
+        """Endpoint → the final block that came with its head, until it is used."""
         self.id = chain
         self.endpoints = Endpoints(
             _connected(endpoints), quorum=quorum, attempt_s=attempt_s, failover=failover
@@ -178,7 +178,7 @@ class EvmChain:
     # heads and headers -----------------------------------------------------------------------
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
-        """Return the newest block that a quorum has; nobody is asked while no newer one is due.
+        """Return the newest block that a quorum has, from the follower if no newer one is due.
 
         Raises:
             RemoteFault: NO_QUORUM.
@@ -488,7 +488,7 @@ class EvmChain:
         return receipt
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the public key that signed each, as some endpoint says; whoever asks checks it."""
+        """Return the public key that signed each, from any endpoint. The caller must verify it."""
         if not transactions:
             return ()
         requests = [
@@ -513,7 +513,7 @@ class EvmChain:
 
 
 def _dearer(one: Simulation, other: Simulation) -> Simulation:
-    """Return the one that needs more gas: too much is not paid, too little fails and is."""
+    """Return the one with more gas: unused gas is free, but running out of gas is paid for."""
     return max(one, other, key=lambda each: each.gas)
 
 
