@@ -296,8 +296,8 @@ async def _found(cluster: Cluster) -> None:
     """Wait until every keeper generated the same key, and register it on every chain."""
 
     def agreed(seen: Mapping[int, dict[str, Any]]) -> bool:
-        keys = {json.dumps(value["generated"], sort_keys=True) for value in seen.values()}
-        return len(keys) == 1 and "null" not in keys
+        keys = {value["generated"] and value["generated"]["group_key"] for value in seen.values()}
+        return len(keys) == 1 and None not in keys
 
     seen = await cluster.wait("a common group key", agreed, READY_S)
     made = next(iter(seen.values()))["generated"]
