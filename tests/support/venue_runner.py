@@ -43,6 +43,7 @@ class Keeper:
     address: bytes
     key: bytes
     entries: list[Entry] = field(default_factory=list)
+    guarded: set[bytes] = field(default_factory=set)
 
     def section(self, **changes: Any) -> dict[str, Any]:
         """Return the section of keeper.toml; None leaves a key out."""
@@ -103,7 +104,9 @@ class Keeper:
         turns: dict[int, trio.Lock] = {CHAIN: trio.Lock()}
         record = self.entries.append
         home = Path("/nowhere")
-        tools = RunnerServices(home, store, executor, self.address, record, Metrics(), turns)
+        tools = RunnerServices(
+            home, store, executor, self.address, record, Metrics(), turns, lambda: self.guarded
+        )
         venue = await open_venue(spec, self.chain, self.address)
         policy = PolicySpec("x", "policies.liquidation:Liquidation", config, budget_ms=5_000)
         desk = VenueRunner("one", venue, 0, policy, tools)

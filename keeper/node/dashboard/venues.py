@@ -1,10 +1,11 @@
-"""What each venue's desk does, in words: for `keeper status` and the page."""
+"""The liquidator's state on each venue, as text for `keeper status` and the dashboard."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from keeper.node.dashboard.formatting import count, dollars, sentence
 from keeper.node.monitoring.alerts import Urgency
+from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, Verdict, monthly
 
 BIDS = {
     "told": "would have been sent",
@@ -13,10 +14,20 @@ BIDS = {
     "reverted": "failed in a block",
     "missed": "came too late",
 }
+VERDICTS = {
+    Verdict.WON: "won",
+    Verdict.EARLIER: "earlier",
+    Verdict.SAME_BLOCK: "in the same block",
+    Verdict.LATER: "later",
+    Verdict.DECLINED: "declined",
+    Verdict.MISSED: "missed",
+}
+SHOWN_SKIPS = 3
+"""Skipped markets and sales that are named in the text; `keeper status --json` has the rest."""
 
 
 def venue_says(desk: Mapping[str, Any]) -> str:
-    """Return what one desk sees, did and earned, and what it lacks."""
+    """Return what one liquidator sees, has done and earned, and what it lacks."""
     if "people" not in desk:
         return f"not opened yet: {desk['trouble']}"
     return "; ".join(filter(None, _parts(desk)))
@@ -38,6 +49,10 @@ def venue_rows(desks: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 def _parts(desk: Mapping[str, Any]) -> Iterator[str]:
     yield f"{count(desk['people'], 'borrower')} known, {desk['near']} near liquidation"
+    if desk.get("scan_ppm", 10**6) < 10**6:
+        yield f"the scan for borrowers is at {desk['scan_ppm'] // 10**4} %"
+    if desk.get("unread"):
+        yield f"{count(desk['unread'], 'position')} still to be read"
     yield ", ".join(f"{number} {how}" for how, number in desk["acts"].items())
     if desk["predicted_uusd"] or desk["realised_uusd"]:
         earned, expected = dollars(desk["realised_uusd"]), dollars(desk["predicted_uusd"])
@@ -45,12 +60,36 @@ def _parts(desk: Mapping[str, Any]) -> Iterator[str]:
     if desk["kept_uusd"]:
         yield f"{dollars(desk['kept_uusd'])} kept unsold"
     yield bids_say(desk)
+    if "scoreboard" in desk:
+        yield scoreboard_text(desk["scoreboard"])
+    if skipped := desk.get("skipped"):
+        named = [f"{what} ({why})" for what, why in list(skipped.items())[:SHOWN_SKIPS]]
+        more = desk["skipped_count"] - len(named)
+        yield f"skipped: {', '.join(named)}" + (f" and {more} more" if more else "")
     yield str(desk["notes"])
     yield str(desk["trouble"])
 
 
+def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_CALLS) -> str:
+    """Return how this keeper compares with the real liquidators, and what its RPC calls cost."""
+    verdicts, month = summary["liquidations"], monthly(summary, price)
+    hours = f"{summary['observed_s'] / 3600:.1f} hours"
+    parts = [f"{count(sum(verdicts.values()), 'liquidation')} on the chain in {hours}"]
+    if verdicts:
+        found = [f"{verdicts[key]} {text}" for key, text in VERDICTS.items() if key in verdicts]
+        parts[0] += f" (this keeper: {', '.join(found)})"
+        ahead, tied = dollars(summary["ahead_uusd"]), dollars(summary["contested_uusd"])
+        parts.append(f"expected profit {ahead} where it was first and {tied} where it tied")
+    if (profit := month["profit_a_month_uusd"]) is not None:
+        parts.append(f"being first would bring {dollars(profit)} a month")
+    if (cost := month["rpc_cost_a_month_uusd"]) is not None:
+        calls = f"{summary['calls_a_day']:,} RPC calls a day on this chain"
+        parts.append(f"{calls} cost about {dollars(cost)} a month")
+    return "; ".join(parts)
+
+
 def bids_say(desk: Mapping[str, Any]) -> str:
-    """Return what became of bids for price updates, or nothing where nobody bids."""
+    """Return what became of bids for price updates, or nothing if no auction is configured."""
     auction = desk.get("auction")
     if auction is None:
         return ""

@@ -5,7 +5,7 @@ which that would have preceded the real liquidation.
 """
 
 from collections import Counter, deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass
 from enum import StrEnum
 from typing import Any
@@ -21,7 +21,12 @@ DECISION_S = 120
 """A decision expires when its task has not been in a view for this long: four reviews."""
 SAVE_S = 60
 """How often the observed time and the RPC rate are stored. A longer gap counts as downtime."""
+USD_PER_MILLION_CALLS = 11.7
+"""26 compute units a call at $0.45 a million: Alchemy's pay-as-you-go plan in December 2026."""
+MIN_OBSERVED_S = 86_400
+"""Profit is projected to a month only after this long. Liquidations come in bursts."""
 _MAX_NUMBER = 2**48
+_MONTH_S = 30 * 86_400
 
 
 class Verdict(StrEnum):
@@ -56,6 +61,16 @@ class _Decision:
     seen_s: int
     expected: int
     refusal: str
+
+
+def monthly(
+    summary: Mapping[str, Any], usd_per_million_calls: float = USD_PER_MILLION_CALLS
+) -> dict[str, int | None]:
+    """Return a month's RPC cost and profit in µUSD; None for a figure that is not known yet."""
+    seconds, calls = summary["observed_s"], summary["calls_a_day"]
+    profit = summary["ahead_uusd"] * _MONTH_S // seconds if seconds >= MIN_OBSERVED_S else None
+    cost = round(30 * calls * usd_per_million_calls) if calls else None
+    return {"rpc_cost_a_month_uusd": cost, "profit_a_month_uusd": profit}
 
 
 class ScoreStore:

@@ -1,0 +1,75 @@
+"""`keeper venue report`: real liquidations compared with this keeper's decisions, and RPC cost."""
+
+from collections import Counter
+from contextlib import closing
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.cli.venue_borrowers import spec_of
+from keeper.common.errors import ConfigError
+from keeper.common.store import Store
+from keeper.node.dashboard.formatting import dollars, sentence
+from keeper.node.dashboard.venues import scoreboard_text
+from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, ScoreStore, monthly
+from keeper.settings import config
+
+REASONS = 5
+"""The most frequent reasons that are listed."""
+
+
+def report(
+    venue: Annotated[str, typer.Argument(help="A section's name; all venues by default.")] = "",
+    home: Home = Path(),
+    last: Annotated[int, typer.Option(min=0, help="How many liquidations to list.")] = 10,
+    usd_per_million_calls: Annotated[
+        float, typer.Option(min=0, max=10**6, help="What your RPC provider charges.")
+    ] = USD_PER_MILLION_CALLS,
+    as_json: JsonFlag = False,
+) -> None:
+    """Compare the liquidations that really happened with this keeper's decisions and RPC cost."""
+    settings = config.load(home.resolve())
+    names = [spec_of(settings, venue).name] if venue else list(settings.venues)
+    if not names:
+        raise ConfigError("this keeper has no venue", remedy="add one with `keeper venue add`")
+    if not settings.store_file.exists():
+        raise ConfigError("this keeper has not run yet", remedy="start it with `keeper run`")
+    with closing(Store(settings.store_file, read_only=True)) as store:
+        if not store.read("SELECT 1 FROM schema WHERE name = 'venue_scores'"):
+            raise ConfigError(
+                "no liquidator has run on Aave v3 or Morpho Blue yet",
+                remedy="start it with `keeper run`",
+            )
+        reports = [_report(ScoreStore(store, name), last, usd_per_million_calls) for name in names]
+    if as_json:
+        print_json(dict(zip(names, reports, strict=True)))
+        return
+    for name, each in zip(names, reports, strict=True):
+        text = scoreboard_text(each, usd_per_million_calls)
+        console().print(sentence(f"{name}: {text}"), markup=False)
+        if each["last"]:
+            columns = ("block", "borrower", "repaid", "this keeper", "lead", "expected")
+            print_table(columns, map(_row, each["last"]))
+        if each["reasons"]:
+            print_table(("count", "why not"), [(n, why) for why, n in each["reasons"].items()])
+
+
+def _report(store: ScoreStore, last: int, price: float) -> dict[str, Any]:
+    summary, scores = store.summary(), store.scores()
+    reasons = Counter(score.reason for score in scores if score.reason)
+    return {
+        **summary,
+        **monthly(summary, price),
+        "reasons": dict(reasons.most_common(REASONS)),
+        "last": [asdict(score) for score in scores[:last]],
+    }
+
+
+def _row(score: dict[str, Any]) -> tuple[object, ...]:
+    lead = "" if score["lead"] is None else f"{score['lead']:+d}"
+    expected = dollars(score["expected"]) if score["expected"] else ""
+    borrower, verdict = "0x" + score["key"][-20:].hex(), score["verdict"].replace("_", " ")
+    return score["block"], borrower, dollars(score["repaid"]), verdict, lead, expected

@@ -1,0 +1,356 @@
+"""The standalone liquidator as a real process: RPC bill, reaction, memory, and a lost race.
+
+    python scripts/benches/liquidator.py [base] [arbitrum] [memory] [relay]
+
+Unmodified Aave v3.6 with 14 reserves and Uniswap v3 run in anvil. Each keeper reads through a
+counting provider with 50 ms of latency and the limits of a paid plan. The price of ETH changes
+every 10 s, and a real borrower changes a position every 6 s.
+
+The crowd is synthetic. All of it has debt, and 1 % is near liquidation. The provider maps each of
+its addresses to one of two real accounts, so every read of them runs the real contracts. Their
+positions are in the keeper's database at the start, as after a first scan.
+"""
+
+# ruff: noqa: ASYNC110  (the bench polls other processes)
+import os
+import random
+import re
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, cast
+
+import trio
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.rpc import Request, Rpc
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.devnet.chains import ensure_anvil, free_port
+from keeper.devnet.cluster import KeeperProcess
+from keeper.devnet.contract_harness import MOST
+from keeper.devnet.flaky_rpc.profile import load
+from keeper.devnet.flaky_rpc.provider import Provider, serve
+from keeper.policy_runtime.venue.borrowers import BorrowerSet
+from keeper.policy_runtime.venue.position_store import PositionStore
+from keeper.settings import config
+from keeper.venues import close_contract
+from keeper.venues.aave_v3 import calls
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.deployments import section_of
+from keeper.venues.indexed import IndexedVenue
+from keeper.venues.port import outputs
+from keeper.venues.settings import open_venue, venues_of
+from scripts.benches._figure import at_most, figure
+from tests.support.anvil import CACHE
+from tests.support.lending import E8, ETHER, USD, Lending, lending
+from tests.support.newcomer import PASSWORD, PLACE, Newcomer
+from tests.support.private_relay import PrivateRelay
+
+CHAIN = ChainId(8453)
+WINDOW_S = 60
+"""One cycle of the keeper's slowest regular work."""
+PREFIX = "5eed" * 6
+_SYNTHETIC = re.compile(PREFIX + "([0-9a-f]{16})")
+FAR, NEAR, FIRST, SECOND, BUSY = range(1, 6)
+
+
+class CrowdRpc:
+    """Replaces synthetic addresses in calls by real ones."""
+
+    def __init__(self, made: Lending) -> None:
+        self._rpc, self._people = made.shop.anvil.rpc, made.shop.people
+        self.call = self._rpc.call
+
+    def _real(self, found: re.Match[str]) -> str:
+        return self._people[FAR if int(found[1], 16) % 100 else NEAR][2:].lower()
+
+    async def batch(self, requests: Sequence[Request]) -> list[Any]:
+        """Return the chain's responses."""
+        for method, params in requests:
+            if method == "eth_call":
+                params[0]["data"] = _SYNTHETIC.sub(self._real, params[0].get("data", "0x"))
+        return await self._rpc.batch(requests)
+
+
+class TimingProvider(Provider):
+    """Notes the keeper's CPU time at each head request and at its first broadcast."""
+
+    cpu: Callable[[], float] = float
+    at_head = spent = 0.0
+
+    async def answer(self, body: Any) -> tuple[int, Any]:
+        """Answer a request."""
+        methods = [call["method"] for call in (body if isinstance(body, list) else [body])]
+        if methods == ["eth_getBlockByNumber"]:
+            self.at_head = self.cpu()
+        if "eth_sendRawTransaction" in methods and not self.spent:
+            self.spent = self.cpu() - self.at_head
+        return await super().answer(body)
+
+
+@dataclass
+class Running:
+    """A keeper process and its provider."""
+
+    process: KeeperProcess
+    provider: TimingProvider
+
+    @property
+    def _folder(self) -> Path:
+        assert self.process.process is not None
+        return Path(f"/proc/{self.process.process.pid}")
+
+    def cpu(self) -> float:
+        """Return the CPU seconds of the keeper and its policy process."""
+        total, folders = 0, [self._folder]
+        while folders:
+            for task in (folders.pop() / "task").glob("*"):
+                try:
+                    total += int((task / "schedstat").read_text().split()[0])
+                    folders += [
+                        Path("/proc", pid) for pid in (task / "children").read_text().split()
+                    ]
+                except OSError:  # the thread has ended
+                    continue
+        return total / 1e9
+
+    def peak_megabytes(self) -> float:
+        """Return the keeper's highest resident memory."""
+        return int((self._folder / "status").read_text().split("VmHWM:")[1].split()[0]) / 1024
+
+    async def status(self) -> dict[str, Any]:
+        """Return the venue's status row."""
+        row: dict[str, Any] = ((await self.process.status() or {}).get("desks") or [{}])[0]
+        return row
+
+
+@dataclass
+class Market:
+    """The chain; `turn` is held while a block is made."""
+
+    made: Lending
+    folder: Path
+    block_s: float
+    turn: trio.Lock
+    dollars: int = 2_000
+    relay: PrivateRelay | None = None
+
+    async def send(self, contract: Any, *call: Any, sender: str = "") -> None:
+        """Queue a transaction for the next block."""
+        sent = {"from": sender or self.made.shop.me, "to": contract.address, "gas": hex(10**6)}
+        await self.made.shop.anvil.rpc.call(
+            "eth_sendTransaction", [sent | {"data": contract.data(*call)}]
+        )
+
+    async def mine(self) -> None:
+        """Make blocks, with ordinary price updates and position changes."""
+        made, rng, due = self.made, random.Random(1), trio.current_time()
+        for number in range(10**6):
+            await trio.sleep_until(due := due + self.block_s)
+            async with self.turn:
+                if number % round(10 / self.block_s) == 0:
+                    price = int(self.dollars * E8 * rng.uniform(0.999, 1.001))
+                    await self.send(made.feed, "set_answer", price)
+                if number % round(6 / self.block_s) == 0:
+                    user = made.shop.people[BUSY]
+                    await self.send(made.aave.pool, "supply", made.weth.address, 10**15, user, 0)
+                if self.relay is not None:
+                    await self.relay.forward()
+                await made.shop.anvil.mine()
+
+    async def fall(self, dollars: int, *also: tuple[Any, ...]) -> tuple[float, int]:
+        """Move the oracle and the pool in the next block; return that block's time and number."""
+        made, anvil = self.made, self.made.shop.anvil
+        async with self.turn:
+            self.dollars = dollars
+            await self.send(made.feed, "set_answer", dollars * E8)
+            root = int(
+                (dollars * USD / ETHER) ** (0.5 if made.weth.raw < made.usdc.raw else -0.5) * 2**96
+            )
+            swap = (made.weth.address, made.usdc.address, 500, made.shop.me, 2**40, 10**30, 0, root)
+            await self.send(made.dex.router, "exactInputSingle", swap)
+            for call in also:
+                await self.send(*call)
+        height = await anvil.rpc.call("eth_blockNumber")
+        while (now := await anvil.rpc.call("eth_blockNumber")) == height:
+            began = trio.current_time()
+            await trio.sleep(0.005)
+        return began, int(now, 16)
+
+    async def seed(self, home: Path, count: int) -> None:
+        """Store the crowd's positions, as a first scan would have."""
+        settings = config.load(home)
+        (spec,) = venues_of(settings.venues, "keeper.toml")
+        chain = EvmChain(CHAIN, [self.made.shop.anvil.url])
+        venue, head = (
+            cast(IndexedVenue, await open_venue(spec, chain, bytes(20))),
+            await chain.head(),
+        )
+        models = [bytes.fromhex(self.made.shop.people[who][2:]) for who in (FAR, NEAR)]
+        await venue.refresh(models, BlockReader(chain, head))
+        await chain.aclose()
+        far, near = map(venue.book.packed, models)
+        keys = [bytes.fromhex(f"{PREFIX}{number:016x}") for number in range(count)]
+        with closing(Store(settings.store_file)) as store:
+            BorrowerSet(store, spec.name, spec.first_block).add(keys, None)
+            PositionStore(store, spec.name).save(venue.book, head.ref.number)
+            with store.cached() as rows:
+                rows.executemany(
+                    "INSERT INTO venue_positions VALUES (?, ?, ?, 0)",
+                    ((spec.name, key, far if at % 100 else near) for at, key in enumerate(keys)),
+                )
+
+    @asynccontextmanager
+    async def keeper(self, count: int, relay_url: str = "") -> AsyncIterator[Running]:
+        """Run a live keeper until it has the whole crowd in its book."""
+        anvil = self.made.shop.anvil
+        profile = load("alchemy-paid")
+        provider = TimingProvider(profile, cast(Rpc, CrowdRpc(self.made)))
+        user = Newcomer(self.made, self.folder / str(count), free_port())
+        user.home.mkdir()
+        async with serve(provider) as url:
+            await user.types(
+                f"keeper init ~/keeper --alone --rpc {CHAIN}={url} --mode live --quick-keys"
+                f" --http-port {user.port} && keeper venue add {PLACE} --home ~/keeper"
+            )
+            file = user.home / "keeper" / "keeper.toml"
+            if relay_url:
+                file.write_text(
+                    file.read_text().replace("\nrpc =", f'\nsend = ["{relay_url}"]\nrpc =')
+                )
+            await self.seed(file.parent, count)
+            running = Running(KeeperProcess(0, file.parent, user.port, 0), provider)
+            await running.process.start()
+            try:
+                with trio.fail_after(120):
+                    while (await running.status()).get("with_debt", 0) < count + 5:
+                        await trio.sleep(1)
+                for account in (await running.process.status() or {})["lanes"].values():
+                    await anvil.rpc.call("anvil_setBalance", [account, hex(100 * ETHER)])
+                provider.cpu = running.cpu
+                yield running
+            finally:
+                with trio.CancelScope(shield=True):
+                    await running.process.stop()
+
+
+@asynccontextmanager
+async def market(block_s: float) -> AsyncIterator[Market]:
+    """Run the chain."""
+    row = section_of(PLACE)
+    extra = ("--number", str(row["first_block"]))
+    async with lending(ensure_anvil(CACHE), CHAIN, row, extra=extra) as made:
+        shop, aave = made.shop, made.aave
+        for number in range(12):
+            token = await shop.token(f"C{number}", 18)
+            await aave.list_reserve(token, await shop.feed(2_000 * E8), (8_000, 8_300, 10_500))
+        debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
+        for who, debt in debts.items():
+            held = token if who in (FAR, NEAR) else made.weth
+            await aave.borrow(shop.people[who], held, 10 * ETHER, made.usdc, debt * USD)
+        for token in (made.weth, made.usdc):
+            await token.tx("mint", shop.me, 10**31)
+            await token.tx("approve", made.dex.router.address, MOST)
+        call = close_contract.deploy(CHAIN)
+        await shop.send("0x" + call.to.hex(), "0x" + call.data.hex())
+        await shop.anvil.mine(700)
+        await shop.anvil.rpc.call("evm_setAutomine", [False])
+        with TemporaryDirectory() as folder:
+            async with trio.open_nursery() as nursery:
+                running = Market(made, Path(folder), block_s, trio.Lock())
+                nursery.start_soon(running.mine)
+                yield running
+                nursery.cancel_scope.cancel()
+
+
+async def bill_and_reaction(name: str, block_s: float, counts: Sequence[int]) -> None:
+    """Measure keepers side by side: a minute of ordinary blocks, then a fall of 5.5 %."""
+    async with market(block_s) as chain, AsyncExitStack() as stack:
+        keepers = {count: await stack.enter_async_context(chain.keeper(count)) for count in counts}
+        await trio.sleep(10)
+        for keeper in keepers.values():
+            keeper.provider.meter.reset()
+        await trio.sleep(WINDOW_S)
+        for count, keeper in keepers.items():
+            calls_a_day = keeper.provider.meter.calls_a_day()
+            at_most(f"liquidator.{name}.{count}.calls_a_day", calls_a_day, "calls", 150_000)
+        since, _ = await chain.fall(1_890)
+        with trio.fail_after(30):
+            while not all(keeper.provider.spent for keeper in keepers.values()):
+                await trio.sleep(0.5)
+        await trio.sleep(0.5)
+        for count, keeper in keepers.items():
+            provider, prefix = keeper.provider, f"liquidator.{name}.{count}"
+            at_most(f"{prefix}.round_trips", provider.meter.round_trips(since), "trips", 4)
+            at_most(f"{prefix}.cpu", 1_000 * provider.spent, "ms", 50)
+        await baseline(chain, name)
+
+
+async def baseline(chain: Market, name: str, count: int = 1_000) -> None:
+    """Measure the simple design: one aggregated read of every health factor in each block."""
+    provider = Provider(load("alchemy-paid"), cast(Rpc, CrowdRpc(chain.made)))
+    pool = calls.AaveDeployment(CHAIN, chain.made.aave.pool.raw, b"", b"")
+    reads = [
+        calls.account_data_read(pool, bytes.fromhex(f"{PREFIX}{n:016x}")) for n in range(count)
+    ]
+    async with serve(provider) as url:
+        port = EvmChain(CHAIN, [url], attempt_s=30)
+        for _ in range(2):  # the first read learns the gas of a call
+            provider.meter.reset()
+            await outputs(port, reads, (await port.head()).ref)
+        await port.aclose()
+    a_day = provider.meter.billed * 86_400 / max(2, chain.block_s)
+    figure(f"liquidator.{name}.baseline_polling.{count}.calls_a_day", a_day, "calls")
+
+
+async def memory(count: int = 1_000_000) -> None:
+    """Measure the whole process with a million positions."""
+    async with market(2) as chain, chain.keeper(count) as keeper:
+        await trio.sleep(15)
+        at_most(f"liquidator.{count}.memory", keeper.peak_megabytes(), "MB", 1_000)
+
+
+async def lost_race() -> None:
+    """Count the blocks from a rival's liquidation to this keeper's next one, through a relay."""
+    async with market(2) as chain:
+        made, rpc = chain.made, chain.made.shop.anvil.rpc
+        relay, people = PrivateRelay(rpc), made.shop.people
+        async with serve(relay) as url, chain.keeper(100, url):
+            await trio.sleep(4)
+            await chain.fall(1_890)
+            with trio.fail_after(30):
+                while not relay.held:
+                    await trio.sleep(0.05)
+                pair = made.weth.address, made.usdc.address
+                rival = (made.aave.pool, "liquidationCall", *pair, people[FIRST], MOST, False)
+                _, lost = await chain.fall(1_790, rival)
+                chain.relay = relay
+                topics = ["0x" + calls.LIQUIDATION_CALL.hex()]
+                query = {"fromBlock": hex(lost + 1), "toBlock": "latest", "topics": topics}
+                while True:
+                    await trio.sleep(2)
+                    if logs := await rpc.call("eth_getLogs", [query]):
+                        break
+        blocks = int(logs[0]["blockNumber"], 16) - lost
+        at_most("liquidator.lost_race_to_next_liquidation", blocks, "blocks", 2)
+
+
+def main() -> None:
+    """Print the figures of the named cases, or of all."""
+    os.environ["KEEPER_PASSWORD"] = PASSWORD
+    cases: dict[str, tuple[Any, ...]] = {
+        "base": (bill_and_reaction, "base", 2, (100, 10_000, 100_000)),
+        "arbitrum": (bill_and_reaction, "arbitrum", 0.25, (100_000,)),
+        "memory": (memory,),
+        "relay": (lost_race,),
+    }
+    for name in sys.argv[1:] or cases:
+        trio.run(*cases[name])
+
+
+if __name__ == "__main__":
+    main()

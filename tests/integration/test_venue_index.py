@@ -1,0 +1,194 @@
+"""The local position book agrees with unmodified Aave v3, also after a reorg and a restart."""
+
+import random
+
+import numpy as np
+import pytest
+
+from keeper.common.store import Store
+from keeper.common.units import symbol
+from keeper.devnet.contract_harness import MOST
+from keeper.policy_runtime.venue.borrowers import BorrowerSet
+from keeper.policy_runtime.venue.indexer import AUDIT, FINAL_S, BorrowerIndexer
+from keeper.policy_runtime.venue.position_store import PositionStore
+from keeper.venues.aave_v3 import calls
+from keeper.venues.candidates import MARGIN
+from keeper.venues.port import outputs
+from tests.support.aave_crowd import Crowd, action, compiled
+from tests.support.anvil import anvil_binary
+from tests.support.lending import E8, ETHER, USD
+from tests.support.venue_runner import CHAIN, keeper_at
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+DERIVED = """
+# pragma version 0.4.3
+interface Feed:
+    def latestAnswer() -> int256: view
+
+BASE_TO_USD_AGGREGATOR: public(address)
+
+@deploy
+def __init__(base: address):
+    self.BASE_TO_USD_AGGREGATOR = base
+
+@external
+@view
+def latestAnswer() -> int256:
+    return staticcall Feed(self.BASE_TO_USD_AGGREGATOR).latestAnswer() * 12 // 10
+"""
+
+
+class World:
+    """A pool with wstETH, whose price is derived from ETH's and which has an eMode with WETH."""
+
+    async def build(self, keeper):
+        self.keeper, self.made, self.rng = keeper, keeper.made, random.Random(7)
+        made, shop = self.made, self.made.shop
+        self.staked = await shop.token("wstETH", 18)
+        feed = await shop.deploy(*compiled(DERIVED), made.feed.address)
+        await made.aave.list_reserve(self.staked, feed, (7_000, 7_500, 10_600))
+        await made.aave.emode(1, (9_300, 9_500, 10_100), [self.staked], [made.weth])
+        self.crowd, self.pool = await Crowd.deploy(shop), made.aave.pool
+        self.shares = [await made.aave.share(token) for token in (made.weth, self.staked)]
+        for token in (made.weth, self.staked, made.usdc):
+            await token.tx("mint", self.crowd.address(0), 10**30)
+            await self.crowd.act([action(0, token, "approve", self.pool.address, MOST)])
+        return self
+
+    def position(self, who, held, amount, debt, owed, mode=0):
+        user = self.crowd.address(who)
+        return [
+            action(0, self.pool, "supply", held.address, amount, user, 0),
+            *[action(who, self.pool, "setUserEMode", mode)] * bool(mode),
+            action(who, self.pool, "borrow", debt.address, owed, 2, 0, user),
+        ]
+
+    def random_position(self, who):
+        made, amount, used = (
+            self.made,
+            self.rng.randrange(ETHER // 10, ETHER),
+            self.rng.uniform(0.5, 0.99),
+        )
+        if self.rng.random() < 0.3:
+            return self.position(who, self.staked, amount, made.weth, int(amount * 1.116 * used), 1)
+        held = self.rng.choice([made.weth, self.staked])
+        return self.position(who, held, amount, made.usdc, int(amount / ETHER * 1_600 * used * USD))
+
+    async def change(self, count, borrowers):
+        rng, made, pool, actions = self.rng, self.made, self.pool, []
+        for _ in range(count):
+            who, other = (rng.randrange(1, borrowers + 1) for _ in range(2))
+            user, amount = self.crowd.address(who), rng.randrange(ETHER // 20)
+            token = rng.choice([made.weth, self.staked]).address
+            choices = [
+                (who, rng.choice(self.shares), "transfer", self.crowd.address(other), amount),
+                (who, pool, "withdraw", token, amount, user),
+                (0, pool, "supply", token, amount, user, 0),
+                (0, pool, "repay", made.usdc.address, rng.randrange(1_000 * USD), 2, user),
+                (who, pool, "borrow", made.usdc.address, rng.randrange(100 * USD), 2, 0, user),
+                (who, pool, "setUserEMode", rng.randrange(2)),
+                (who, pool, "setUserUseReserveAsCollateral", token, rng.random() < 0.5),
+            ]
+            actions.append(action(*rng.choice(choices)))
+        await self.crowd.act(actions)
+
+    async def start(self, store):
+        self.venue = await self.keeper.venue()
+        borrowers, positions = BorrowerSet(store, "one", 0), PositionStore(store, "one")
+        self.indexer = BorrowerIndexer(self.venue, borrowers, positions)
+        await self.indexer.load()
+        self.indexer.saw(await self.keeper.chain.head())
+        await self.indexer.start()
+        await self.indexer.scan_history()
+
+    async def follow(self):
+        head = await self.keeper.chain.head()
+        self.indexer.saw(head)
+        await self.indexer.follow()
+        await self.indexer.read_backlog()
+        return head
+
+    async def compare(self, borrowers):
+        """Return how many are liquidatable, after checking every health factor against the pool."""
+        head, venue = await self.follow(), self.venue
+        await venue.view((), head)
+        users = [self.crowd.address(who) for who in range(1, borrowers + 1)]
+        market = calls.AaveDeployment(CHAIN, self.pool.raw, b"", b"")
+        reads = [calls.account_data_read(market, user) for user in users]
+        found = await outputs(self.keeper.chain, reads, head.ref)
+        real = np.array([calls.health_of(data) / 1e6 for data in found])
+        local = venue._scores.health[[venue.book.row(user) for user in users]]
+        assert np.all(local[real < 1] < MARGIN), "no liquidatable borrower is missed"
+        assert np.allclose(np.minimum(local, 5), np.minimum(real, 5), rtol=1e-5)
+        assert (self.indexer.repaired, venue.book.corrections) == (0, {}), "the events suffice"
+        return int(np.sum(real < 1))
+
+
+@pytest.mark.parametrize("count", [150, pytest.param(10_000, marks=pytest.mark.long)])
+async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
+    async with keeper_at(anvil_binary) as keeper:
+        world, store = await World().build(keeper), Store(":memory:")
+        rpc, changes = keeper.made.shop.anvil.rpc, max(60, count // 10)
+        await world.crowd.act(
+            [a for who in range(1, count + 1) for a in world.random_position(who)]
+        )
+        await world.start(store)
+        assert await world.compare(count) == 0
+        await world.change(changes, count)
+        assert await world.compare(count) == 0
+
+        fork = await rpc.call("evm_snapshot", [])
+        await world.change(changes, count)
+        await world.follow()
+        await rpc.call("evm_revert", [fork])
+        await world.change(changes, count)
+        await keeper.made.shop.anvil.mine(3)
+        await keeper.made.fall(1_700)
+        assert await world.compare(count) > count // 20
+        assert world.indexer.reorgs == 1
+
+        await rpc.call("evm_increaseTime", [FINAL_S])
+        await keeper.made.shop.anvil.mine(70)
+        await world.follow()
+        await world.change(changes, count)  # while the keeper is stopped
+        await world.start(store)
+        assert (len(world.venue.book), world.indexer.backlog) == (count, 0), "nothing is reread"
+        before = await world.compare(count)
+        await keeper.made.aave.borrow(
+            keeper.made.shop.people[2],
+            keeper.made.weth,
+            10**5 * ETHER,
+            keeper.made.usdc,
+            40_000_000 * USD,
+        )
+        await rpc.call("evm_increaseTime", [365 * 86_400])
+        await keeper.made.shop.anvil.mine()
+        assert await world.compare(count) > before, "interest alone makes more liquidatable"
+
+        book = world.venue.book
+        lost = next(key for key in book.keys if book.packed(key))
+        book.load([(lost, b"")])
+        world.indexer._audit_row = book.row(lost) // AUDIT * AUDIT
+        await keeper.made.shop.anvil.mine()
+        await world.follow()
+        assert world.indexer.repaired == 1
+        assert book.packed(lost)
+
+
+async def test_an_auction_sees_past_large_loops_and_moves_derived_prices(anvil_binary):
+    async with keeper_at(anvil_binary) as keeper:
+        world, made = await World().build(keeper), keeper.made
+        loops = [
+            each
+            for who in range(2, 72)
+            for each in world.position(who, world.staked, 200 * ETHER, made.weth, 220 * ETHER, 1)
+        ]
+        borrower = world.position(1, world.staked, 10 * ETHER, made.usdc, 16_700 * USD)
+        await world.crowd.act([*loops, *borrower])
+        await world.start(Store(":memory:"))
+        await world.venue.view((), await world.follow())
+        assert world.venue.near_count == 71
+        await world.venue.read_bases()
+        _, view = await world.venue.foresee({symbol("WETH"): 1_800 * E8})
+        assert [account.account[12:] for account in view.accounts] == [world.crowd.address(1)]

@@ -1,0 +1,216 @@
+"""Unmodified Morpho Blue with untrusted markets, an allowlist, and pre-liquidations."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.devnet.contract_harness import MOST
+from keeper.devnet.morpho import deploy_morpho
+from keeper.transactions.request import Mode
+from tests.support.aave_crowd import compiled
+from tests.support.anvil import anvil_binary
+from tests.support.lending import CACHE, ETHER, USD
+from tests.support.venue_runner import CHAIN, keeper_at
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+BROKEN_ORACLES = {
+    "0xfe": "fails",  # INVALID
+    "0x5b5f56": "fails",  # an endless loop
+    "0x600356": "fails",  # an invalid jump
+    "0x5f5ffd": "fails",  # a revert
+    "0x60205ff3": "returns 0",
+    "0x60015ff3": "fails",  # one byte
+    "0x5f195f5260205ff3": "wrong scale",  # 2**256 - 1
+    "0x60015f5260205ff3": "wrong scale",  # 1
+}
+VAULT = """
+# pragma version 0.4.3
+withdrawQueue: public(DynArray[bytes32, 1])
+
+@deploy
+def __init__(market: bytes32):
+    self.withdrawQueue = [market]
+"""
+PRE_LIQUIDATION = """
+# pragma version 0.4.3
+# A stand-in with the interface and rules of Morpho's PreLiquidation, and its own factory. Morpho's
+# contract is not published on npm. Close factor and incentive are constant here.
+from ethereum.ercs import IERC20
+
+struct Market:
+    loan: address
+    collateral: address
+    oracle: address
+    rates: address
+    lltv: uint256
+
+interface Morpho:
+    def position(id: bytes32, user: address) -> (uint256, uint128, uint128): view
+    def repay(
+        market: Market, assets: uint256, shares: uint256, user: address, data: Bytes[1]
+    ) -> (uint256, uint256): nonpayable
+    def withdrawCollateral(market: Market, assets: uint256, user: address, to: address): nonpayable
+
+interface Other:
+    def price() -> uint256: view
+    def onPreLiquidate(repaid: uint256, data: Bytes[1]): nonpayable
+
+ID: public(bytes32)
+morpho: Morpho
+market: Market
+user: address
+caller: address
+seized: uint256
+
+@deploy
+def __init__(morpho: Morpho, id: bytes32, market: Market):
+    self.morpho = morpho
+    self.ID = id
+    self.market = market
+    extcall IERC20(market.loan).approve(morpho.address, max_value(uint256))
+
+@external
+@view
+def isPreLiquidation(contract: address) -> bool:
+    return contract == self
+
+@external
+@view
+def preLiquidationParams() -> (uint256, uint256, uint256, uint256, uint256, address):
+    return 8 * 10**17, 10**17, 10**17, 103 * 10**16, 103 * 10**16, self.market.oracle
+
+@external
+def preLiquidate(
+    user: address, seized: uint256, shares: uint256, data: Bytes[1]
+) -> (uint256, uint256):
+    assert shares <= convert((staticcall self.morpho.position(self.ID, user))[1], uint256) // 10
+    self.user = user
+    self.caller = msg.sender
+    repaid: uint256 = (extcall self.morpho.repay(self.market, 0, shares, user, data))[0]
+    return self.seized, repaid
+
+@external
+def onMorphoRepay(repaid: uint256, data: Bytes[1]):
+    self.seized = repaid * 103 * 10**34 // staticcall Other(self.market.oracle).price()
+    extcall self.morpho.withdrawCollateral(self.market, self.seized, self.user, self.caller)
+    extcall Other(self.caller).onPreLiquidate(repaid, data)
+    extcall IERC20(self.market.loan).transferFrom(self.caller, self, repaid)
+"""
+
+
+async def sound_market(keeper):
+    made = keeper.made
+    blue = await deploy_morpho(made.shop, made.usdc, made.weth, 20_000_000 * USD, CACHE)
+    await blue.price(ETHER, 2_000 * USD)
+    await keeper.helper()
+    section = {
+        "kind": "morpho_blue",
+        "chain": CHAIN,
+        "blue": blue.blue.address,
+        "oracle": made.aave.oracle.address,
+        "coin": made.weth.address,
+        "dollar": made.usdc.address,
+        "router": made.dex.router02.address,
+        "quoter": made.dex.quoter.address,
+    }
+    return blue, section
+
+
+async def another_market(blue, loan, collateral, number):
+    """Return a market in which one collateral token is worth 2,000 loan tokens."""
+    oracle = await blue.shop.copied(blue.oracle, f"0x{0xABC000 + number:040x}", slots=1)
+    params = (loan.address, collateral.address, oracle.address, *blue.market[3:])
+    market = replace(blue, oracle=oracle, loan=loan, collateral=collateral, market=params)
+    await market.price(ETHER, 2_000 * USD)
+    await blue.blue.tx("createMarket", params)
+    await loan.tx("mint", blue.shop.me, 10**8 * USD)
+    await loan.tx("approve", blue.blue.address, MOST)
+    await blue.blue.tx("supply", params, 10**8 * USD, 0, blue.shop.me, b"")
+    return market
+
+
+async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
+    async with keeper_at(anvil_binary, extra=("--auto-impersonate",)) as keeper:
+        made, shop = keeper.made, keeper.made.shop
+        (blue, section), rpc = await sound_market(keeper), shop.anvil.rpc
+        user, other = shop.people[2:4]
+        await blue.borrow(user, 10 * ETHER, 16_500 * USD)
+        expected = {}
+        for number, (code, why) in enumerate(BROKEN_ORACLES.items()):
+            market = await another_market(blue, made.usdc, made.weth, number)
+            await market.borrow(other, ETHER // 100, 800_000 if number % 2 else 15 * USD)
+            await rpc.call("anvil_setCode", [market.oracle.address, code])
+            expected[f"WETH/USDC 0x{market.id.hex()}"] = why
+        broken = await another_market(blue, await shop.token("BAD", 6), made.weth, 20)
+        await broken.borrow(other, ETHER, 1_000 * USD)
+        await rpc.call("anvil_setCode", [broken.loan.address, "0xfe"])
+        expected[f"WETH/-{broken.loan.raw.hex()[:6]} 0x{broken.id.hex()}"] = "nor Uniswap prices"
+
+        worthless = await another_market(blue, made.usdc, await shop.token("JUNK", 18), 21)
+        for number in range(70):
+            who = f"0x{0xD0000 + number:040x}"
+            await rpc.call("anvil_setBalance", [who, hex(ETHER)])
+            await worthless.borrow(who, 100 * ETHER, 165_000 * USD)
+        expected[f"sale of JUNK@{worthless.id[:4].hex()} for USDC"] = "no route"
+        unlisted = await another_market(blue, await shop.token("EURC", 6), made.weth, 22)
+        await made.dex.add_pool((unlisted.loan, made.usdc), (10**7 * USD, 10**7 * USD))
+        await unlisted.borrow(user, 10 * ETHER, 16_500 * USD)
+        await made.fall(1_890)
+        for market in (blue, worthless, unlisted):
+            await market.price(ETHER, 1_890 * USD)
+
+        for allowed, count in (
+            ({"markets": ["0x" + blue.id.hex()]}, 1),
+            ({"vaults": [(await shop.deploy(*compiled(VAULT), unlisted.id)).address]}, 1),
+        ):
+            async with keeper.desk(section | allowed, Mode.SHADOW) as desk:
+                await keeper.mine_until(lambda: desk.ended and desk.status()["with_debt"] == 81)
+                assert (desk.ended, desk.near) == ({"recorded": count}, 1)
+                assert desk.status()["skipped"] == {
+                    "allowlist": "11 markets with borrowers are not on it"
+                }
+        async with keeper.desk(section) as desk:
+            await keeper.mine_until(lambda: desk.ended["succeeded"] == 2)
+            await keeper.mine_until(lambda: desk.status()["skipped_count"] >= len(expected))
+            status = desk.status()
+            assert not status["trouble"]
+            assert status["skipped"].keys() == expected.keys()
+            assert all(why in status["skipped"][name] for name, why in expected.items())
+        for token in (made.usdc, unlisted.loan):
+            assert await token.call("balanceOf", shop.people[6]) > 100 * USD
+
+
+async def pre_liquidation(shop, blue):
+    """Return a factory and its contract, with an LTV limit of 80 % and a close factor of 10 %."""
+    contract = await shop.deploy(
+        *compiled(PRE_LIQUIDATION), blue.blue.address, blue.id, blue.market
+    )
+    return contract.address, contract.address
+
+
+async def test_only_a_borrower_who_authorized_it_is_pre_liquidated(anvil_binary):
+    async with keeper_at(anvil_binary) as keeper:
+        made, shop = keeper.made, keeper.made.shop
+        blue, section = await sound_market(keeper)
+        factory, contract = await pre_liquidation(shop, blue)
+        users = shop.people[2:5]
+        for user in users:
+            await blue.borrow(user, 10 * ETHER, 15_000 * USD)
+        for user, whom, allowed in (
+            (users[0], contract, True),
+            (users[1], contract, True),
+            (users[1], contract, False),
+            (users[2], shop.people[5], True),
+        ):
+            await blue.blue.tx("setAuthorization", whom, allowed, sender=user)
+        async with keeper.desk(section | {"pre_liquidations": factory}) as desk:
+            await keeper.mine_until(lambda: desk.status()["with_debt"] == 4)
+            await made.fall(1_870)
+            await blue.price(ETHER, 1_870 * USD)
+            await keeper.mine_until(lambda: bool(desk.ended))
+            assert desk.ended == {"succeeded": 1}, desk.status()
+            assert abs(desk.realised - desk.predicted) < desk.predicted // 50
+        held = [(await blue.blue.call("position", blue.id, user))[2] for user in users]
+        assert held[0] < held[1] == held[2] == 10 * ETHER
+        assert await made.usdc.call("balanceOf", shop.people[6]) > 30 * USD

@@ -1,0 +1,94 @@
+"""Races against other liquidators: through a private relay, and on the scoreboard."""
+
+import pytest
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.finality import DepthFinality
+from keeper.common.store import Store
+from keeper.devnet.contract_harness import MOST
+from keeper.devnet.flaky_rpc.provider import serve
+from keeper.policy_runtime.venue.scoreboard import ScoreStore
+from keeper.transactions.request import Mode
+from tests.support.anvil import anvil_binary
+from tests.support.lending import ETHER, USD
+from tests.support.private_relay import PrivateRelay
+from tests.support.venue_runner import CHAIN, keeper_at
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+
+
+async def borrowers(keeper, *debts):
+    made = keeper.made
+    users = made.shop.people[2 : 2 + len(debts)]
+    for user, debt in zip(users, debts, strict=True):
+        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, debt * USD)
+    await made.usdc.tx("mint", made.shop.me, 10**6 * USD)
+    await made.usdc.tx("approve", made.aave.pool.address, MOST)
+    await keeper.helper()
+    return users
+
+
+def rival(made, user, amount=7_000 * USD):
+    return "liquidationCall", made.weth.address, made.usdc.address, user, amount, False
+
+
+async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(anvil_binary):
+    async with keeper_at(anvil_binary) as keeper:
+        made, anvil = keeper.made, keeper.made.shop.anvil
+        lost, second = await borrowers(keeper, 15_900, 15_000)
+        relay = PrivateRelay(anvil.rpc)
+
+        async def mine():
+            await relay.forward()
+            await anvil.mine()
+
+        async with serve(relay) as url:
+            keeper.chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20, send=[url])
+            try:
+                await made.fall(1_890)
+                async with keeper.desk(keeper.section()) as desk:
+                    await keeper.mine_until(lambda: bool(relay.held))
+                    await made.fall(1_790)
+                    await keeper.mine_until(lambda: len(relay.held) == 2 or bool(desk.ended))
+                    await made.aave.pool.tx(*rival(made, lost, MOST))
+                    await keeper.mine_until(lambda: bool(desk.ended["succeeded"]), mine)
+                    assert await made.aave.health(second) > ETHER
+            finally:
+                await keeper.chain.aclose()
+
+
+async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_binary):
+    async with keeper_at(anvil_binary) as keeper:
+        made, anvil, store = keeper.made, keeper.made.shop.anvil, Store(":memory:")
+        slow, guarded, sniped = await borrowers(keeper, 15_900, 15_900, 15_000)
+        keeper.guarded = {bytes.fromhex(guarded[2:])}
+        async with keeper.desk(keeper.section(), Mode.SHADOW, store) as desk:
+            await keeper.mine_until(lambda: desk.status()["with_debt"] == 3)
+            await made.fall(1_890)
+            await keeper.mine_until(lambda: bool(desk.ended))
+            await anvil.mine(2)
+            for user in (slow, guarded):
+                await made.aave.pool.tx(*rival(made, user))
+            await made.dex.move(made.weth, made.usdc, (ETHER, 1_790 * USD))
+            await anvil.rpc.call("evm_setAutomine", [False])
+            for to, call in (
+                (made.feed, ("set_answer", 1_790 * 10**8)),
+                (made.aave.pool, rival(made, sniped)),
+            ):
+                sent = {
+                    "from": made.shop.me,
+                    "to": to.address,
+                    "data": to.data(*call),
+                    "gas": hex(10**6),
+                }
+                await anvil.rpc.call("eth_sendTransaction", [sent])
+            await keeper.mine_until(lambda: len(ScoreStore(store, "one").scores()) == 3)
+            summary = desk.status()["scoreboard"]
+            assert desk.ended == {"recorded": 1}, "the guarded account is never a task"
+        late, declined, early = ScoreStore(store, "one").scores()
+        assert (early.verdict, declined.verdict, late.verdict) == ("earlier", "declined", "later")
+        assert early.lead >= 2
+        assert (early.repaid, summary["ahead_uusd"]) == (7_000 * USD, desk.predicted)
+        assert "guarded" in declined.reason
+        assert "auction" in late.reason

@@ -1,0 +1,145 @@
+"""Collateral without a Uniswap pool is sold by redemption, unwrapping, or the 0x API."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.transactions.request import Mode
+from keeper.venues import close_contract
+from keeper.venues.routes import zerox
+from tests.support.aave_crowd import compiled
+from tests.support.anvil import anvil_binary
+from tests.support.lending import E8, ETHER, USD
+from tests.support.venue_runner import keeper_at
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+SHARE = """
+# pragma version 0.4.3
+# A token that is worth one WETH: an ERC-4626 vault (0), an ERC20Wrapper (1), or neither (2).
+interface Token:
+    def mint(to: address, amount: uint256): nonpayable
+
+decimals: public(constant(uint8)) = 18
+symbol: public(constant(String[8])) = "SHARE"
+totalSupply: public(uint256)
+balanceOf: public(HashMap[address, uint256])
+allowance: public(HashMap[address, HashMap[address, uint256]])
+inner: address
+kind: uint256
+
+@deploy
+def __init__(inner: address, kind: uint256):
+    self.inner = inner
+    self.kind = kind
+
+@external
+def mint(to: address, amount: uint256):
+    self.balanceOf[to] += amount
+
+@external
+def approve(spender: address, amount: uint256) -> bool:
+    self.allowance[msg.sender][spender] = amount
+    return True
+
+@external
+def transfer(to: address, amount: uint256) -> bool:
+    self.balanceOf[msg.sender] -= amount
+    self.balanceOf[to] += amount
+    return True
+
+@external
+def transferFrom(owner: address, to: address, amount: uint256) -> bool:
+    self.allowance[owner][msg.sender] -= amount
+    self.balanceOf[owner] -= amount
+    self.balanceOf[to] += amount
+    return True
+
+@external
+@view
+def asset() -> address:
+    assert self.kind == 0
+    return self.inner
+
+@external
+@view
+def previewRedeem(shares: uint256) -> uint256:
+    return shares
+
+@external
+def redeem(shares: uint256, to: address, owner: address) -> uint256:
+    assert self.kind == 0 and owner == msg.sender
+    self.balanceOf[owner] -= shares
+    extcall Token(self.inner).mint(to, shares)
+    return shares
+
+@external
+@view
+def underlying() -> address:
+    assert self.kind == 1
+    return self.inner
+
+@external
+def withdrawTo(to: address, amount: uint256) -> bool:
+    assert self.kind == 1
+    self.balanceOf[msg.sender] -= amount
+    extcall Token(self.inner).mint(to, amount)
+    return True
+
+@external
+def trade(amount: uint256, bought: address, proceeds: uint256):
+    self.allowance[msg.sender][self] -= amount
+    self.balanceOf[msg.sender] -= amount
+    extcall Token(bought).mint(msg.sender, proceeds)
+"""
+
+
+def swap_api(share, usdc, keeper):
+    """Return a stand-in for the HTTP client, with the fields of 0x's API reference."""
+
+    async def request(method, url, *, params, headers, **_):
+        assert headers == {"0x-api-key": "secret", "0x-version": "v2"}
+        assert url.startswith("http://127.0.0.1:9/swap/allowance-holder/")
+        assert (params["sellToken"], params["buyToken"]) == (
+            share.address.lower(),
+            usdc.address.lower(),
+        )
+        amount = int(params["sellAmount"])
+        body = {"liquidityAvailable": True, "buyAmount": str(amount * 1_885 // 10**12)}
+        if url.endswith("quote"):
+            assert params["taker"] == "0x" + close_contract.sandbox_address(keeper).hex()
+            data = share.data("trade", amount, usdc.address, int(body["buyAmount"]))
+            body |= {
+                "allowanceTarget": share.address,
+                "transaction": {"to": share.address, "data": data},
+            }
+        return SimpleNamespace(status=200, body=json.dumps(body).encode())
+
+    return request
+
+
+async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeypatch):
+    monkeypatch.setenv("ZEROX_API_KEY", "secret")
+    async with keeper_at(anvil_binary) as keeper:
+        made, shop = keeper.made, keeper.made.shop
+        shares = [await shop.deploy(*compiled(SHARE), made.weth.address, kind) for kind in range(3)]
+        for share, user in zip(shares, shop.people[2:], strict=False):
+            await made.aave.list_reserve(share, made.feed, (8_000, 8_300, 10_500))
+            await made.aave.borrow(user, share, 10 * ETHER, made.usdc, 15_900 * USD)
+        await made.fall(1_890)
+        assert await made.feed.call("latestAnswer") == 1_890 * E8
+        monkeypatch.setattr(zerox, "request", swap_api(shares[2], made.usdc, keeper.address))
+        section = keeper.section(routes={"zerox": {"url": "http://127.0.0.1:9"}})
+        async with keeper.desk(section, Mode.SHADOW) as desk:  # before the helper is deployed
+            await keeper.mine_until(lambda: desk.ended["recorded"] == 3)
+            expected = desk.predicted
+            assert expected > 400 * USD
+        await keeper.helper()
+        async with keeper.desk(section) as desk:
+            await keeper.mine_until(lambda: desk.ended.total() >= 3)
+            assert desk.ended == {"succeeded": 3}, desk.status()
+            assert abs(desk.realised - expected) < expected // 20
+        assert await made.usdc.call("balanceOf", shop.people[6]) > 400 * USD
+        for user in shop.people[2:5]:
+            assert await made.aave.health(user) > ETHER
