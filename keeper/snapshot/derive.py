@@ -60,10 +60,10 @@ class Tables(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What stays the same during an epoch.
+    """The constants of an epoch.
 
     Args:
-        network, parameters: the descriptor, and what it says governance set at first.
+        network, parameters: the descriptor and its initial parameters.
         digest: keccak over both, inside the committee's config.
         epoch: committee epoch.
         config: digest of the committee: parent of the first block.
@@ -89,7 +89,7 @@ class Setting:
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """What legs and margins were made of, so that the next view makes only what is new."""
+    """A view's margins and the inputs of its legs, so that the next view is incremental."""
 
     live: IncrementalMargins
     read: LegSources
@@ -136,7 +136,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Lacking:
-    """What this node does not hold yet: blocks of its own index, or bodies by hash."""
+    """The inputs that this node lacks: blocks of its index, or bodies by hash."""
 
     blocks: tuple[CutBlock, ...] = ()
     bodies: frozenset[bytes] = frozenset()

@@ -22,10 +22,10 @@ from keeper.contracts.records.events import GIVEN, WORD, address_at, unsigned
 STATE = "forged"
 """Name of the state in the book, once there is one."""
 TOUCHED_S = 7 * 86_400
-"""So long nothing is released to an account that a forged leaf gave credit or a bonus: members have
-looked at it by then. Who owes nothing leaves by the exit rule, in less."""
+"""An account that received a forged credit or bonus gets no release for this long, which gives
+operators time to investigate. The exit rule is faster for an account that owes nothing."""
 RECOVERY_S = 3_600
-"""The same where it gave tokens: in less they are collected again, and nobody owes any."""
+"""The same for an account that received tokens. They are collected again in less time."""
 MAX_TOUCHED = 4_096
 """Accounts kept in mind; each costs a thief a transaction."""
 UNSPENT = "unspent"
@@ -45,13 +45,13 @@ _ADDRESS = 20
 
 @dataclass(frozen=True, slots=True)
 class SealEffect:
-    """What a decision gave.
+    """The effect that a contract logged for a used leaf.
 
     Args:
         chain, contract, leaf: which decision, where.
-        account: who got it.
+        account: the receiver.
         epoch: whose key sealed it.
-        source: account that it came from; empty where nobody paid.
+        source: the payer; zero if there is none.
         token, amount: the tokens moved. A bonus has no token, and its amount is in µUSD.
     """
 
@@ -67,7 +67,7 @@ class SealEffect:
 
 @dataclass(frozen=True, slots=True)
 class Forgery:
-    """What is known of forged decisions.
+    """The known forgeries.
 
     Args:
         found: those that this view sees first.

@@ -28,7 +28,7 @@ def register(before: Registry, known_legs: Legs, legs: Legs) -> Registry:
     if legs is known_legs and before:
         return before
     after = dict(before)
-    there = known_legs or before  # who had legs before; anybody whose legs are not known
+    there = known_legs or before  # without known legs, any registered account may have had some
     differ = [account for account, held in legs.items() if known_legs.get(account) is not held]
     for account in sorted({*differ, *(there.keys() - legs.keys())}):
         held, known = legs.get(account, ()), before.get(account)

@@ -105,7 +105,9 @@ class Net:
         rules = (*clearing, AwardRule(), VetoRule(), CommitteeRule())
         parameters = Parameters.devnet([self.chain])
         digest, config = keccak(b"digest"), keccak(b"config")
-        self.setting = Setting(self.network, parameters, digest, 1, config, MEMBERS, 1, 3, rules)
+        self.setting = Setting(
+            self.network, parameters, digest, 1, config, MEMBERS, 1, 3, rules, rule_set=2
+        )
         self.snapshot: Snapshot = genesis(self.setting)
 
     def call(self, *args: object, sender: str = "anyone", value: int = 0) -> Receipt:

@@ -1,17 +1,17 @@
-"""What the agreed state sees of a vault of coins: the same records that a `Vault` contract makes.
+"""Turn the blocks of a Bitcoin-family chain into the records that a `Vault` contract would log.
 
-    blocks ───────────────────────┐                      Balance, WithdrawRequested, LeafUsed
-    what owners asked on the hub ─┴─▶ CoinLedger.take ─▶ Coins, Held and the keys, which are its own
+    blocks ───────────────┐                       Balance, WithdrawRequested, LeafUsed
+    requests on the hub ──┴─▶ CoinLedger.take ─▶  and its own records: Coins, Held and the keys
 
-So margins, credits, releases and transfers need to know nothing of coins. Everything follows from
-final blocks alone: a request or a key counts from the first block that is not older than it.
+Margins, credits, releases and transfers therefore need not know about coins. The records follow
+from final blocks alone: a request or key applies from the first block that is not older than it.
 
-A deposit counts by its depth, as `CoinNetwork.credit_step` says, less what it costs to move it on a
-bad day. It counts for nothing under a key that was already replaced when it came, and once it has
-lain still for 75 days: on the 90th its owner may take it.
+A deposit counts by its depth (`CoinNetwork.credit_step`), less the fee to spend it at the highest
+rate. It does not count if its key had already been replaced, or once it has not moved for 75 days,
+because its owner can take it on the 90th.
 
-Our own transactions say which decision they carry out: leaf ‖ receiving account ‖ nonce. Only the
-committee's key can have signed an input with `REPLACEABLE`, as the owner's path forbids it.
+A payment of the vault names its decision: leaf ‖ receiving account ‖ nonce. Only the committee's
+key can sign an input with `REPLACEABLE`, because the owner's script forbids that sequence.
 
 Payments decided under rule set 2 have the lock time `RULES_2`. Their outputs count under either
 kept key, and the part of their inputs that did not count yet goes on maturing. The marker keeps the
@@ -43,7 +43,7 @@ KEYS_KEPT: Final = 2
 AGED_S: Final = 75 * 86_400
 """A coin that has lain still so long counts for nothing."""
 INPUT_VSIZE, SPEND_VSIZE = 58, 240
-"""What one more coin costs in a payment, and what a payment of one coin costs."""
+"""Virtual bytes of one further input, and of a payment with one input."""
 RULES_2: Final = 1
 """Lock time of payments under rule set 2. It is a block height long past, so it locks nothing."""
 RATES: Final = 6
@@ -57,7 +57,7 @@ Record = tuple[bytes, tuple[bytes, ...], bytes]
 
 @dataclass(frozen=True, slots=True)
 class Coin:
-    """An output of the vault that nobody has spent.
+    """An unspent output of the vault.
 
     Args:
         outpoint, value: the output.
@@ -91,7 +91,7 @@ def decode_coins(data: bytes) -> tuple[Coin, ...]:
     return tuple(found)
 
 
-# ---- what owners and committees say on the hub
+# ---- events on the hub
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class NewOwner:
 
 @dataclass(frozen=True, slots=True)
 class WithdrawalRequest:
-    """An account asks for coins, to be paid to a key hash; an amount of 0 takes the wish back."""
+    """An account asks for coins, to be paid to a key hash; an amount of 0 cancels it."""
 
     account: bytes
     amount: int
@@ -125,7 +125,7 @@ Asked = NewKey | NewOwner | WithdrawalRequest
 
 @dataclass(frozen=True, slots=True)
 class Remark:
-    """What a payment of ours says of itself.
+    """The data output by which a payment of the vault names its decision.
 
     Args:
         leaf: the decision it carries out.
@@ -186,7 +186,7 @@ class CoinLedger:
     _deposits: dict[int, int] = field(default_factory=dict)
     """Block → sum of its deposits, while they do not count in full."""
     _depositors: dict[int, set[bytes]] = field(default_factory=dict)
-    """Block → who made them."""
+    """Block → the accounts of those deposits."""
     _immature: dict[int, Counter[bytes]] = field(default_factory=dict)
     """Block → account → deposits of that block that our payments spent before they matured."""
     _wishes: dict[bytes, WithdrawalRequest] = field(default_factory=dict)
@@ -320,7 +320,7 @@ class CoinLedger:
         }
 
     def _served(self, payers: set[bytes], remark: Remark, txid: bytes) -> Iterator[Record]:
-        """End the wish that a payment served; a later one stands."""
+        """Clear the request that a payment served; a later request stays open."""
         for account in payers:
             wish = self._wishes.get(account)
             if wish is not None and remark.nonce and wish.nonce == remark.nonce:

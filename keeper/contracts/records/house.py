@@ -1,12 +1,12 @@
-"""Lenders of a venue's house: what they wish, and what is theirs of it.
+"""The lenders of a venue's liquidity pool (its house): their requests and their shares.
 
-    House.lend, House.leave ─▶ Wished(account, place, at, lend, part) ─▶ Wish
-    joined(amount, worth) ─▶ shares ─▶ asked(part) ─▶ in line ─▶ paid(worth, free) ─▶ money
+    House.lend, House.leave ─▶ Wished(account, place, at, lend, part) ─▶ PoolRequest
+    joined(amount, worth) ─▶ shares ─▶ asked(part) ─▶ withdrawal queue ─▶ paid(worth, free)
 
-Shares are part of the ledger (ledger.py), so shares and the money that is owed for them move in the
-same view. What the house was worth before anybody lent belongs to nobody, and stays.
+Shares are part of the ledger (ledger.py), so shares and the money for them move in the same view.
+The pool's value before its first loan has no owner and stays in it.
 
-Rounding is against whoever comes or goes: what that leaves belongs to all who stay.
+Rounding is against the lender who joins or leaves, in favour of those who stay.
 """
 
 from collections.abc import Iterator, Mapping
@@ -23,12 +23,12 @@ WISHED = type_hash("Wished(bytes32,uint256,uint64,uint256,uint256)")
 UNIT = 10**6
 """Shares of a µUSD that is lent to a new house: so many that rounding takes next to nothing."""
 LEAST_PART = 4
-"""Who is in line is paid all at once, or a quarter at least: each payment is a transaction."""
+"""The queue is paid at least a quarter at a time, because each payment is a transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class PoolRequest:
-    """What somebody asked of a house at a second: to lend µUSD, or to give back a part, ppm."""
+    """A request at a unix time: to lend µUSD, or to redeem a part of one's shares in ppm."""
 
     at: int
     account: bytes
@@ -38,7 +38,7 @@ class PoolRequest:
 
 
 def wishes(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
-    """Yield the last wishes of every account, answered ones included."""
+    """Yield the last requests of every account, answered ones included."""
     for (account, place), data in rows(records, spec.contract("House"), WISHED, 2, 3):
         numbers = (unsigned(data, 0), unsigned(data, 1), unsigned(data, 2))
         yield PoolRequest(numbers[0], account, int.from_bytes(place, "big"), *numbers[1:])
@@ -54,12 +54,12 @@ class Lender:
 
 @dataclass(frozen=True, slots=True)
 class PoolShares:
-    """Who lends to one house.
+    """The shares of one pool.
 
     Args:
-        answered: wishes of before this second are answered.
-        own: shares of nobody.
-        lenders: account → its part; nobody without shares.
+        answered: requests before this second have been served.
+        own: shares without an owner.
+        lenders: account → its shares, if it has any.
         doubted: since which second much of the house hangs on debts that may never be paid; 0: it
             does not.
         committed: loans whose money the pool has taken and whose shares are not priced yet, and
@@ -85,7 +85,7 @@ class PoolShares:
         """Return the house once an account has lent it an amount.
 
         Args:
-            account: who lends.
+            account: the lender.
             amount: µUSD.
             worth: what the house was worth without them, at most; not less than nothing.
         """

@@ -1,4 +1,4 @@
-"""What transfers have already cleared of each account's realised profit and loss.
+"""The ledger: how much of each account's realised profit and loss has been settled.
 
     unsettled(account, venue) = Realised(account).total − settled(account)
                                  event of the venue        this ledger
@@ -49,7 +49,7 @@ class LossLedger:
         queued: big ones that their vault has taken and not yet carried out; they count as settled.
         nonce: numbers transfers, so that no two leaves are equal.
         window: the netting window that was cleared last.
-        houses: venue's chain → who lends to its house; those that somebody has lent to.
+        houses: venue's chain → the shares of its pool, once it has had a request.
         credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
             ledger records this so that every reader of a stored state computes the same legs.
     """

@@ -48,7 +48,7 @@ class VaultBalance:
 
 
 class VaultBalances:
-    """All purses of a view, as they are spent; an account's are read when somebody asks for them.
+    """The vault balances that are left as a view spends them; each account is read on demand.
 
     Invariants: an amount never falls below zero; iteration order is a pure function of the content.
     """
@@ -70,9 +70,9 @@ class VaultBalances:
         """Return what an account can still pay with, best first.
 
         Args:
-            account: who pays.
+            account: the payer.
             home: chain of the venue, preferred.
-            receiver: who is paid: a chain where it holds something already is preferred.
+            receiver: the payee; chains where it already has a balance are preferred.
         """
         liked = {purse.chain for purse in self._of(receiver)} if receiver else set[ChainId]()
         found = []
@@ -101,7 +101,7 @@ def min_transfer(context: Context, chain: ChainId) -> int:
 
 
 def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
-    """Return every account's purses; assets without a fresh price cannot pay."""
+    """Return every account's balances; assets without a fresh price cannot pay."""
     clearing, assets = context.parameters.clearing, context.parameters.margin.asset_of
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}
 
@@ -128,7 +128,7 @@ def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
 
 
 def paying_value(purse: VaultBalance) -> int:
-    """Return what a whole purse is worth to a winner, µUSD, rounded down."""
+    """Return the value of a whole balance to a winner, µUSD, rounded down."""
     return purse.amount * purse.price_e8 // purse.divisor
 
 

@@ -95,10 +95,10 @@ class CreditRule(DecisionRule):
 
 
 def _counts(context: Context, leg: Leg, is_shut: bool) -> bool:
-    """Return whether a leg matters to who asks for credit.
+    """Return whether a leg counts in a credit decision.
 
-    Collateral whose price is in doubt secures nothing. It refuses nobody what the rest secures:
-    anybody may give an account some.
+    Collateral with a doubtful price is left out and does not block the credit, because anyone can
+    deposit some for an account.
     """
     if leg.kind is not LegKind.COLLATERAL:
         return True

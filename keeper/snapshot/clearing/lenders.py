@@ -42,17 +42,16 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.dust import DUST
 
 SURE = 100
-"""Nobody comes or goes while a hundredth of the house hangs on who pays what accounts do not have:
-insurance may do so within the hour."""
+"""Requests wait while bad debts exceed a hundredth of the pool: insurance may still pay them."""
 DOUBT_S = 2 * 3_600
-"""Who leaves waits no longer for that, whatever others do: such debts count as lost then, and loans
-are refused. Insurance pays once an account's credit is over and final, as a rule well before."""
+"""The longest such wait. The debts then count as lost, and loans are refused. Insurance usually
+pays much earlier, once the debtor's credit has expired."""
 
 
 class Lenders:
     """Answers the lenders of all houses in one view.
 
-    Invariant: nobody lends money that it owes, needs, or lends to another house.
+    Invariant: no account lends money that it owes, needs, or lends to another pool.
     """
 
     def __init__(self, context: Context, purses: VaultBalances) -> None:
@@ -63,14 +62,14 @@ class Lenders:
     def answer(
         self, spec: ChainSpec, records: Records, ledger: LossLedger, worth: PoolValue, needed: int
     ) -> tuple[LossLedger, PoolValue]:
-        """Return the ledger with the wishes about one house in it, and what that is worth then.
+        """Serve the requests about one pool; return the ledger and the pool's value afterwards.
 
         Args:
             spec: the venue's chain.
             records: of that chain.
             ledger: as transfers have cleared it.
             worth: of the house before.
-            needed: what of it nobody may take out.
+            needed: the part of it that cannot be withdrawn.
         """
         before = ledger.houses.get(spec.id, PoolShares())
         unsure = 0 <= worth.most < SURE * (worth.most - worth.least)
@@ -107,7 +106,7 @@ class Lenders:
         return ledger, worth.with_more(-sum(paid.values()))
 
     def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[PoolRequest]:
-        """Return the wishes that every chain has passed, oldest first, no second in parts."""
+        """Return the requests that every cut has passed, oldest first and in whole seconds."""
         found = sorted(
             (wish for wish in wishes(spec, records) if answered <= wish.at < self._shown),
             key=lambda one: (one.at, one.account, one.place),
@@ -133,8 +132,9 @@ class Lenders:
             for purse in self.purses.of(account, self.context.network.hub)
             if purse.rank < len(clearing.settlement_assets)
         )
-        least = max(clearing.transfer_minimum, DUST if self.context.rule_set >= 2 else 0)
-        if wish.lend < least or amount > held - owed:
+        if self.context.rule_set >= 2 and (wish.lend < DUST or not legs):
+            return False  # the debt of a dust account would count as unsecured, and be written off
+        if wish.lend < clearing.transfer_minimum or amount > held - owed:
             return False
         if account in self._asking or leaving(self.context, account):
             return False
@@ -152,7 +152,7 @@ class Lenders:
 
     @cached_property
     def _asking(self) -> frozenset[bytes]:
-        """Who has an open request for credit or tokens.
+        """The accounts with an open request for credit or tokens.
 
         Those may be granted in this very view, on the legs that it began with: without the loan.
         """
@@ -187,7 +187,7 @@ def _served(
 
 
 def _with(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:
-    """Return the ledger with who lends to the house of a venue."""
+    """Return the ledger with the shares of one venue's pool replaced."""
     if shares == ledger.houses.get(spec.id, PoolShares()):
         return ledger
     return replace(ledger, houses={**ledger.houses, spec.id: shares})

@@ -1,4 +1,4 @@
-"""What the house of a venue is worth.
+"""The value of a venue's liquidity pool (its house).
 
     tokens + what traders owe − what they have won, realised or not ─▶ most
                               − what traders owe and do not have    ─▶ least
@@ -27,9 +27,9 @@ from keeper.snapshot.clearing.release import DOUBTED_TIMES
 
 @dataclass(frozen=True, slots=True)
 class PoolValue:
-    """What a house is worth, µUSD: if nobody pays what accounts do not have, and if somebody does.
+    """A pool's value in µUSD: `least` if bad debts are never paid, `most` if they are.
 
-    Who leaves gets its part of the first, who lends pays for its part of the second.
+    Withdrawals are priced at `least` and loans at `most`.
     """
 
     least: int
@@ -46,7 +46,7 @@ class PoolValue:
 
 @dataclass(slots=True)
 class PoolHoldings:
-    """What one house has, and what is open at its venue, µUSD.
+    """The holdings of one pool and the open positions at its venue, µUSD.
 
     Args:
         chain: of the venue.

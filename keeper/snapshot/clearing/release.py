@@ -6,9 +6,8 @@
         └─ breakers allow
              └─▶ Release(account, token, amount, to, nonce, expiry) ─▶ Vault
 
-The vault sets a served request to zero, so a request is answered once; while an answer is on its
-way the same nonce is not answered again, and after one that nobody could bring ever more rarely.
-Source: docs/explanation/clearing.md.
+The vault clears a request when it pays it. A nonce is not answered again while a release for it is
+in flight, and after an undelivered one only with a growing delay. See docs/explanation/clearing.md.
 """
 
 from collections import Counter
@@ -163,7 +162,7 @@ def _without_doubt(
     A price is in doubt when no quorum saw a fresh one, or a breaker stops withdrawals in its
     market. Collateral at such a price secures nothing, and neither does a gain. A position keeps
     back a multiple of its value, so that a feed which is retired does not lock everything behind a
-    position that nobody can close.
+    position that cannot be closed.
 
     Raises:
         Unpriced: a position has no price at all.

@@ -57,7 +57,7 @@ MAX_PER_VIEW = 96
 
 @dataclass(frozen=True, slots=True)
 class Movement:
-    """Tokens of one purse to another account, and the µUSD that it clears for `debtor`."""
+    """A payment from one vault balance to another account, and its ledger entries."""
 
     purse: VaultBalance
     to: bytes
@@ -111,7 +111,7 @@ def _advanced(context: Context, state: bytes) -> LossLedger:
 class Clearing:
     """One venue's netting in one view.
 
-    Invariants: no purse pays more than it holds after what is in flight; every movement's entries
+    Invariants: no balance pays more than it holds after what is in flight; every movement's entries
     sum to zero.
     """
 
@@ -200,7 +200,7 @@ class Clearing:
         return owed - left
 
     def _draw(self, venue: bytes, payer: bytes, account: bytes, owed: int) -> Iterator[Movement]:
-        """Yield movements from a payer's purses to the house that clear a loss of `account`."""
+        """Yield movements from a payer's balances to the pool that settle a loss of `account`."""
         for purse in self.purses.of(payer, self.spec.id):
             if owed == 0:
                 return
@@ -216,16 +216,16 @@ class Clearing:
         return has_credit or write_off.has_positions(self.context, account)
 
     def _share_loss(self, venue: bytes, account: bytes, loss: int) -> None:
-        """Book a loss that nobody can pay against the house, as far as its worth goes.
+        """Book an uninsured loss against the pool, up to the pool's value.
 
-        What is left, and all of it where houses have no lenders, is the venue's profits', pro rata.
+        Traders' profits bear the rest pro rata, and all of it if the pool cannot have lenders.
         """
         if self.worth is not None:
             borne = max(0, min(loss, self.worth + loss))  # its worth is without this loss already
             self.ledger = self.ledger.book(self._entries(venue, account, -borne))
             self.worth, loss = self.worth + loss - borne, loss - borne
         elif self.context.network.generation == SECONDS:
-            return  # a price is in doubt: nobody knows yet what the house is worth
+            return  # a price is in doubt: the pool's value is not known yet
         if not loss:
             return
         profits = self._profits()

@@ -47,3 +47,13 @@ def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
     run(world, 40)
     assert (shares_of(world).committed, dict(shares_of(world).lenders)) == ((), {})
     assert world.balance(LENA, A) >= 1_000 * USD - 1
+
+
+@pytest.mark.parametrize(("cents", "joining"), [(60, 0), (100, USD)])
+def test_a_dust_account_cannot_lend(cents, joining):
+    world = World()
+    for chain in (A, B):
+        world.deposit(LENA, chain, cents * USD // 100)
+    world.wish(LENA, lend=USD)
+    run(world, 4)
+    assert shares_of(world).joining(LENA) == joining
