@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from keeper.contracts.records.positions import SystemAccount, system_account
 from tests.support.two_chains import E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
 
 pytestmark = pytest.mark.anvil
@@ -40,6 +41,10 @@ async def test_a_lender_earns_what_a_trader_loses(anvil_binary: Path) -> None:
             await net.set_price(price)
             await net.transact(VENUE, "Perps", "fill", trader, trader, secret=alice)
         lost = -await net.ask(VENUE, "Perps", "realised", trader)
+        committee = system_account(
+            net.network, SystemAccount.COMMITTEE
+        )  # it gets a part of each fee
+        lost -= await net.ask(VENUE, "Perps", "realised", committee)
         assert lost > 100 * USD
         await net.transact(VENUE, "House", "leave", 0, ALL, secret=lena)
         await live(net, 20)

@@ -30,7 +30,7 @@ from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_co
 from keeper.node.epoch.member import rules
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
@@ -175,6 +175,7 @@ class TwoChains:
         self.setting = Setting(
             *(self.network, self.parameters, self.network.digest(), 1, config),
             *(tuple(m.address for m in members), faults, quorum, rules()),
+            rule_set=RULE_SETS[-1],
         )
         self.applications = [SnapshotApplication(self.setting, self) for _ in range(2)]
         self.digest = config
