@@ -41,13 +41,14 @@ def on_chain(
         UnreachableError: no endpoint responds.
     """
     try:
-        return trio.run(over, settings.endpoints[chain], chain, work)
+        result: T = trio.run(over, settings.endpoints[chain], chain, work)
     except RemoteFault as fault:
         raise UnreachableError(
             f"chain {chain} cannot be asked: {fault}",
             where=f"[chains.{chain}] of {settings.home / 'keeper.toml'}",
             remedy="check its rpc setting; `keeper doctor` tries every endpoint",
         ) from fault
+    return result
 
 
 def spec_of(settings: config.Config, name: str) -> VenueSpec:

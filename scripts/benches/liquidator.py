@@ -175,7 +175,7 @@ class Market:
             await self.send(made.dex.router, "exactInputSingle", swap)
             for call in also:
                 await self.send(*call)
-        height = await anvil.rpc.call("eth_blockNumber")
+        height, began = await anvil.rpc.call("eth_blockNumber"), trio.current_time()
         while (now := await anvil.rpc.call("eth_blockNumber")) == height:
             began = trio.current_time()
             await trio.sleep(0.005)
@@ -245,12 +245,12 @@ async def market(block_s: float) -> AsyncIterator[Market]:
     extra = ("--number", str(row["first_block"]))
     async with lending(ensure_anvil(CACHE), CHAIN, row, extra=extra) as made:
         shop, aave = made.shop, made.aave
-        for number in range(12):
-            token = await shop.token(f"C{number}", 18)
+        others = [await shop.token(f"C{number}", 18) for number in range(12)]
+        for token in others:
             await aave.list_reserve(token, await shop.feed(2_000 * E8), (8_000, 8_300, 10_500))
         debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
         for who, debt in debts.items():
-            held = token if who in (FAR, NEAR) else made.weth
+            held = others[0] if who in (FAR, NEAR) else made.weth
             await aave.borrow(shop.people[who], held, 10 * ETHER, made.usdc, debt * USD)
         for token in (made.weth, made.usdc):
             await token.tx("mint", shop.me, 10**31)
