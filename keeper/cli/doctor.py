@@ -16,7 +16,7 @@ from keeper.cli.status import fetch
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.reasons import Reason
-from keeper.node.doctor import chains, home, machine, peers, signer
+from keeper.node.doctor import chains, guard, home, machine, peers, signer
 from keeper.node.doctor.chains import ASK_S, ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, bad, fine, fit, odd
 from keeper.settings.config import Config, rungs_text
@@ -96,6 +96,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
         seen = trio.run(_chains, settings, spec, mine, status is not None)
         yield from seen.found
         yield machine.clock(time.time(), seen.heads)
+        yield from trio.run(guard.examine, settings, mine)
 
 
 def _status(settings: Config) -> Any:

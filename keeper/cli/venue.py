@@ -6,6 +6,7 @@ new              a package that adds a kind of venue
 deploy-helper    create the contract that liquidates and sells in one transaction
 """
 
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -93,6 +94,15 @@ def add(
         raise ConfigError(
             f"{name!r} cannot name a section", where="--name", remedy="letters, digits, - and _"
         )
+    if settings.venues.get(name, {}).get("liquidate") is False and not setting:
+        _start_liquidating(file, name)
+        if as_json:
+            print_json({"section": name, **settings.venues[name], "liquidate": True})
+        else:
+            console().print(
+                f"[venues.{name}] now has a liquidator; restart the keeper", markup=False
+            )
+        return
     if name in settings.venues:
         raise ConfigError(
             f"there is a [venues.{name}] already",
@@ -118,6 +128,17 @@ def add(
     if not helper and settings.node.mode == "live":
         console().print(close_contract.MISSING)
     console().print(f"next: keeper run --home {home}", markup=False)
+
+
+def _start_liquidating(file: Path, name: str) -> None:
+    """Remove `liquidate = false` from a section that `keeper guard add` wrote."""
+    setting = rf"(^\[venues\.{re.escape(name)}\]\s*\n(?:(?!\[).*\n)*?)\s*liquidate\s*=.*\n?"
+    text, count = re.subn(setting, r"\1", read_text(file), count=1, flags=re.MULTILINE)
+    if not count:
+        raise ConfigError(
+            f"[venues.{name}] has liquidate = false", where=str(file), remedy="remove that setting"
+        )
+    write_settings(file, text)
 
 
 def _changes(texts: Sequence[str]) -> dict[str, Any]:

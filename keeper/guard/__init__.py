@@ -1,10 +1,11 @@
-"""The guard: keeps somebody's borrowing position alive, with the least means that arrive in time.
+"""The guard keeps borrowing positions from being liquidated.
 
-    position, prices' past ─▶ volatility.py: how quickly health can fall
-    own funds, lanes, order ─▶ Means      position.py: what a repayment does to health
-                                  └───────────▶ decision.py: which of them, how much, or why none
-    Choice ─▶ rescue on disk ─▶ transactions ─▶ followed until their end is final     service.py
+    venue (port.py) ─▶ accounts, funding sources, reserves ─▶ planner.py ─▶ rescues (store.py)
+                                        │                         │              │
+                                        └──▶ protection.py ◀──────┘    venue executes them
 
-Choosing is pure. What is begun is on disk first, so that a crash between any two steps leaves one
-rescue and never two.
+`planner.py`, `protection.py`, `trigger.py` and `history.py` are pure and know nothing about chains.
+`service.py` runs them against any `GuardedVenue`. `lending.py` implements that port for lending
+markets on EVM chains, with one module per protocol in `adapters/`. A rescue is stored before any
+part of it is sent, so a crash never duplicates it.
 """

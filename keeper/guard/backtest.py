@@ -1,13 +1,11 @@
-"""What the guard would have done for positions over past prices, and how they end without. Pure.
+"""Replay prices against model loans, with the guard's own planner deciding. Pure.
 
-    (seconds, price) ─▶ Guarded(wish)   decides as the guard does: `choice.decide`, `rescue.going`
-                    ├─▶ Guarded(None)   the control
-                    └─▶ Savable         sends all there is at once: what funds and lanes could do
+Each loan owes USDC against one coin, and has its own local funds, its own funds behind a bridge and
+perhaps an unwind order. An action takes effect after the reaction time and two blocks, a transfer
+takes the time that was drawn for it, and an unwind costs 0.35 %.
 
-Each position owes USDC against ether, and has funds and a lane of its own. The world is a model: a
-step takes `SLOW_S`, the lane what is drawn for it, and unwinding costs 0.35 %. Nobody learns from
-the prices before: the guard reckons with the crash that it always reckons with (`volatility.py`).
-Each position says at which price and time it wants to look again, so most prices cost nothing.
+A loan is *savable* if it would survive with all its spendable funds repaid at the first price. That
+depends on no trigger and no latency, and no rule that only repays can save any other loan.
 """
 
 import random
@@ -15,33 +13,35 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
-from keeper.chain.port import BlockRef
-from keeper.common.units import PPM, BlockNumber, ChainId, ceil_div, ppm_ceil
-from keeper.guard.decision import USD, FundingSource, GuardSettings, RescueMethod, begins_at, decide
-from keeper.guard.position import NO_DEBT, Position, TokenPosition
-from keeper.guard.rescue import DAY_S, OpenRescue, Rescue, RescueState, going, is_late
-from keeper.guard.volatility import Volatility
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
+from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.history import DAY_S, route_record, usage_of
+from keeper.guard.planner import REACTION_S, Action, PlannedAccount, plan
+from keeper.guard.port import FundingSource, Phase, Progress
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import GuardSettings, Rescue, RescueMethod, RescueState
+from keeper.guard.trigger import VOLATILE, TriggerRule
 
 THRESHOLD_PPM = 830_000
-SLOW_S = 4
-"""To see a price and be in a block."""
-LANE_S = 30
-"""What the lane takes in 95 of 100 cases, as the guard knows it."""
+BLOCK_S = 2
+BRIDGE_S, LATE_S = 30, 900
+"""The time that the guard expects a transfer to take at most, and the time of a late one."""
 UNWIND_PPM = 3_500
+FIXED_RULE = TriggerRule(((DAY_S, 1_100_000),), 100_000, 1_030_000, 1_080_000)
+"""The baseline: below 1.10 restore 1.20, and unwind below 1.03."""
 USDC, WETH = b"\x01" * 20, b"\x02" * 20
-AT = BlockRef(ChainId(1), BlockNumber(1), bytes(32))
 NEVER = 1 << 62
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One position, and what may help it; µUSD.
+    """One loan and its means; values are µUSD.
 
     Args:
         health_ppm: at the first price.
-        here, elsewhere: funds beside the debt, and behind the lane.
-        latency: seconds that each transfer really takes, in turn.
-        order: its owner lets his collateral be sold.
+        here, elsewhere: funds on the loan's chain, and behind the bridge.
+        latency: the seconds that its transfers take, in turn.
+        order: whether its collateral may be sold.
         debt: what it owes.
     """
 
@@ -53,36 +53,41 @@ class Case:
     debt: int = 50_000 * USD
 
 
-def draw(chance: random.Random, least: float, most: float) -> Case:
-    """Return a position of a health in a range; two of a hundred transfers take 15 minutes."""
-    late = [900 if chance.random() < 0.02 else chance.randint(5, LANE_S) for _ in range(64)]
-    here = chance.choice((0, 0, 2_000, 20_000)) * USD
-    elsewhere = chance.choice((5_000, 20_000, 60_000)) * USD
-    health = int(chance.uniform(least, most) * PPM)
-    return Case(health, here, elsewhere, tuple(late), chance.random() < 0.7)
+def draw(rng: random.Random, lowest: float, highest: float) -> Case:
+    """Return a loan with a health factor in a range. Two in a hundred transfers take 15 minutes."""
+    times = [LATE_S if rng.random() < 0.02 else rng.randint(5, BRIDGE_S) for _ in range(64)]
+    here = rng.choice((0, 0, 2_000, 20_000)) * USD
+    elsewhere = rng.choice((5_000, 20_000, 60_000)) * USD
+    health = int(rng.uniform(lowest, highest) * PPM)
+    return Case(health, here, elsewhere, tuple(times), rng.random() < 0.7)
 
 
 @dataclass(slots=True)
 class RescueTotals:
-    """Rescues of one kind: how many, what they moved, and what that cost, in µUSD."""
+    """The count, the amount and the cost of the rescues of one kind."""
 
     count: int = 0
     amount: int = 0
     cost: int = 0
 
 
+def _totals() -> dict[RescueMethod, RescueTotals]:
+    return {method: RescueTotals() for method in RescueMethod}
+
+
 @dataclass(slots=True)
 class BacktestOutcomes:
-    """How positions ended.
+    """How the loans ended.
 
     Args:
-        positions: how many.
+        positions: their number.
         unguarded_lost: liquidated without a guard.
         lost: liquidated with it.
-        savable: that funds and lanes could have kept, whoever had sent them.
-        lost_though_savable: liquidated with the guard all the same.
-        moved: rescues by kind.
-        worst_ppm: the lowest health of a guarded position that was not liquidated.
+        savable: see the module's description.
+        lost_though_savable: savable, and liquidated with the guard.
+        lost_after_late_transfer: those of them that were waiting for a late transfer.
+        moved: the rescues by kind.
+        worst_ppm: the lowest health factor of a guarded loan that survived.
     """
 
     positions: int = 0
@@ -90,219 +95,180 @@ class BacktestOutcomes:
     lost: int = 0
     savable: int = 0
     lost_though_savable: int = 0
-    moved: dict[RescueMethod, RescueTotals] = field(
-        default_factory=lambda: {way: RescueTotals() for way in RescueMethod}
-    )
+    lost_after_late_transfer: int = 0
+    moved: dict[RescueMethod, RescueTotals] = field(default_factory=_totals)
     worst_ppm: int = NO_DEBT
 
 
+def highest_trigger(settings: GuardSettings, block_s: int, rule: TriggerRule = VOLATILE) -> int:
+    """Return the health factor above which the guard never acts in this model."""
+    return rule.bounds(settings, BRIDGE_S + 2 * block_s + REACTION_S)[0]
+
+
 class _Loan:
-    """Ether against dollars; looked at below the price `wake`, and from the time `next_s` on."""
-
-    def __init__(self, case: Case, price: int, begin_ppm: int) -> None:
-        self.case, self.debt = case, case.debt
-        self.ether = ceil_div(case.debt * case.health_ppm * 10**20, THRESHOLD_PPM * price)
-        self.lost = False
-        self.wake, self.next_s = self.price_at(begin_ppm), NEVER
-
-    def health(self, price: int) -> int:
-        """Return its health at a price of 10**-8 USD."""
-        if self.debt <= 0:
-            return NO_DEBT
-        return self.ether * price // 10**20 * THRESHOLD_PPM // self.debt
-
-    def price_at(self, health_ppm: int) -> int:
-        """Return a price above which its health is at least so much."""
-        return ceil_div((health_ppm + 1) * self.debt * 10**20, self.ether * THRESHOLD_PPM) + 1
-
-    def rest(self) -> None:
-        """Look at no price any more."""
-        self.wake, self.next_s = 0, NEVER
-
-
-class Guarded(_Loan):
-    """A position under guard, or, without a wish, under nobody's."""
+    """A guarded loan. It needs a `step` only below the price `wake` or from the time `next_s`."""
 
     def __init__(
-        self, case: Case, price: int, wish: GuardSettings | None, pace: Volatility
+        self, case: Case, price: int, settings: GuardSettings, block_s: int, rule: TriggerRule
     ) -> None:
-        """Open it at a price."""
-        super().__init__(case, price, PPM if wish is None else earliest(wish, pace))
-        self.wish, self.pace = wish, pace
-        self.here, self.far = case.here, case.elsewhere
-        self.moved = {way: RescueTotals() for way in RescueMethod}
-        self.worst = NO_DEBT
+        self._case, self._settings, self._rule, self._effect_s = case, settings, rule, 2 * block_s
+        self._debt, self._here, self._far = case.debt, case.here, case.elsewhere
+        self._coins = ceil_div(case.debt * case.health_ppm * 10**20, THRESHOLD_PPM * price)
+        self._trigger = highest_trigger(settings, block_s, rule)
         self._rescues: list[Rescue] = []
-        self._works_s: dict[bytes, int] = {}
+        self._due_s: dict[bytes, int] = {}
+        self.moved = _totals()
+        self.lost = self.waited_late = False
+        self.worst = NO_DEBT
+        self.wake, self.next_s = self._price_at(self._trigger), NEVER
 
-    def look(self, now: int, price: int) -> None:
-        """Let arrive what is due, and let the guard decide."""
+    def health(self, price: int) -> int:
+        """Return its health factor at a price in 10**-8 USD."""
+        if self._debt <= 0:
+            return NO_DEBT
+        return self._coins * price // 10**20 * THRESHOLD_PPM // self._debt
+
+    def _price_at(self, health_ppm: int) -> int:
+        return ceil_div((health_ppm + 1) * self._debt * 10**20, self._coins * THRESHOLD_PPM) + 1
+
+    def step(self, now: int, price: int) -> None:
+        """Apply the rescues that are due, and let the planner decide."""
         self._settle(now, price)
         health = self.health(price)
         self.worst = min(self.worst, health)
-        if health < PPM or health >= NO_DEBT:
-            self.lost = health < PPM
-            self.rest()
+        if not PPM <= health < NO_DEBT:
+            self.lost, self.wake, self.next_s = health < PPM, 0, NEVER
+            self.waited_late = any(
+                self._due_s.get(one.id, 0) - one.began_s >= LATE_S for one in self._rescues
+            )
             return
-        if self.wish is None:
-            return
-        position = Position(
-            b"\x03" * 20, AT, health, (TokenPosition(USDC, "USDC", 6, self.debt, 10**8),),
-            (TokenPosition(WETH, "WETH", 18, self.ether, price, THRESHOLD_PPM),),
-        )  # fmt: skip
-        at = {
-            rescue.id: OpenRescue.COMING if rescue.way is RescueMethod.BRING else OpenRescue.SENDING
-            for rescue in self._rescues
-            if rescue.id in self._works_s
+        progress = {
+            one.id: Progress(one, Phase.IN_TRANSIT)
+            for one in self._rescues
+            if one.method is RescueMethod.BRING and one.id in self._due_s
         }
-        choice = decide(
-            self.wish,
-            position,
-            self.pace,
-            self._means(position, now),
-            going(self._rescues, at, now),
-        )
-        if choice.means is not None:
-            self._start(choice.means, choice.amount, health, now)
-        # What it leaves alone at this price it leaves alone at higher ones, until money moves or a
-        # day's spending is over.
-        self.wake = min(price, self.price_at(earliest(self.wish, self.pace)))
-        begun = min((rescue.began_s for rescue in self._rescues), default=NEVER)
-        self.next_s = now if self._works_s else begun + DAY_S
+        position = Position(
+            b"", ChainId(0), health, (TokenPosition(USDC, "USDC", 6, self._debt, 10**8),),
+            (TokenPosition(WETH, "WETH", 18, self._coins, price, THRESHOLD_PPM),),
+            fixed_rule=self._rule,
+        )  # fmt: skip
+        blocked = route_record(self._rescues, progress, now).blocked.get("far", "")
+        usage = usage_of(self._rescues, progress, now)
+        account = PlannedAccount(self._settings, position, self._sources(position, blocked), usage)
+        (decision,) = plan([account], {"here": self._here, "far": self._far})
+        for action in decision.actions:
+            self._start(action, health, now)
+        # The decision stays the same at higher prices, until money moves or the limit renews.
+        self.wake = min(price, self._price_at(self._trigger))
+        renewal = min((one.began_s for one in self._rescues), default=NEVER) + DAY_S
+        self.next_s = min(self._due_s.values(), default=renewal)
 
-    def _start(self, means: FundingSource, amount: int, health: int, now: int) -> None:
-        done = self.moved[means.way]
-        works = now + SLOW_S
-        if means.way is RescueMethod.REPAY:
-            self.here -= amount
-        elif means.way is RescueMethod.BRING:
-            self.far -= amount
-            works += self.case.latency[done.count % len(self.case.latency)]
-        assert min(self.here, self.far) >= 0, "the guard spends what is there"
-        done.count, done.amount = done.count + 1, done.amount + amount
-        done.cost += means.cost(amount)
-        key = sum(move.count for move in self.moved.values()).to_bytes(32, "big")
-        self._works_s[key] = works
-        self._rescues.append(Rescue(key, b"", means.way, amount, health, "", now, means.seconds))
+    def _sources(self, position: Position, blocked: str) -> list[FundingSource]:
+        debt, seconds = position.debt, self._effect_s
+        sources = [
+            FundingSource(RescueMethod.REPAY, "here", "", debt, seconds, "here", USD // 10),
+            FundingSource(
+                RescueMethod.BRING, "far", "", debt, BRIDGE_S + seconds, "far", USD, 1_000, blocked
+            ),
+        ]
+        if self._case.order:
+            sellable = min(debt, position.collaterals[0].value * PPM // (PPM + UNWIND_PPM + 500))
+            sources.append(
+                FundingSource(
+                    RescueMethod.UNWIND, "order", "", sellable, seconds, "", USD, UNWIND_PPM,
+                    threshold_ppm=THRESHOLD_PPM,
+                )
+            )  # fmt: skip
+        return sources
+
+    def _start(self, action: Action, health: int, now: int) -> None:
+        source, amount = action.source, action.amount
+        totals, due = self.moved[source.method], now + REACTION_S + self._effect_s
+        if source.method is RescueMethod.REPAY:
+            self._here -= amount
+        elif source.method is RescueMethod.BRING:
+            self._far -= amount
+            due += self._case.latency[totals.count % len(self._case.latency)]
+        totals.count, totals.amount = totals.count + 1, totals.amount + amount
+        totals.cost += source.cost(amount)
+        key = sum(one.count for one in self.moved.values()).to_bytes(32, "big")
+        self._due_s[key] = due
+        self._rescues.append(
+            Rescue(
+                key, b"", source.method, amount, health, "", now, source.seconds, source=source.id
+            )
+        )
 
     def _settle(self, now: int, price: int) -> None:
-        """Let what is due change debt, collateral and funds; forget what is a day old."""
-        left = []
+        """Apply the due rescues to debt, collateral and funds, and drop those a day old."""
+        kept = []
         for rescue in self._rescues:
-            if self._works_s.get(rescue.id, NEVER) <= now:
-                del self._works_s[rescue.id]
-                repaid = min(rescue.amount, self.debt)
-                if rescue.way is RescueMethod.BRING:
-                    self.here += rescue.amount
+            if self._due_s.get(rescue.id, NEVER) <= now:
+                del self._due_s[rescue.id]
+                repaid = min(rescue.amount, self._debt)
+                if rescue.method is RescueMethod.BRING:
+                    self._here += rescue.amount
                 else:
-                    self.debt -= repaid
-                if rescue.way is RescueMethod.UNWIND:
+                    self._debt -= repaid
+                if rescue.method is RescueMethod.UNWIND:
                     sold = ppm_ceil(repaid, PPM + UNWIND_PPM)
-                    self.ether -= min(self.ether, ceil_div(sold * 10**20, price))
+                    self._coins -= min(self._coins, ceil_div(sold * 10**20, price))
                 rescue = rescue.ended(RescueState.DONE, now, "")
-            if rescue.id in self._works_s or now - rescue.began_s < DAY_S:
-                left.append(rescue)
-        self._rescues = left
-
-    def _means(self, position: Position, now: int) -> list[FundingSource]:
-        debt = position.debt
-        late = any(rescue.id in self._works_s and is_late(rescue, now) for rescue in self._rescues)
-        far = 0 if late else min(self.far, debt)
-        found = [
-            FundingSource(
-                RescueMethod.REPAY, "USDC here", USDC, min(self.here, debt), 2, USD // 10
-            ),
-            FundingSource(RescueMethod.BRING, "USDC from there", USDC, far, LANE_S, USD, 1_000),
-        ]
-        if self.case.order:
-            most = min(debt, position.collaterals[0].value * PPM // (PPM + UNWIND_PPM + 500))
-            name = "its own WETH"
-            found.append(
-                FundingSource(
-                    RescueMethod.UNWIND, name, USDC, most, 2, USD, UNWIND_PPM, THRESHOLD_PPM
-                )
-            )
-        return found
-
-
-class Savable(_Loan):
-    """A position to which all that may be spent is sent as soon as the guard may begin."""
-
-    def __init__(self, case: Case, price: int, wish: GuardSettings, pace: Volatility) -> None:
-        """Open it at a price."""
-        super().__init__(case, price, earliest(wish, pace))
-        here = min(case.here, wish.most)
-        self._coming = [(2 * SLOW_S + 1, here)]
-        self._coming += [(2 * SLOW_S + case.latency[0], min(case.elsewhere, wish.most - here))]
-        self._began = NEVER
-
-    def look(self, now: int, price: int) -> None:
-        """Let arrive what is due, and see whether it is in time."""
-        self._began = min(self._began, now)
-        while self._coming and now >= self._began + self._coming[0][0]:
-            self.debt -= self._coming.pop(0)[1]
-        self.lost = self.health(price) < PPM
-        if self.lost or self.debt <= 0:
-            self.rest()
-        elif not self._coming:
-            self.wake, self.next_s = self.price_at(PPM), NEVER
-        else:
-            self.next_s = now
-
-
-def earliest(wish: GuardSettings, pace: Volatility) -> int:
-    """Return a health above which the guard never begins, whatever it needs."""
-    return max(wish.floor_ppm, begins_at(pace, LANE_S))
+            if rescue.id in self._due_s or now - rescue.began_s < DAY_S:
+                kept.append(rescue)
+        self._rescues = kept
 
 
 def replay(
     cases: Sequence[Case],
-    wish: GuardSettings,
+    settings: GuardSettings,
     prices: Iterable[tuple[int, int]],
-    pace: Volatility | None = None,
+    block_s: int = BLOCK_S,
+    rule: TriggerRule = VOLATILE,
 ) -> BacktestOutcomes:
-    """Return how positions end that are opened at the first of some prices.
+    """Return how loans end that are opened at the first price.
 
     Args:
-        cases: the positions.
-        wish: what is asked of the guard for each.
-        prices: (seconds, 10**-8 USD) of their collateral, by time.
-        pace: what the guard knows of the past.
+        cases: the loans.
+        settings: the guard's, for each loan.
+        prices: (seconds, 10**-8 USD) of the collateral, by time.
+        block_s: the block time.
+        rule: the trigger levels.
 
     Raises:
         ValueError: there are no prices.
     """
-    ticks, pace = iter(prices), pace or Volatility()
+    ticks = iter(prices)
     first = next(ticks, None)
     if first is None:
         raise ValueError("there are no prices")
-    guarded = [Guarded(case, first[1], wish, pace) for case in cases]
-    control = [Guarded(case, first[1], None, pace) for case in cases]
-    savable = [Savable(case, first[1], wish, pace) for case in cases]
-    loans: list[Guarded | Savable] = [*guarded, *control, *savable]
-    wake, next_s, lowest = NEVER, NEVER, first[1]
+    loans = [_Loan(case, first[1], settings, block_s, rule) for case in cases]
+    wake, next_s, (now, lowest) = NEVER, NEVER, first
     for now, price in chain([first], ticks):
         lowest = min(lowest, price)
         if price >= wake and now < next_s:
             continue
         for loan in loans:
             if price < loan.wake or now >= loan.next_s:
-                loan.look(now, price)
-        wake = max(loan.wake for loan in loans)
-        next_s = min(loan.next_s for loan in loans)
-    found = BacktestOutcomes(len(cases))
-    for kept, alone, best in zip(guarded, control, savable, strict=True):
-        found.unguarded_lost += alone.lost
-        found.lost += kept.lost
-        found.savable += not best.lost
-        found.lost_though_savable += kept.lost and not best.lost
-        if not kept.lost:
-            # Whoever was never looked at still owes what he did at the lowest price.
-            worst = kept.worst if kept.worst < NO_DEBT else kept.health(lowest)
-            found.worst_ppm = min(found.worst_ppm, worst)
-        for way, moved in kept.moved.items():
-            of_all = found.moved[way]
-            of_all.count += moved.count
-            of_all.amount += moved.amount
-            of_all.cost += moved.cost
-    return found
+                loan.step(now, price)
+        wake, next_s = max(loan.wake for loan in loans), min(loan.next_s for loan in loans)
+    outcomes = BacktestOutcomes(len(cases))
+    for case, loan in zip(cases, loans, strict=True):
+        unguarded = case.health_ppm * lowest // first[1]
+        spendable = min(case.here + case.elsewhere, settings.daily_limit)
+        savable = unguarded * case.debt >= PPM * (case.debt - spendable)
+        outcomes.unguarded_lost += unguarded < PPM
+        outcomes.lost += loan.lost
+        outcomes.savable += savable
+        outcomes.lost_though_savable += loan.lost and savable
+        outcomes.lost_after_late_transfer += loan.lost and savable and loan.waited_late
+        if not loan.lost:
+            outcomes.worst_ppm = min(
+                outcomes.worst_ppm, loan.worst if loan.worst < NO_DEBT else unguarded
+            )
+        for method, moved in loan.moved.items():
+            totals = outcomes.moved[method]
+            totals.count += moved.count
+            totals.amount += moved.amount
+            totals.cost += moved.cost
+    return outcomes

@@ -1,288 +1,308 @@
-"""Brings rescues to their chains, and follows them to an end that is final.
+"""Send the transactions of rescues, deliver transfers, and determine how far each one is.
 
-    Rescue on disk ─▶ transactions in order ─▶ executor's ledger ─┬▶ its end, written down
-    funds over a lane: receipt ─▶ Transfer ─▶ proof, delivery ────┘
+    rescue ─▶ executor ─▶ ledger ──────────────────────────────┬─▶ Progress
+    transfer: receipt ─▶ attestation ─▶ delivery ─▶ arrival ───┘
 
-The executor sends each transaction at most once, so what a crash left is simply brought again.
+Progress is derived again at every reading, so a reorg needs no special handling. The executor
+sends each key at most once, so after a crash the same rescue is simply executed again.
 """
 
-import json
-import time
-import urllib.request
-from collections.abc import Callable, Mapping
-from dataclasses import replace
-from typing import Any
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 import structlog
 import trio
 
-from keeper.bridges.port import BACK_S, Bridge, BridgeCall, Proven, Stage, Transfer
-from keeper.bridges.reader import read_all
-from keeper.chain.port import BlockRef, Chain, Level
+from keeper.bridges.port import Bridge, BridgeCall, Proven, Stage, Transfer
+from keeper.bridges.services import Fetch, fetch_proof
+from keeper.chain.port import Call, Level
 from keeper.common.errors import RemoteFault
-from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId, Wei
-from keeper.guard.rescue import (
-    LIFE_S,
-    OpenRescue,
-    Rescue,
-    RescueState,
-    came_to_nothing,
-    standing,
-)
-from keeper.guard.store import GuardStore
+from keeper.guard.balances import NEVER, Balances, ChainFunds
+from keeper.guard.history import due_s
+from keeper.guard.port import Phase, Progress
+from keeper.guard.quotes import RouteQuotes, route_id
+from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
-from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome, TaskState
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskState
 
 log = structlog.get_logger(__name__)
 
-TRIES, RETRY_S = 5, 1.0
-"""A transaction is rehearsed on a block that may not have the one before it yet."""
+LIFETIME_S = 300
+"""A transaction that is not mined within this time is cancelled, and the guard decides again."""
+GAS_LIMITS = {
+    RescueMethod.REPAY: 700_000,
+    RescueMethod.BRING: 500_000,
+    RescueMethod.UNWIND: 1_500_000,
+}
+"""For a call that follows an approval, because it cannot be estimated before that is mined."""
+APPROVAL_GAS = 120_000
+POLL_S, SLOW_POLL_S = 1.0, 10.0
+FINALITY_POLL_S = 10.0
 RENEW_S = 60.0
-"""Between two requests for a new proof."""
-MOST_PROOF = 1 << 20
-PROOF_S = 5.0
+"""The time between two requests for a new attestation."""
+MINED = (TaskState.MINED, TaskState.FINAL)
 
 
-class RescueExecutor:
-    """The rescues of one keeper that are under way.
+@dataclass(slots=True)
+class _Flight:
+    """What this process knows about a transfer.
 
     Args:
-        book: where rescues are kept.
-        bridges: over which funds move.
-        chains: all that these join.
-        executor: sends.
-        fee_cap: (chain, µUSD that are at stake) ─▶ most wei for gas.
-        metrics: the instruments.
-        clock: unix seconds.
-        ask: (method, address) ─▶ JSON of a bridge's service, or None.
+        watched: this process sent it, so the time of its arrival is a measurement.
+        transfer, block_hash: what left the origin, and in which block.
+        stage, since: its stage at the last reading, and the block at which that was first seen.
+        checked: the last reading could have shown an arrival.
+        attempt: the index of its delivery transaction; earlier ones failed.
+        delay: why it has not arrived.
     """
+
+    watched: bool = False
+    transfer: Transfer | None = None
+    block_hash: bytes = b""
+    stage: Stage | None = None
+    since: int = 0
+    checked: bool = False
+    attempt: int = 0
+    delay: str = ""
+    renewed_at: float = NEVER
+
+
+class RescueTracker:
+    """Executes and follows the rescues on EVM chains."""
 
     def __init__(
         self,
-        book: GuardStore,
-        bridges: tuple[Bridge, ...],
-        chains: Mapping[ChainId, Chain],
         executor: Executor,
-        fee_cap: Callable[[ChainId, int], int],
-        metrics: Metrics,
-        *,
-        clock: Callable[[], float] = time.time,
-        ask: Callable[[str, str], Any] = lambda method, url: fetched(method, url),
+        balances: Balances,
+        routes: RouteQuotes,
+        clock: Callable[[], float],
+        fetch: Fetch,
     ) -> None:
-        self._book, self._chains, self._executor = book, chains, executor
-        self._fee_cap, self._clock, self._ask = fee_cap, clock, ask
-        self._lanes = {
-            (bridge.address(crossing), crossing): bridge
-            for bridge in bridges
-            for crossing in bridge.crossings()
-        }
-        self._sending: set[bytes] = set()
-        self._delivering: set[bytes] = set()
-        self._watched: set[bytes] = set()
-        self._transfers: dict[bytes, tuple[bytes, Transfer]] = {}
-        """Rescue ─▶ the block in which funds left, by its hash, and what left."""
-        self._renewed: dict[bytes, float] = {}
-        self._tried: dict[bytes, int] = {}
-        """Rescue ─▶ place of the transaction that delivers it: those before came to nothing."""
-        self.where: dict[bytes, OpenRescue] = {}
-        self._rescues = metrics.counter(
-            "keeper_guard_rescues_total", "Rescues by means and by how they ended.", ("way", "end")
-        )
+        self._executor, self._balances, self._routes = executor, balances, routes
+        self._clock, self._fetch = clock, fetch
+        self._flights: dict[bytes, _Flight] = {}
+        self._refusals: dict[bytes, str] = {}
+        self._final: dict[ChainId, tuple[int, float]] = {}
 
-    def begin(self, one: Rescue, nursery: trio.Nursery, *, new: bool = False) -> None:
-        """Bring the transactions of a rescue that is on disk, if nobody does so already."""
-        if new:
-            self._watched.add(one.id)
-            self.where[one.id] = OpenRescue.SENDING
-        known = all(send.chain in self._chains for send in one.sends)
-        if known and one.id not in self._sending:  # else until keeper.toml has its endpoints again
-            self._sending.add(one.id)
-            nursery.start_soon(self._send, one)
+    async def task(self, rescue: Rescue) -> LedgerTask | None:
+        """Return the ledger's entry for the transaction that moves the money."""
+        if rescue.departure:  # it is final, and the ledger may have dropped the entry
+            return None
+        return await self._executor.look(rescue.key(len(rescue.sends) - 1))
 
-    async def _send(self, one: Rescue) -> None:
-        """Bring a rescue's transactions in order; the executor joins those that it knows."""
-        try:
-            for place in range(len(one.sends)):
-                outcome = None
-                for _ in range(TRIES):
-                    outcome = await self._executor.submit(_intent(one, place), settled=False)
-                    if outcome.status is not Status.REFUSED:
-                        break
-                    await trio.sleep(RETRY_S)
-                if outcome is None or not outcome.succeeded:
-                    said = outcome.detail or outcome.status.value if outcome else ""
-                    await self._end(one, RescueState.FAILED, f"it came to nothing: {said}")
-                    return
-            if one.crossing is not None and self.where.get(one.id) is OpenRescue.SENDING:
-                self.where[one.id] = OpenRescue.COMING  # where they go may be silent now
-        except RemoteFault as fault:  # the next look goes on from here
-            log.warning("guard_waits", rescue=one.id.hex(), error=str(fault))
-        finally:
-            self._sending.discard(one.id)
+    async def execute(self, rescue: Rescue) -> None:
+        """Send a rescue; for a transfer, go on until the guard closes it and cancels this task.
 
-    async def _end(self, one: Rescue, state: RescueState, said: str) -> None:
-        ended = one.ended(state, int(self._clock()), said)
-        await trio.to_thread.run_sync(self._book.put, ended)
-        self._rescues.labels(one.way.value, state.value).inc()
-        for held in (self._transfers, self._renewed, self._tried, self.where):
-            held.pop(one.id, None)
-        self._watched.discard(one.id)
-        tell = log.info if state is RescueState.DONE else log.warning
-        tell("guard_rescue", rescue=one.id.hex(), way=one.way.value, end=state.value, said=said)
-
-    async def follow(self, one: Rescue, head: BlockRef, nursery: trio.Nursery) -> None:
-        """Look where a rescue is, bring on what a crash left, and write down its end."""
-        places = () if one.left else range(len(one.sends))  # the ledger forgets what is over
-        tasks = [await self._executor.look(one.key(place)) for place in places]
-        last = tasks[-1] if tasks else None
-        newest = final = Stage.SENT
-        if one.crossing is not None and (one.left or (last and last.outcome.succeeded)):
-            if last is not None and last.state is TaskState.FINAL:
-                one = await self._changed(one, left=last.outcome.transaction)
-            newest, final = await self._stages(one, last, head, nursery)
-        where = standing(one, tasks, head if one.crossing is None else None, newest, final)
-        if where is OpenRescue.BACK and self._clock() - one.began_s >= BACK_S:
-            where = OpenRescue.FAILED
-        self.where[one.id] = where
-        there = where in (OpenRescue.THERE, OpenRescue.FINAL)
-        if there and one.crossing is not None and one.id in self._watched:
-            self._watched.discard(one.id)
-            one = await self._changed(one, arrived_s=int(self._clock()))
-        if where is OpenRescue.SENDING:
-            self.begin(one, nursery)
-        elif where is OpenRescue.FINAL:
-            done = one.left or (last.outcome.transaction if last else b"")
-            await self._end(one, RescueState.DONE, "0x" + done.hex())
-        elif where is OpenRescue.FAILED:
-            await self._end(
-                one, RescueState.FAILED, "a transaction of it failed, or it was given back"
-            )
-
-    async def _changed(self, one: Rescue, **fields: Any) -> Rescue:
-        """Write down what was learnt of a rescue, and return it so."""
-        one = replace(one, **fields)
-        await trio.to_thread.run_sync(self._book.put, one)
-        return one
-
-    async def _stages(
-        self, one: Rescue, sent: LedgerTask | None, head: BlockRef, nursery: trio.Nursery
-    ) -> tuple[Stage, Stage]:
-        """Return how far funds over a lane are, at the block that is read and at a final one."""
-        assert one.crossing is not None
-        bridge = self._lanes.get((one.bridge, one.crossing))
-        transfer = None if bridge is None else await self._transfer(one, bridge, sent)
-        if bridge is None or transfer is None:
-            return Stage.SENT, Stage.SENT
-        newest = await self._stage(bridge, transfer, head)
-        if isinstance(bridge, Proven) and newest < Stage.ARRIVED and one.id not in self._delivering:
-            self._delivering.add(one.id)
-            nursery.start_soon(self._bring_on, one, bridge, transfer, newest)
-        if newest is not Stage.ARRIVED and newest is not Stage.RETURNED:
-            return newest, Stage.SENT
-        final = (await self._chains[head.chain].head(Level.FINAL)).ref
-        return newest, await self._stage(bridge, transfer, final)
-
-    async def _transfer(
-        self, one: Rescue, bridge: Bridge, sent: LedgerTask | None
-    ) -> Transfer | None:
-        """Return what left over a lane, or None while its origin does not tell.
-
-        Another block may make another transfer of the same transaction, or of one that outbid it.
+        Raises:
+            RemoteFault: nothing was sent, because the chain cannot be reached.
         """
-        known = self._transfers.get(one.id)
-        if known is not None and (sent is None or known[0] == sent.outcome.block_hash):
-            return known[1]
-        assert one.crossing is not None
-        origin = self._chains.get(one.crossing.origin)
-        try:
-            name = one.left if sent is None else sent.outcome.transaction
-            receipt = await origin.receipt(name) if origin else None
-        except RemoteFault as fault:  # the funds here can be used all the same
-            log.warning("guard_waits", rescue=one.id.hex(), error=str(fault))
-            return None
-        found = bridge.sent(one.crossing, receipt.logs) if receipt else ()
-        if receipt is None or not found:
-            return None
-        self._transfers[one.id] = receipt.block.hash, found[0]
-        return found[0]
+        is_new = not rescue.departure and await self.task(rescue) is None
+        flight = self._flight(rescue) if rescue.crossing is not None else None
+        if is_new and self._executor.mode is Mode.LIVE:
+            if flight is not None:
+                flight.watched = self._clock() - rescue.began_s < SLOW_POLL_S
+            await self._send(rescue)
+        while flight is not None:
+            try:
+                await self._advance(rescue, flight)
+            except RemoteFault as fault:
+                flight.delay = str(fault)
+            waiting = flight.stage in (None, Stage.SENT, Stage.READY)
+            await trio.sleep(POLL_S if waiting and self._clock() <= due_s(rescue) else SLOW_POLL_S)
 
-    async def _stage(self, bridge: Bridge, transfer: Transfer, at: BlockRef) -> Stage:
-        reads = bridge.arrival_reads(transfer)
-        replies = await read_all(self._chains, reads, {at.chain: at})
-        known = [reply for reply in replies if reply is not None]
-        return bridge.stage(transfer, known) if len(known) == len(reads) else Stage.SENT
+    async def _send(self, rescue: Rescue) -> None:
+        if rescue.sends[-1].chain not in self._balances.chains:
+            raise ValueError(f"keeper.toml has no endpoint of chain {rescue.sends[-1].chain}")
+        last = len(rescue.sends) - 1
+        limits = [APPROVAL_GAS] * last + [GAS_LIMITS[rescue.method]]
+        intents = [
+            _intent(rescue, index, call, limits[index] if index else 0)
+            for index, call in enumerate(rescue.sends)
+        ]
+        outcomes = await self._executor.submit_together(intents, settled=False)
+        refused = [outcome for outcome in outcomes if outcome.status is Status.REFUSED]
+        if refused:
+            self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
 
-    async def _bring_on(
-        self, one: Rescue, bridge: Proven, transfer: Transfer, stage: Stage
-    ) -> None:
-        """Ask for a transfer's proof; with it, bring the transfer to its end."""
-        try:
-            if stage is Stage.SENT:
-                answer = await trio.to_thread.run_sync(self._ask, "GET", bridge.proof_url(transfer))
-                proven = bridge.proven(transfer, answer)
-                held = self._transfers.get(one.id)
-                if proven is None or held is None or held[1] != transfer:
-                    return  # none yet, or it arrived meanwhile, or left in another block
-                self._transfers[one.id] = held[0], proven
-                transfer = proven
-            outcome = await self._deliver(one, bridge.brought(transfer))
-            await self._renew(one, bridge.renewal_url(transfer, outcome.detail))
-        except RemoteFault as fault:  # the next look goes on from here
-            log.warning("guard_waits", rescue=one.id.hex(), error=str(fault))
-        finally:
-            self._delivering.discard(one.id)
+    def _flight(self, rescue: Rescue) -> _Flight:
+        return self._flights.setdefault(rescue.id, _Flight(attempt=len(rescue.sends)))
 
-    async def _renew(self, one: Rescue, url: str) -> None:
-        """Ask for a new proof where the old one has run out; the next look asks what it is."""
-        if not url:
+    def _bridge(self, rescue: Rescue) -> Bridge | None:
+        assert rescue.crossing is not None
+        route = self._routes.by_id.get(route_id(rescue.bridge, rescue.crossing))
+        return None if route is None else route.bridge
+
+    async def _advance(self, rescue: Rescue, flight: _Flight) -> None:
+        """Take the next step of a transfer: find it, fetch its attestation, or deliver it."""
+        assert rescue.crossing is not None
+        bridge = self._bridge(rescue)
+        if bridge is None:
+            flight.delay = "its bridge or one of its chains is no longer in keeper.toml"
             return
-        self._transfers.pop(one.id, None)
-        if trio.current_time() - self._renewed.get(one.id, -RENEW_S) >= RENEW_S:
-            self._renewed[one.id] = trio.current_time()
-            log.warning("guard_proof_ran_out", rescue=one.id.hex())
-            await trio.to_thread.run_sync(self._ask, "POST", url)
+        if flight.stage in (Stage.ARRIVED, Stage.RETURNED):
+            await self._read_finality(rescue.crossing.destination)
+            return
+        await self._find_transfer(rescue, bridge, flight)
+        if flight.transfer is None or not isinstance(bridge, Proven):
+            return
+        if not bridge.arrival_reads(flight.transfer):
+            proven, flight.delay = await fetch_proof(bridge, flight.transfer, self._fetch)
+            if proven is None:
+                return
+            flight.transfer = proven
+            if not flight.watched:
+                return  # after a restart, a reading first shows whether it was delivered already
+        if self._executor.mode is Mode.LIVE:
+            await self._deliver(rescue, bridge, flight)
 
-    async def _deliver(self, one: Rescue, send: BridgeCall) -> TaskOutcome:
-        """Bring a proven transfer to its end, once; anybody may have done so before."""
-        deadline = (await self._chains[send.chain].head()).timestamp + LIFE_S
-        fee_cap = self._fee_cap(send.chain, one.amount)
-        place = self._tried.get(one.id, len(one.sends))
-        while (known := await self._executor.look(one.key(place))) and came_to_nothing(known):
-            place += 1
-        self._tried[one.id] = place
-        sends = (send,) * (place + 1)
-        ours = replace(one, sends=sends, deadline=deadline, fee_cap=fee_cap)
-        intent = _intent(ours, place) if known is None else known.intent
-        outcome = await self._executor.submit(intent, settled=False)
-        log.info("guard_delivery", rescue=one.id.hex(), status=outcome.status.value)
-        return outcome
+    async def _find_transfer(self, rescue: Rescue, bridge: Bridge, flight: _Flight) -> None:
+        """Read the transfer from its receipt, and again if a reorg moved the transaction."""
+        assert rescue.crossing is not None
+        task = await self.task(rescue)
+        if task is not None and not (task.state in MINED and task.outcome.succeeded):
+            return
+        if flight.transfer and (task is None or task.outcome.block_hash == flight.block_hash):
+            return
+        transaction = rescue.departure if task is None else task.outcome.transaction
+        origin = self._balances.chains[rescue.crossing.origin]
+        receipt = await origin.receipt(transaction) if transaction else None
+        found = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
+        if receipt is not None and found:
+            flight.transfer, flight.block_hash, flight.delay = found[0], receipt.block.hash, ""
+
+    async def _deliver(self, rescue: Rescue, bridge: Proven, flight: _Flight) -> None:
+        """Submit the attested transfer on its destination, unless that was done already."""
+        assert flight.transfer is not None
+        while (known := await self._executor.look(rescue.key(flight.attempt))) is not None:
+            if not _had_no_effect(known):
+                return
+            flight.attempt += 1
+        call = bridge.brought(flight.transfer)
+        terms = rescue.changed(
+            deadline=self.deadline(call.chain),
+            fee_cap=self._balances.to_wei(call.chain, rescue.amount),
+        )
+        outcome = await self._executor.submit(_intent(terms, flight.attempt, call), settled=False)
+        log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
+        flight.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
+        if url := bridge.renewal_url(flight.transfer, outcome.detail):
+            flight.transfer = None
+            if self._clock() - flight.renewed_at >= RENEW_S:
+                flight.renewed_at = self._clock()
+                log.warning("guard_proof_ran_out", rescue=rescue.id.hex())
+                await self._fetch("POST", url)
+
+    async def _read_finality(self, chain: ChainId) -> None:
+        number, read_at = self._final.get(chain, (0, NEVER))
+        if self._clock() - read_at >= FINALITY_POLL_S:
+            self._final[chain] = number, self._clock()
+            final = await self._balances.chains[chain].head(Level.FINAL)
+            self._final[chain] = final.ref.number, self._clock()
+
+    def deadline(self, chain: ChainId) -> int:
+        """Return the deadline of a new transaction, by the chain's own clock."""
+        funds = self._balances.funds[chain]
+        age = self._clock() - funds.read_at if funds.read_at > NEVER else 0
+        return funds.timestamp + int(age) + LIFETIME_S
+
+    def arrival_reads(self, rescue: Rescue) -> list[Call]:
+        """Return the views on the destination that show a transfer's stage."""
+        flight = self._flights.get(rescue.id)
+        bridge = self._bridge(rescue) if flight is not None else None
+        if flight is None or flight.transfer is None or bridge is None:
+            return []
+        return [read.call for read in bridge.arrival_reads(flight.transfer)]
+
+    def progress(
+        self, rescue: Rescue, task: LedgerTask | None, funds: ChainFunds, arrival: Sequence[bytes]
+    ) -> Progress:
+        """Return how far a rescue is.
+
+        Args:
+            rescue: an open one.
+            task: its entry in the ledger.
+            funds: the reading of the position's chain.
+            arrival: the outputs of `arrival_reads` in that reading.
+        """
+        chain = rescue.sends[-1].chain
+        origin = funds if rescue.crossing is None else self._balances.funds.get(chain, ChainFunds())
+        if rescue.departure:
+            found = self._transfer_progress(rescue, funds, arrival, debited=True)
+        elif task is None:
+            refusal = self._refusals.get(rescue.id)
+            if refusal is None and origin.timestamp > rescue.deadline + LIFETIME_S:
+                refusal = "it was not sent before its deadline"
+            found = Progress(
+                rescue, Phase.FAILED if refusal else Phase.SENDING, detail=refusal or ""
+            )
+        elif _had_no_effect(task):
+            cause = task.outcome.detail or f"the transaction was {task.outcome.status.value}"
+            found = Progress(rescue, Phase.REVERTED if task.open else Phase.FAILED, detail=cause)
+        elif task.state not in MINED:
+            cause = "its transaction is not signed yet" if task.nonce is None else ""
+            found = Progress(
+                rescue, Phase.SENDING, detail=cause or "its transaction is not mined yet"
+            )
+        elif rescue.crossing is not None:
+            debited = task.outcome.block <= origin.number
+            if not debited:
+                self._balances.hurry()
+            elif task.state is TaskState.FINAL:
+                rescue = rescue.changed(departure=task.outcome.transaction)
+            found = self._transfer_progress(rescue, funds, arrival, debited=debited)
+        elif task.outcome.block > funds.number:
+            found = Progress(rescue, Phase.SENDING)
+        else:
+            phase = Phase.DONE if task.state is TaskState.FINAL else Phase.APPLIED
+            found = Progress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
+        if found.phase in (Phase.DONE, Phase.FAILED):
+            self._flights.pop(rescue.id, None)
+            self._refusals.pop(rescue.id, None)
+        return found
+
+    def _transfer_progress(
+        self, rescue: Rescue, funds: ChainFunds, arrival: Sequence[bytes], *, debited: bool
+    ) -> Progress:
+        assert rescue.crossing is not None
+        flight, bridge, crossing = self._flight(rescue), self._bridge(rescue), rescue.crossing
+        if bridge is None or flight.transfer is None or not arrival:
+            flight.checked = False
+            phase = Phase.APPLIED if rescue.delivered else Phase.IN_TRANSIT
+            return Progress(rescue, phase, debited, flight.delay)
+        stage = bridge.stage(flight.transfer, arrival)
+        if stage is not flight.stage:
+            flight.stage, flight.since = stage, funds.number
+        if stage is Stage.ARRIVED and not rescue.delivered:
+            held = funds.tokens.get(bridge.tokens(crossing)[1], flight.transfer.amount)
+            expected = flight.checked and not rescue.repays_on_arrival
+            rescue = rescue.changed(
+                delivered=True,
+                arrived_s=int(self._clock()) if flight.watched else 0,
+                missing=expected and held < flight.transfer.amount,
+            )
+        flight.checked = True
+        # The stage has held since a block that is final now, so no archive state is needed.
+        final = self._final.get(crossing.destination, (0, NEVER))[0] >= flight.since
+        if stage is Stage.ARRIVED:
+            phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
+            return Progress(rescue, phase, debited, "0x" + rescue.departure.hex())
+        if stage is Stage.RETURNED:
+            cause = "no relayer filled it, and the bridge refunds it on its origin within hours"
+            phase = Phase.FAILED if final else Phase.REVERTED
+            return Progress(rescue.changed(returned=True), phase, debited, cause)
+        return Progress(rescue, Phase.IN_TRANSIT, debited, flight.delay)
 
 
-def _intent(one: Rescue, place: int) -> Intent:
-    send = one.sends[place]
+def _had_no_effect(task: LedgerTask) -> bool:
+    """Return whether a transaction reverted, was dropped, or gave up its nonce."""
+    return (task.state in MINED or not task.open or task.released) and not task.outcome.succeeded
+
+
+def _intent(rescue: Rescue, index: int, call: BridgeCall, gas: int = 0) -> Intent:
     return Intent(
-        key=one.key(place),
-        chain=send.chain,
-        lane=SenderRole.SETTLEMENT,
-        to=send.to,
-        data=send.data,
-        deadline=one.deadline,
-        fee_cap=Wei(one.fee_cap),
-        value=send.value,
-        why=one.why,
-    )
-
-
-def fetched(method: str, url: str) -> Any:
-    """Return the JSON that an address answers, or None where there is none now."""
-    if not url.startswith(("http://", "https://")):
-        return None
-    asked = urllib.request.Request(url, method=method)  # noqa: S310 checked above
-    try:
-        with urllib.request.urlopen(asked, timeout=PROOF_S) as answer:  # noqa: S310 checked above
-            return json.loads(answer.read(MOST_PROOF))
-    except (OSError, ValueError) as error:
-        log.debug("guard_no_proof", error=str(error))
-        return None
+        key=rescue.key(index), chain=call.chain, lane=SenderRole.SETTLEMENT, to=call.to,
+        data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,
+        why=rescue.why, gas=gas, urgent=True,
+    )  # fmt: skip

@@ -1,34 +1,39 @@
-"""A borrowing position, and what a price or a payment does to its health. Pure.
+"""A position in a lending market, as an `AccountState`. Pure.
 
-    health = what the collateral is good for / debt      below one it is liquidated
+    health factor h = Σ collateral value · liquidation threshold / debt D
 
-    x = D · (1 − h/t)                  to repay, so that health goes from h to t
-    x = D · (t − h) / (t − l·(1 + c))  the same with collateral of threshold l, sold at a cost c
+    x = D · (1 − h/t)                  repayment that raises h to t
+    x = D · (t − h) / (t − l·(1 + c))  the same by selling collateral of threshold l at a cost c
 
-Values are µUSD, ratios ppm; what is needed is rounded up.
+Values are µUSD and ratios are ppm. Needed amounts are rounded up.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
-from keeper.chain.port import BlockRef
-from keeper.common.units import PPM, ceil_div
+from keeper.bridges.known import chain_name
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.port import FundingSource, Leg
+from keeper.guard.rescue import RescueMethod
+from keeper.guard.trigger import CORRELATED, VOLATILE, TriggerRule
 
-NO_DEBT = 1 << 62
-"""Health of a position without debt."""
+CORRELATED_THRESHOLD_PPM = 900_000
+"""The liquidation threshold from which collateral is taken to track its debt."""
+DUST_DIVISOR = 100
+"""Collateral below a hundredth of the debt does not choose the rule; anyone can donate it."""
 
 
 @dataclass(frozen=True, slots=True)
 class TokenPosition:
-    """One token that a position owes, or has as collateral.
+    """One token that a position owes or holds as collateral.
 
     Args:
-        token: 20 bytes.
-        symbol: as people call it.
-        decimals: of the token.
-        amount: in its smallest unit.
-        price: 10**-8 USD for a whole one, by the venue's own oracle.
-        threshold_ppm: as collateral: which part of it debts may reach; 0 for a debt.
-        shut: why the venue takes none of it now, or empty.
+        token: its address.
+        symbol, decimals: of the token.
+        amount: in the token's smallest unit.
+        price: of a whole token in 10**-8 USD, by the venue's oracle.
+        threshold_ppm: the liquidation threshold of a collateral; 0 for a debt.
+        shut: why the venue does not accept the token now, or an empty string.
     """
 
     token: bytes
@@ -41,87 +46,141 @@ class TokenPosition:
 
     @property
     def value(self) -> int:
-        """Return what it is worth in µUSD, rounded down."""
-        value: int = self.amount * self.price // 10 ** (self.decimals + 2)
+        """Its value in µUSD, rounded down."""
+        return self.value_of(self.amount)
+
+    def value_of(self, units: int) -> int:
+        """Convert an amount of the token to µUSD, rounding down."""
+        value: int = units * self.price // 10 ** (self.decimals + 2)
         return value
 
     def units(self, value: int) -> int:
-        """Return how much of the token a value in µUSD is, rounded up."""
+        """Convert µUSD to an amount of the token, rounding up."""
         return ceil_div(value * 10 ** (self.decimals + 2), self.price) if self.price else 0
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """One account at one venue, whole, at one block.
+    """One account in one lending market.
 
     Args:
-        owner: 20 bytes.
-        at: the block.
-        health_ppm: by the venue's own word.
+        owner: its address.
+        chain: where the market is.
+        health_ppm: the health factor that the market reports.
         debts, collaterals: largest first.
-        penalty_ppm: what a liquidation takes of the debt that it closes.
-        first_out: symbols of collateral that backs no new debt: the venue lets go of no other while
-            it is pledged and anything is owed. A stranger can give somebody a speck of it.
+        penalty_ppm: the liquidation penalty, as a fraction of the repaid debt.
+        first_out: symbols of collateral with a loan-to-value of zero. While such collateral is
+            enabled and there is debt, Aave releases no other collateral. Anyone can donate it.
+        protocol: the market's name, for people.
+        fixed_rule: replaces the trigger levels that the collateral would get.
     """
 
     owner: bytes
-    at: BlockRef
+    chain: ChainId
     health_ppm: int
     debts: tuple[TokenPosition, ...]
     collaterals: tuple[TokenPosition, ...]
     penalty_ppm: int = 50_000
     first_out: tuple[str, ...] = ()
+    protocol: str = ""
+    fixed_rule: TriggerRule | None = None
+    debt: int = field(init=False)
+    rule: TriggerRule = field(init=False)
 
-    @property
-    def debt(self) -> int:
-        """Return everything that is owed, in µUSD."""
-        return sum(debt.value for debt in self.debts)
+    def __post_init__(self) -> None:
+        debt = sum(part.value for part in self.debts)
+        thresholds = [
+            part.threshold_ppm for part in self.collaterals if part.value * DUST_DIVISOR > debt
+        ]
+        correlated = min(thresholds, default=0) >= CORRELATED_THRESHOLD_PPM
+        object.__setattr__(self, "debt", debt)
+        object.__setattr__(
+            self, "rule", self.fixed_rule or (CORRELATED if correlated else VOLATILE)
+        )
 
     @property
     def at_stake(self) -> int:
-        """Return what a liquidation would cost the owner, in µUSD."""
+        """The penalty of liquidating the whole debt."""
         return self.debt * self.penalty_ppm // PPM
 
     def held_back(self, symbol: str) -> str:
-        """Return why the venue lets go of no part of a collateral, or nothing."""
+        """Return why the venue releases no part of a collateral, or an empty string."""
         return "" if symbol in self.first_out else self.advice
 
     @property
     def advice(self) -> str:
-        """Return what the owner should do at the venue, or nothing."""
+        """What the owner should change at the venue, or an empty string."""
         if not self.first_out or len(self.first_out) == len(self.collaterals):
             return ""
-        names = " and ".join(self.first_out)
         return (
-            f"{names} is pledged, and backs no new debt: until it is switched off as collateral,"
-            " the venue lets go of no other while anything is owed"
+            f"{' and '.join(self.first_out)} is enabled as collateral with a loan-to-value of zero."
+            " Disable it: until then, the venue releases no other collateral while there is debt"
         )
 
+    @property
+    def place(self) -> str:
+        """The protocol and the chain."""
+        return f"{self.protocol} on {chain_name(self.chain)}"
 
-def to_repay(debt: int, health_ppm: int, target_ppm: int) -> int:
-    """Return how much of a debt must be repaid to bring its health to a target."""
-    return max(0, ceil_div(debt * (target_ppm - health_ppm), target_ppm))
+    @property
+    def legs(self) -> list[Leg]:
+        """Its collateral and its debts."""
+        parts = [(part, "collateral", part.value) for part in self.collaterals]
+        parts += [(part, "debt", -part.value) for part in self.debts]
+        return [
+            Leg(
+                chain_name(self.chain),
+                kind,
+                f"{part.amount / 10**part.decimals:,.4f} {part.symbol}",
+                value,
+            )
+            for part, kind, value in parts
+        ]
+
+    @property
+    def liquidation_price(self) -> str:
+        """The price of the largest collateral that liquidates it, if no other price moves."""
+        if not self.collaterals or self.health_ppm >= NO_DEBT:
+            return ""
+        main = self.collaterals[0]
+        owed = sum(debt.value for debt in self.debts if debt.token == main.token)
+        exposure = main.value * main.threshold_ppm - owed * PPM
+        surplus = (self.health_ppm - PPM) * self.debt
+        if exposure <= max(surplus, 0):
+            return ""
+        price = main.price * (exposure - surplus) // exposure / 10**8
+        return f"{main.symbol} at ${price:,.{2 if price >= 10 else 4}f}"
+
+    def needs(self, source: FundingSource, target_ppm: int) -> int:
+        """Return the debt to repay from a source to reach a health factor; at most all of it."""
+        sold = source.threshold_ppm if source.method is RescueMethod.UNWIND else 0
+        return to_unwind(self.debt, self.health_ppm, target_ppm, sold, source.cost_ppm)
+
+    def after(self, source: FundingSource, amount: int) -> int:
+        """Return the health factor after repaying an amount from a source, rounded down."""
+        if amount >= self.debt or self.health_ppm >= NO_DEBT:
+            return NO_DEBT
+        sold = source.threshold_ppm if source.method is RescueMethod.UNWIND else 0
+        weighted = self.health_ppm * self.debt - amount * ppm_ceil(sold, PPM + source.cost_ppm)
+        return max(weighted, 0) // (self.debt - amount)
+
+    def shocked(self, fall_ppm: int) -> "Position":
+        """Return the position after all collateral has lost a fraction against the debt."""
+        if self.health_ppm >= NO_DEBT:
+            return self
+        return replace(self, health_ppm=self.health_ppm * (PPM - fall_ppm) // PPM)
 
 
 def to_unwind(
     debt: int, health_ppm: int, target_ppm: int, threshold_ppm: int, cost_ppm: int
 ) -> int:
-    """Return how much of a debt must be repaid with collateral to bring its health to a target.
+    """Return the debt to repay by selling collateral to reach a target; all if no part suffices.
 
-    All of the debt where no part of it is enough.
+    With a threshold of 0, no collateral is lost, and the result is that of a plain repayment.
     """
+    if health_ppm >= target_ppm:
+        return 0
     lost = ceil_div(threshold_ppm * (PPM + cost_ppm), PPM)
     if target_ppm <= lost:
         return debt
-    return min(debt, max(0, ceil_div(debt * (target_ppm - health_ppm), target_ppm - lost)))
-
-
-def after_repaying(debt: int, health_ppm: int, repaid: int) -> int:
-    """Return the health after a repayment in ppm, rounded down."""
-    left = debt - repaid
-    return health_ppm * debt // left if left > 0 else NO_DEBT
-
-
-def after_fall(health_ppm: int, fall_ppm: int) -> int:
-    """Return the health once the collateral has lost a part of its value against the debt."""
-    return health_ppm if health_ppm >= NO_DEBT else health_ppm * (PPM - fall_ppm) // PPM
+    return min(debt, ceil_div(debt * (target_ppm - health_ppm), target_ppm - lost))

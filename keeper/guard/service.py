@@ -1,419 +1,451 @@
-"""The guard at work: looks at every account in each block, and does what `decision.py` says.
+"""The running guard: read each venue, plan for all accounts, store the rescues, and execute them.
 
-    head ─▶ healths ─▶ position, means, what is under way ─▶ decide ─▶ Rescue on disk
-                                              ▲                             │
-                                              └──────── execution.py ◀────────┘
-
-Everything of one account is read at the same blocks. A transaction that fails ends its rescue; the
-next look decides anew. In any mode but live nothing is sent: what would have been is told once for
-each danger, and kept in the history.
+Each venue has its own task, so an unreachable one delays no other. Outside live mode nothing is
+sent, and each danger is recorded once with what the guard would have done.
 """
 
-import secrets
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 import structlog
 import trio
 
-from keeper.bridges.port import Bridge
-from keeper.chain.port import BlockRef, Chain
-from keeper.common.aligned_sleep import rest
+from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
-from keeper.common.units import ChainId
-from keeper.guard.adapters.aave_v3 import GuardedMarket
-from keeper.guard.decision import (
-    USD,
-    FundingSource,
-    PendingActions,
-    RescueMethod,
-    StepChoice,
-    decide,
-    ratio,
+from keeper.common.units import PPM
+from keeper.guard.history import backoff, phase_of, route_record, usage_of
+from keeper.guard.journal import Blocking, RescueJournal
+from keeper.guard.planner import Decision, PlannedAccount, plan
+from keeper.guard.port import (
+    AccountReading,
+    GuardedVenue,
+    Liquidation,
+    Phase,
+    Progress,
+    Reserve,
+    VenueDirectory,
+    VenueReading,
 )
-from keeper.guard.execution import RescueExecutor
-from keeper.guard.funding import GasPrices, GuardFunding, PreparedSource
-from keeper.guard.position import Position, after_fall
-from keeper.guard.rescue import (
-    LIFE_S,
-    GuardedAccount,
-    Rescue,
-    RescueState,
-    departing,
-    going,
-    promised,
-    resting,
-    stuck,
-    took_s,
-)
+from keeper.guard.protection import STALE_S, ProtectionState, assess, unknown
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, RescueState
+from keeper.guard.status import AccountStatus, GuardMetrics, draft_of, status_row
 from keeper.guard.store import GuardStore
-from keeper.guard.volatility import Volatility, position_pace
-from keeper.transactions.executor import Executor
 from keeper.transactions.request import Mode
 
 log = structlog.get_logger(__name__)
 
-POLL_S = 0.5
-PAST_S = 600
-"""Between two readings of past prices."""
-CALM_S = 30.0
-"""Between two whole looks at an account whose health is far above where anything begins."""
-FAR_PPM = 1_300_000
-"""How far, in parts of the health at which the guard begins."""
-COSTS_S = 30.0
-"""Between two readings of gas prices."""
-LATE = "funds over it are late, and it gets no more until they come"
-LEAVING = "other funds are just leaving there over it"
-MOST_FEE = 300 * USD
-"""Most that one transaction may cost in gas, whatever is at stake."""
-FALLS_PPM = (100_000, 200_000, 300_000)
+IDLE_S = 4.8
+"""The time between two readings while no rescue is pending: 18,000 readings a day."""
+RETRY_S = 2.0
+READ_TIMEOUT_S = 30.0
+RELOAD_S = 1.0
+"""How often `guard.db` is checked for accounts that a command added, changed or removed."""
+NEAR_PPM = 1_020_000
+"""Below this multiple of its trigger, an account's reserves and quotes are refreshed more often."""
+KEPT_LIQUIDATIONS = 1_000
+"""The dashboard takes liquidations every few seconds; this bounds them if it does not run."""
 
 
 @dataclass(slots=True)
-class KnownAccount:
-    """What is known of one account since this keeper's start."""
+class _Watch:
+    """One venue, its accounts, and its last reading."""
 
-    pace: Volatility = field(default_factory=Volatility)
-    past_s: int = -PAST_S
-    looked: float = -CALM_S
-    position: Position | None = None
-    choice: StepChoice = StepChoice("it was not looked at yet")  # noqa: RUF009 frozen
-    going: PendingActions = PendingActions()  # noqa: RUF009 frozen
-    told: RescueMethod | None = None
-    trouble: str = ""
+    venue: GuardedVenue
+    accounts: list[GuardedAccount] = field(default_factory=list)
+    reading: VenueReading | None = None
+    urgent: bool = False
+    running: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class GuardedVenue:
-    """A venue under guard, and the Uniswap v3 router through whose pools collateral is sold."""
+@dataclass(slots=True)
+class _Known:
+    """One account's last reading and plan. `recorded` are the methods logged for this danger."""
 
-    market: GuardedMarket
-    router: bytes = b""
-
-
-@dataclass(frozen=True, slots=True)
-class Explained:
-    """What is known of an account: its position, its means, and the choice now and at falls.
-
-    Args:
-        position, pace, means: as they are.
-        now: what would be done now, if nothing were under way.
-        falls: (fall of the collateral against the debt in ppm, health then, choice then).
-        account: where the keeper's funds for it are, on every chain.
-    """
-
-    position: Position
-    pace: Volatility
-    means: tuple[FundingSource, ...]
-    now: StepChoice
-    falls: tuple[tuple[int, int, StepChoice], ...]
-    account: bytes
+    account: GuardedAccount
+    reading: AccountReading | None = None
+    read_at: float = 0.0
+    planned: PlannedAccount | None = None
+    decision: Decision | None = None
+    error: str = ""
+    fault: RemoteFault | None = None
+    recorded: set[RescueMethod] = field(default_factory=set)
 
 
 class Guard:
     """Guards accounts with one keeper's funds.
 
     Args:
-        book: accounts, orders, rescues.
-        places: venues by the name of their section.
-        purse: the funds.
-        bridges: over which they move.
-        chains: all that these join.
-        executor: sends.
+        store: accounts and rescues.
+        venues: where the accounts are.
+        mode: only live mode sends anything.
         metrics: the instruments.
-        clock: unix seconds.
+        clock: returns unix seconds.
+        blocking: runs database writes; by default in a thread.
     """
 
     def __init__(
         self,
-        book: GuardStore,
-        places: Mapping[str, GuardedVenue],
-        purse: GuardFunding,
-        bridges: tuple[Bridge, ...],
-        chains: Mapping[ChainId, Chain],
-        executor: Executor,
+        store: GuardStore,
+        venues: VenueDirectory,
+        mode: Mode,
         metrics: Metrics,
         *,
         clock: Callable[[], float] = time.time,
+        blocking: Blocking = trio.to_thread.run_sync,
     ) -> None:
-        self._book, self._places, self._purse = book, places, purse
-        self._chains, self._mode, self._clock = chains, executor.mode, clock
-        self._under_way = RescueExecutor(
-            book, bridges, chains, executor, self._fee_cap, metrics, clock=clock
-        )
-        self._seen: dict[bytes, KnownAccount] = {}
-        self._heads: dict[str, BlockRef] = {}
-        self._read: tuple[int, int] | None = None
-        """The version of the book that these are of."""
-        self._wards: list[GuardedAccount] = []
-        self._left: list[Rescue] = []
-        self._costs = GasPrices({}, {})
-        self._costs_at = -COSTS_S
-        self._health = metrics.gauge(
-            "keeper_guard_health", "Health of an account under guard.", ("account", "venue")
-        )
+        self._store, self.venues, self._clock = store, venues, clock
+        self.mode, self.live = mode, mode is Mode.LIVE
+        self.journal = RescueJournal(store, blocking)
+        self.progress: dict[bytes, Progress] = {}
+        self.liquidations: deque[Liquidation] = deque(maxlen=KEPT_LIQUIDATIONS)
+        self._known: dict[bytes, _Known] = {}
+        self._watches: dict[GuardedVenue, _Watch] = {}
+        self._executing: dict[bytes, trio.CancelScope] = {}
+        self._version: tuple[int, int] | None = None
+        self.owners: frozenset[bytes] = frozenset()
+        """The addresses of the guarded accounts, which this keeper never liquidates."""
+        self._metrics = GuardMetrics(metrics)
+        self.reload()
 
-    def place(self, venue: str) -> GuardedVenue:
-        """Return a venue.
+    def close(self) -> None:
+        """Close the database."""
+        self._store.close()
 
-        Raises:
-            ValueError: `keeper.toml` has no such section that can be guarded.
-        """
-        try:
-            return self._places[venue]
-        except KeyError:
-            raise ValueError(f"keeper.toml has no [venues.{venue}] that can be guarded") from None
+    @property
+    def accounts(self) -> list[GuardedAccount]:
+        """The guarded accounts."""
+        return [known.account for known in self._known.values()]
 
-    def _has(self, venue: str) -> bool:
-        try:
-            return self.place(venue) is not None
-        except ValueError:
-            return False
+    def reload(self) -> None:
+        """Take up changes that commands made to the accounts."""
+        version = self._store.version()
+        if version != self._version:
+            self._version = version
+            self.watch(self._store.wards())
+
+    def watch(self, accounts: Sequence[GuardedAccount]) -> None:
+        """Replace the set of guarded accounts."""
+        previous, self._known = self._known, {}
+        self.owners = frozenset(account.owner for account in accounts)
+        for watch in self._watches.values():
+            watch.accounts = []
+        for account in accounts:
+            known = self._known[account.key] = previous.pop(account.key, _Known(account))
+            known.account = account
+            try:
+                self._watch_of(self.venues.for_account(account)).accounts.append(account)
+            except ValueError as error:
+                known.error = str(error)
+        for removed in previous.values():
+            self._metrics.remove(removed.account)
+        for rescue in self.journal.open():
+            if (venue := self.venues.for_rescue(rescue)) is not None:
+                self._watch_of(venue)
+
+    def _watch_of(self, venue: GuardedVenue) -> _Watch:
+        return self._watches.setdefault(venue, _Watch(venue))
 
     async def run(self) -> None:
         """Guard until cancelled."""
-        try:
+        with closing(self), priority(Priority.GUARD):
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.venues.run)
                 while True:
-                    await self.round(nursery)
-                    await rest(POLL_S)
-        finally:
-            self.close()
+                    self.reload()
+                    for watch in self._watches.values():
+                        if not watch.running:
+                            watch.running = True
+                            nursery.start_soon(self._keep_watching, watch, nursery)
+                    await trio.sleep(RELOAD_S)
 
-    def close(self) -> None:
-        """Close what it keeps on disk."""
-        self._book.close()
-
-    async def round(self, nursery: trio.Nursery) -> None:
-        """Look once at every venue that has a new block."""
-        version = self._book.version()
-        if version != self._read:
-            before, self._wards = self._wards, await trio.to_thread.run_sync(self._book.wards)
-            for gone in {_labels(ward) for ward in before} - {_labels(one) for one in self._wards}:
-                self._health.remove(*gone)
-            known = {ward.key for ward in self._wards if self._has(ward.venue)}
-            open_ones = [one for one in self._book.rescues() if one.state is RescueState.OPEN]
-            self._left = [one for one in open_ones if one.ward not in known]
-            self._read = version
-        await self._follow(self._left, nursery)
-        for name in dict.fromkeys(ward.venue for ward in self._wards):
-            wards = [ward for ward in self._wards if ward.venue == name]
+    async def _keep_watching(self, watch: _Watch, nursery: trio.Nursery) -> None:
+        while True:
+            started = trio.current_time()
             try:
-                await self._venue(name, wards, nursery)
-            except (RemoteFault, ValueError) as fault:
-                for ward in wards:
-                    self._trouble(ward, str(fault))
-                if isinstance(fault, ValueError):  # the chain answers: what is under way goes on
-                    begun = [rescue for ward in wards for rescue in self._open(ward)]
-                    await self._follow(begun, nursery)
+                pause = await self._round(watch, nursery)
+            except Exception as error:  # noqa: BLE001 one venue's failure must not end the guard
+                self._fail(watch, error)
+                pause = RETRY_S
+            await trio.sleep_until(started + pause)
 
-    async def _follow(self, rescues: list[Rescue], nursery: trio.Nursery) -> None:
-        """Follow what was begun for accounts that are guarded no longer, or cannot be judged."""
+    def _fail(self, watch: _Watch, error: Exception) -> None:
+        expected = isinstance(error, RemoteFault | ValueError)
+        text = str(error) if expected else f"internal error: {error!r}"
+        if isinstance(error, trio.TooSlowError):
+            expected, text = True, f"the venue did not answer within {READ_TIMEOUT_S:.0f} s"
+        affected = [self._known[account.key] for account in watch.accounts]
+        if not affected or affected[0].error != text:
+            log.warning("guard_waits", accounts=len(affected), error=text, exc_info=not expected)
+        for known in affected:
+            known.error, known.fault = text, error if isinstance(error, RemoteFault) else None
+        self._metrics.update([self._status(known) for known in affected])
+
+    async def _round(self, watch: _Watch, nursery: trio.Nursery) -> float:
+        """Read one venue and act on it; return the time until its next reading."""
+        rescues = self._open_at(watch)
+        if not watch.accounts and not rescues:
+            return RELOAD_S
         for rescue in rescues:
-            there = rescue.crossing.destination if rescue.crossing else rescue.sends[-1].chain
-            if there in self._chains:  # else until its endpoints are in keeper.toml again
-                with suppress(RemoteFault):
-                    head = (await self._chains[there].head()).ref
-                    await self._under_way.follow(rescue, head, nursery)
+            self._execute(watch, rescue, nursery)
+        reading = await self._read(watch, rescues)
+        await self._record(reading)
+        self._plan(watch)
+        if await self._doubts_applied(watch):
+            self._plan(watch)
+        acting = self._acting(watch)
+        for transfers in (False, True):  # a transfer waits for its quote, and a repayment must not
+            await self._start(watch, acting, nursery, transfers=transfers)
+        statuses = [self._status(self._known[account.key]) for account in watch.accounts]
+        self._metrics.update(statuses)
+        watch.urgent = any(
+            status.planned.state.health_ppm * PPM < status.decision.trigger_ppm * NEAR_PPM
+            for status in statuses
+            if status.planned and status.decision
+        )
+        busy = self.live and any(map(_needs_every_block, statuses))
+        return min(reading.interval_s, IDLE_S) if busy else IDLE_S
 
-    async def _venue(self, name: str, wards: list[GuardedAccount], nursery: trio.Nursery) -> None:
-        place = self.place(name)
-        head = (await place.market.chain.head()).ref
-        if head == self._heads.get(name):
-            return
-        await self._read_costs(place, head)
-        healths = await place.market.healths([ward.owner for ward in wards], head)
-        missed = False
-        for health, ward in sorted(zip(healths, wards, strict=True), key=lambda one: one[0]):
-            seen = self._seen.setdefault(ward.key, KnownAccount())
-            self._health.labels(*_labels(ward)).set(health / 10**6)
-            far = health >= max(seen.choice.begin_ppm, 10**6) * FAR_PPM // 10**6
-            if far and trio.current_time() - seen.looked < CALM_S and not self._open(ward):
+    def _open_at(self, watch: _Watch) -> list[Rescue]:
+        return [one for one in self.journal.open() if self.venues.for_rescue(one) is watch.venue]
+
+    async def _read(self, watch: _Watch, rescues: Sequence[Rescue]) -> VenueReading:
+        with trio.fail_after(READ_TIMEOUT_S):
+            reading = await watch.venue.read(watch.accounts, rescues, urgent=watch.urgent)
+        watch.reading = reading
+        now = self._clock()
+        for key, found in reading.accounts.items():
+            known = self._known.get(key)
+            if known is None:
                 continue
-            try:
-                await self._look(ward, place, head, nursery)
-            except (RemoteFault, ValueError) as fault:
-                self._trouble(ward, str(fault))
-                missed |= isinstance(fault, RemoteFault)
+            if isinstance(found, str):
+                known.error = found
                 continue
-            seen.looked, seen.trouble = trio.current_time(), ""
-        if not missed:  # else it is looked at again, and not only in the next block
-            self._heads[name] = head
+            known.reading, known.error = found, reading.stalled
+            # A stalled venue's data is still acted on, but the account is reported as unknown.
+            known.read_at = now - reading.age_s
+        self.progress.update(reading.progress)
+        self.liquidations.extend(reading.liquidations)
+        return reading
 
-    def _open(self, ward: GuardedAccount) -> list[Rescue]:
-        return [rescue for rescue in self._book.rescues(ward) if rescue.state is RescueState.OPEN]
+    async def _record(self, reading: VenueReading) -> None:
+        """Store what a reading shows about open rescues, and close those that are final."""
+        now_s, changed = int(self._clock()), []
+        for progress in reading.progress.values():
+            rescue = progress.rescue
+            if progress.phase in (Phase.DONE, Phase.FAILED):
+                state = RescueState.DONE if progress.phase is Phase.DONE else RescueState.FAILED
+                rescue = rescue.ended(state, now_s, progress.detail)
+                self._closed(rescue)
+            if rescue != self.journal.rescues.get(rescue.id):
+                changed.append(rescue)
+        await self.journal.save(changed, now_s)
 
-    def _trouble(self, ward: GuardedAccount, text: str) -> None:
-        seen = self._seen.setdefault(ward.key, KnownAccount())
-        if seen.trouble != text:
-            log.warning("guard_waits", account="0x" + ward.owner.hex(), error=text)
-        seen.trouble = text
-
-    # one account
-
-    async def _look(
-        self, ward: GuardedAccount, place: GuardedVenue, head: BlockRef, nursery: trio.Nursery
-    ) -> None:
-        seen = self._seen[ward.key]
-        for rescue in self._open(ward):
-            await self._under_way.follow(rescue, head, nursery)
-        position, ready = await self._study(ward, place, head)
-        seen.going = going(self._book.rescues(ward), self._under_way.where, int(self._clock()))
-        means = [one.means for one in ready]
-        seen.choice = decide(ward.wish, position, seen.pace, means, seen.going)
-        if seen.choice.means is None:
-            if position.health_ppm >= seen.choice.begin_ppm:
-                seen.told = None
-            return
-        chosen = ready[means.index(seen.choice.means)]
-        await self._begin(ward, position, seen, chosen, nursery)
-
-    async def _study(
-        self, ward: GuardedAccount, place: GuardedVenue, head: BlockRef
-    ) -> tuple[Position, list[PreparedSource]]:
-        """Return a position as it is at a block, and what could lower its debts."""
-        seen, now_s = self._seen[ward.key], int(self._clock())
-        seen.position = position = await place.market.position(ward.owner, head, now_s)
-        if now_s - seen.past_s >= PAST_S:
-            parts = (*position.debts, *position.collaterals)
-            past = await place.market.past([part.token for part in parts], head)
-            seen.pace, seen.past_s = position_pace(position, past), now_s
-        everybody = self._book.rescues()
-        ready = await self._purse.means(
-            ward, position, place.market, self._book.order(ward), place.router, self._costs,
-            promised(everybody, self._under_way.where, now_s),
+    def _closed(self, rescue: Rescue) -> None:
+        self.progress.pop(rescue.id, None)
+        if (scope := self._executing.pop(rescue.id, None)) is not None:
+            scope.cancel()
+        self._metrics.rescues.labels(rescue.method.value, rescue.state.value).inc()
+        write = log.info if rescue.state is RescueState.DONE else log.warning
+        write(
+            "guard_rescue", rescue=rescue.id.hex(), way=rescue.method.value,
+            end=rescue.state.value, said=rescue.result,
         )  # fmt: skip
-        mine = [rescue for rescue in everybody if rescue.ward == ward.key]
-        rests = {way: resting(mine, way, now_s) for way in RescueMethod}
-        late = dict.fromkeys(stuck(everybody, self._under_way.where, now_s), LATE)
-        leaving = departing(everybody, self._under_way.where, now_s)
-        return position, [
-            replace(
-                one,
-                means=replace(
-                    one.means,
-                    rests=one.means.rests
-                    or late.get(one.bridge)
-                    or (LEAVING if one.leaves in leaving else rests[one.means.way]),
-                    seconds=max(one.means.seconds, took_s(everybody, one.bridge, one.crossing)),
-                ),
-            )
-            for one in ready
-        ]
 
-    async def explain(self, ward: GuardedAccount) -> Explained:
-        """Return what is known of an account, and what would be done at lower prices.
-
-        Raises:
-            RemoteFault: a chain cannot be asked.
-            ValueError: there is no such venue, or its contracts are others.
-        """
-        place = self.place(ward.venue)
-        head = (await place.market.chain.head()).ref
-        seen = self._seen.setdefault(ward.key, KnownAccount())
-        await self._read_costs(place, head)
-        position, ready = await self._study(ward, place, head)
-        means, falls = [one.means for one in ready], []
-        for fall in FALLS_PPM:
-            lower = replace(position, health_ppm=after_fall(position.health_ppm, fall))
-            choice = decide(ward.wish, lower, seen.pace, means, PendingActions())
-            falls.append((fall, lower.health_ppm, choice))
-        now = decide(ward.wish, position, seen.pace, means, PendingActions())
-        account = self._purse.account
-        return Explained(position, seen.pace, tuple(means), now, tuple(falls), account)
-
-    async def _begin(
-        self,
-        ward: GuardedAccount,
-        position: Position,
-        seen: KnownAccount,
-        ready: PreparedSource,
-        nursery: trio.Nursery,
-    ) -> None:
-        """Write a rescue down, then send it; outside live mode, tell it once."""
-        choice, live = seen.choice, self._mode is Mode.LIVE
-        if not live and seen.told is ready.means.way:
-            return
-        sends = await ready.sends(choice.amount)
-        there = sends[0].chain
-        one = Rescue(
-            secrets.token_bytes(32), ward.key, ready.means.way, choice.amount,
-            position.health_ppm, choice.why, int(self._clock()), ready.means.seconds, sends,
-            (await self._chains[there].head()).timestamp + LIFE_S,
-            self._fee_cap(there, position.at_stake), ready.bridge, ready.crossing, ready.works,
-            ready.place[1] if ready.place else b"",
-        )  # fmt: skip
-        account = "0x" + ward.owner.hex()
-        log.info("guard", account=account, mode=self._mode.value, why=choice.why)
-        if not live:
-            seen.told = ready.means.way
-            said = f"mode {self._mode.value}: nothing was sent"
-            one = one.ended(RescueState.TOLD, one.began_s, said)
-        await trio.to_thread.run_sync(self._book.put, one)
-        if live:
-            self._under_way.begin(one, nursery, new=True)
-
-    # what gas costs
-
-    def _fee_cap(self, chain: ChainId, value: int) -> int:
-        """Return the most wei that a transaction may cost for which so many µUSD are at stake."""
-        return self._costs.wei(chain, min(value, MOST_FEE))
-
-    async def _read_costs(self, place: GuardedVenue, head: BlockRef) -> None:
-        """Read now and then what gas costs on all chains, and coins where a venue tells that."""
-        fresh = trio.current_time() - self._costs_at < COSTS_S
-        if fresh and head.chain in self._costs.coins:
-            return
-        self._costs_at, prices = trio.current_time(), dict(self._costs.prices)
-        coins = {**self._costs.coins, head.chain: await place.market.coin_price(head)}
-        others = {one.market.chain.id: one.market for one in self._places.values()}
-        for chain, port in self._chains.items():
-            with suppress(RemoteFault, ValueError):  # the price before goes on
-                market = await port.fees()
-                prices[chain] = market.base + market.tip
-                if chain != head.chain and chain in others:
-                    coins[chain] = await others[chain].coin_price((await port.head()).ref)
-        self._costs = GasPrices(prices, coins)
-
-    # telling
-
-    @property
-    def account(self) -> bytes:
-        """Where the funds for rescues are, on every chain."""
-        return self._purse.account
-
-    def watched(self) -> list[tuple[GuardedAccount, KnownAccount]]:
-        """Return every account under guard, with what is known of it."""
-        return [(ward, self._seen.get(ward.key, KnownAccount())) for ward in self._wards]
-
-    def rescues(self) -> list[Rescue]:
-        """Return what was done for all accounts, oldest first."""
-        return self._book.rescues()
-
-    def status(self) -> list[dict[str, Any]]:
-        """Return what /status shows of every account."""
-        return [self._row(ward) for ward in self._wards]
-
-    def _row(self, ward: GuardedAccount) -> dict[str, Any]:
-        seen = self._seen.get(ward.key, KnownAccount())
-        health = seen.position.health_ppm if seen.position else None
+    def reserves(self, preferred: VenueReading | None = None) -> dict[str, Reserve]:
+        """Return the keeper's funds, without the amounts that pending rescues will take."""
+        found: dict[str, Reserve] = {}
+        for reading in (*(watch.reading for watch in self._watches.values()), preferred):
+            found.update(reading.reserves if reading else {})
+        promised: dict[str, int] = defaultdict(int)
+        for rescue in self.journal.open():
+            known = self.progress.get(rescue.id)
+            if known is None or not (known.debited or known.phase is Phase.REVERTED):
+                promised[rescue.reserve] += rescue.amount + rescue.fee
         return {
-            "account": ward.owner,
-            "venue": ward.venue,
-            "health": None if health is None else ratio(health),
-            "begins_at": ratio(seen.choice.begin_ppm),
-            "holds_s": seen.pace.holds_s(health) if health else None,
-            "says": seen.choice.why,
-            "advice": seen.position.advice if seen.position else "",
-            "open": [rescue.why for rescue in self._open(ward)],
-            "trouble": seen.trouble,
+            key: Reserve(reserve.name, max(reserve.value - promised[key], 0))
+            for key, reserve in found.items()
         }
 
+    def _plan(self, watch: _Watch | None) -> None:
+        """Plan for every account that was read, since the venues share reserves."""
+        now_s = int(self._clock())
+        by_account: dict[bytes, list[Rescue]] = defaultdict(list)
+        for rescue in self.journal.rescues.values():
+            by_account[rescue.account].append(rescue)
+        routes = route_record(self.journal.rescues.values(), self.progress, now_s)
+        read, inputs = [], []
+        for key, known in self._known.items():
+            if known.reading is None:
+                continue
+            own, sources = by_account.get(key, ()), []
+            paused = backoff(own, self.progress, now_s)
+            for source in known.reading.sources:
+                reason = (
+                    routes.blocked.get(source.id) or source.unusable or paused.get(source.id, "")
+                )
+                seconds = max(source.seconds, routes.seconds.get(source.id, 0))
+                same = (reason, seconds) == (source.unusable, source.seconds)
+                sources.append(
+                    source if same else replace(source, unusable=reason, seconds=seconds)
+                )
+            usage = usage_of(own, self.progress, now_s)
+            known.planned = PlannedAccount(
+                known.account.settings, known.reading.state, sources, usage
+            )
+            read.append(known)
+            inputs.append(known.planned)
+        reserves = self.reserves(watch.reading if watch else None)
+        values = {key: reserve.value for key, reserve in reserves.items()}
+        for known, decision in zip(read, plan(inputs, values), strict=True):
+            known.decision = decision
 
-def _labels(ward: GuardedAccount) -> tuple[str, str]:
-    """Return how Prometheus tells an account from others."""
-    return "0x" + ward.owner.hex(), ward.venue
+    def _acting(self, watch: _Watch) -> list[_Known]:
+        """Return the accounts of the venue's last reading for which the plan has actions."""
+        assert watch.reading is not None
+        found = []
+        for key, reading in watch.reading.accounts.items():
+            known = self._known.get(key)
+            if known is None or known.decision is None or isinstance(reading, str):
+                continue
+            if known.decision.actions:
+                found.append(known)
+            elif reading.state.health_ppm >= known.decision.trigger_ppm:
+                known.recorded.clear()
+        return found
+
+    async def _doubts_applied(self, watch: _Watch) -> bool:
+        """Before an account is rescued again, verify that no reorg undid its earlier rescue."""
+        keys = {known.account.key for known in self._acting(watch)}
+        earlier = [
+            rescue
+            for rescue in (self.journal.open() if keys else ())
+            if rescue.account in keys
+            and rescue.method is not RescueMethod.BRING
+            and phase_of(rescue, self.progress) is Phase.APPLIED
+        ]
+        confirmed = await watch.venue.confirm(earlier) if earlier else set()
+        undone = [rescue for rescue in earlier if rescue.id not in confirmed]
+        for rescue in undone:
+            self.progress[rescue.id] = Progress(rescue, Phase.SENDING, detail="undone by a reorg")
+        return bool(undone)
+
+    async def _start(
+        self, watch: _Watch, acting: Sequence[_Known], nursery: trio.Nursery, *, transfers: bool
+    ) -> None:
+        """Prepare rescues, store them, and then send them; the lowest health factor goes first."""
+        now_s, drafts = int(self._clock()), []
+        for known in acting:
+            assert known.decision is not None
+            for action in known.decision.actions:
+                method = action.source.method
+                if (method is RescueMethod.BRING) is transfers and method not in known.recorded:
+                    drafts.append(draft_of(self._status(known), action, now_s))
+                    known.recorded |= set() if self.live else {method}
+        if not drafts:
+            return
+        drafts.sort(key=lambda draft: draft.health_ppm)
+        if self.live:
+            rescues = [
+                draft.ended(RescueState.FAILED, now_s, result)
+                if isinstance(result, str)
+                else result
+                for draft, result in zip(drafts, await watch.venue.prepare(drafts), strict=True)
+            ]
+        else:
+            result = f"mode {self.mode.value}: nothing was sent"
+            rescues = [draft.ended(RescueState.TOLD, now_s, result) for draft in drafts]
+        await self.journal.save(rescues, now_s)
+        for rescue in rescues:
+            known_now = self._known.get(rescue.account)
+            owner = "0x" + known_now.account.owner.hex() if known_now else ""
+            log.info("guard", account=owner, mode=self.mode.value, why=rescue.why)
+            if rescue.state is RescueState.OPEN:
+                self._execute(watch, rescue, nursery)
+            elif rescue.state is RescueState.FAILED:
+                self._closed(rescue)
+
+    def _execute(self, watch: _Watch, rescue: Rescue, nursery: trio.Nursery) -> None:
+        """Start the task that drives an open rescue, unless it has one."""
+        if rescue.id in self._executing:
+            return
+        scope = self._executing[rescue.id] = trio.CancelScope()
+
+        async def drive() -> None:
+            with scope:
+                try:
+                    await watch.venue.execute(rescue)
+                except Exception as error:  # noqa: BLE001 the next round starts it again
+                    log.warning("guard_waits", rescue=rescue.id.hex(), error=str(error))
+                    self._executing.pop(rescue.id, None)
+
+        nursery.start_soon(drive)
+
+    async def inspect(self) -> None:
+        """Read and plan once without storing or sending anything, for a command."""
+
+        async def read_all() -> None:
+            for watch in self._watches.values():
+                try:
+                    await self._read(watch, self._open_at(watch))
+                except (RemoteFault, ValueError, trio.TooSlowError) as error:
+                    self._fail(watch, error)
+
+        await read_all()  # shows which routes and orders need a quote
+        await self.venues.refresh()
+        await read_all()
+        self._plan(None)
+
+    def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, Decision]:
+        """Return the plan for one account if prices moved against all accounts at once."""
+        read = {each: known.planned for each, known in self._known.items() if known.planned}
+        inputs = [replace(one, state=one.state.shocked(fall_ppm)) for one in read.values()]
+        values = {name: reserve.value for name, reserve in self.reserves().items()}
+        index = list(read).index(key)
+        return inputs[index], plan(inputs, values)[index]
+
+    def status_of(self, key: bytes) -> AccountStatus | None:
+        """Return the current status of one account, or None if it is not guarded."""
+        known = self._known.get(key)
+        return None if known is None else self._status(known)
+
+    def statuses(self) -> list[AccountStatus]:
+        """Return the current status of every account."""
+        return [self._status(known) for known in self._known.values()]
+
+    def _status(self, known: _Known) -> AccountStatus:
+        if known.planned is None or known.decision is None:
+            reason = known.error or "the account has not been read yet"
+            return AccountStatus(
+                known.account, unknown(reason), None, None, known.error, known.fault
+            )
+        now = self._clock()
+        age = now - known.read_at
+        protection = assess(
+            known.planned, known.decision, self.progress,
+            age_s=age, now_s=int(now), live=self.live, error=known.error,
+        )  # fmt: skip
+        error = protection.reason if age > STALE_S else ""
+        return AccountStatus(known.account, protection, known.planned, known.decision, error)
+
+    def status(self) -> list[dict[str, Any]]:
+        """Return the `guards` of /status."""
+        pending: dict[bytes, list[str]] = defaultdict(list)
+        for rescue in self.journal.open():
+            pending[rescue.account].append(rescue.why)
+        return [status_row(status, pending[status.account.key]) for status in self.statuses()]
+
+
+def _needs_every_block(status: AccountStatus) -> bool:
+    """Return whether a rescue is pending, or an unwind, with its thin margin, may soon be due."""
+    planned = status.planned
+    return status.protection.state is ProtectionState.RESCUING or (
+        planned is not None
+        and status.protection.endangered
+        and planned.state.health_ppm < planned.state.rule.unwind_to_ppm
+        and any(one.method is RescueMethod.UNWIND and not one.unusable for one in planned.sources)
+    )

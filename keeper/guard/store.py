@@ -1,8 +1,6 @@
-"""What the guard keeps on disk: accounts, the owners' orders, and every rescue.
+"""`guard.db`: guarded accounts, their owners' unwind orders, and rescues."""
 
-A rescue is here before anything of it is sent. Ended ones are the history: the newest `KEPT`.
-"""
-
+from collections.abc import Iterable
 from typing import Any, TypeVar
 
 import msgspec
@@ -11,8 +9,6 @@ from keeper.common.store import Store
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.unwind_order import SignedOrder
 
-KEPT = 1_000
-"""Ended rescues: a few months of somebody's worst luck."""
 _TABLES = (
     "CREATE TABLE guard_ward (key BLOB PRIMARY KEY, body BLOB NOT NULL)",
     "CREATE TABLE guard_order (ward BLOB PRIMARY KEY, body BLOB NOT NULL)",
@@ -22,15 +18,16 @@ _TABLES = (
     "CREATE INDEX guard_open ON guard_rescue (open, ward)",
 )
 T = TypeVar("T")
-MOST = 1 << 63
-"""Numbers from here on are kept as text: twenty coins are more wei than MessagePack can say."""
+MAX_INTEGER = 1 << 63
+"""Larger integers are stored as text, because MessagePack cannot hold 20 ether in wei."""
 
 
 class GuardStore:
-    """The tables of the guard."""
+    """The guard's tables. Commands write accounts and orders while the keeper writes rescues."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self._edits = 0
         store.table("guard", 1, *_TABLES)
 
     def close(self) -> None:
@@ -38,65 +35,69 @@ class GuardStore:
         self._store.close()
 
     def version(self) -> tuple[int, int]:
-        """Return what is another once anything here has changed."""
-        return self._store.version()
+        """Return a value that changes when accounts or orders may have changed."""
+        return self._store.version()[0], self._edits
 
     def wards(self) -> list[GuardedAccount]:
-        """Return every account under guard."""
+        """Return every guarded account."""
         return self._read(GuardedAccount, "SELECT body FROM guard_ward ORDER BY key")
 
-    def guard(self, ward: GuardedAccount) -> None:
-        """Put an account under guard, or change what is asked for it."""
+    def guard(self, account: GuardedAccount) -> None:
+        """Add an account, or replace its settings."""
+        row = account.key, _encode(account)
         with self._store.durable() as rows:
-            rows.execute(
-                "INSERT OR REPLACE INTO guard_ward VALUES (?, ?)", (ward.key, _encode(ward))
-            )
+            rows.execute("INSERT OR REPLACE INTO guard_ward VALUES (?, ?)", row)
+        self._edits += 1
 
-    def leave(self, ward: GuardedAccount) -> None:
-        """Guard an account no longer; its history stays."""
+    def leave(self, account: GuardedAccount) -> None:
+        """Remove an account and its order. Its rescues stay."""
         with self._store.durable() as rows:
-            for table, column in (("guard_ward", "key"), ("guard_order", "ward")):
-                rows.execute(f"DELETE FROM {table} WHERE {column} = ?", (ward.key,))  # noqa: S608 our own names
+            rows.execute("DELETE FROM guard_ward WHERE key = ?", (account.key,))
+            rows.execute("DELETE FROM guard_order WHERE ward = ?", (account.key,))
+        self._edits += 1
 
-    def order(self, ward: GuardedAccount) -> SignedOrder | None:
-        """Return the owner's order to unwind, if there is one."""
-        found = self._read(SignedOrder, "SELECT body FROM guard_order WHERE ward = ?", ward.key)
+    def order(self, account: GuardedAccount) -> SignedOrder | None:
+        """Return an account's unwind order, if it has one."""
+        found = self._read(SignedOrder, "SELECT body FROM guard_order WHERE ward = ?", account.key)
         return found[0] if found else None
 
-    def take_order(self, ward: GuardedAccount, signed: SignedOrder) -> None:
-        """Keep an order to unwind in place of the one before."""
-        row = ward.key, _encode(signed)
+    def orders(self) -> dict[bytes, SignedOrder]:
+        """Return all unwind orders by account key."""
+        decode = msgspec.msgpack.Decoder(SignedOrder, strict=False).decode
+        rows = self._store.read("SELECT ward, body FROM guard_order")
+        return {key: decode(body) for key, body in rows}
+
+    def take_order(self, account: GuardedAccount, signed: SignedOrder) -> None:
+        """Store an unwind order in place of the previous one."""
+        row = account.key, _encode(signed)
         with self._store.durable() as rows:
             rows.execute("INSERT OR REPLACE INTO guard_order VALUES (?, ?)", row)
+        self._edits += 1
 
-    def put(self, one: Rescue) -> None:
-        """Write a rescue, new or changed; it is on disk when this returns."""
+    def save(self, rescues: Iterable[Rescue], delete: Iterable[bytes] = ()) -> None:
+        """Write new or changed rescues and delete others by id, in one durable transaction."""
         with self._store.durable() as rows:
-            rows.execute(
+            rows.executemany(
                 "INSERT INTO guard_rescue (id, ward, open, body) VALUES (?, ?, ?, ?)"
                 " ON CONFLICT (id) DO UPDATE SET open = excluded.open, body = excluded.body",
-                (one.id, one.ward, one.state is RescueState.OPEN, _encode(one)),
+                [
+                    (rescue.id, rescue.account, rescue.state is RescueState.OPEN, _encode(rescue))
+                    for rescue in rescues
+                ],
             )
-            rows.execute(
-                "DELETE FROM guard_rescue WHERE open = 0 AND number NOT IN"
-                " (SELECT number FROM guard_rescue WHERE open = 0 ORDER BY number DESC LIMIT ?)",
-                (KEPT,),
-            )
+            rows.executemany("DELETE FROM guard_rescue WHERE id = ?", [(one,) for one in delete])
 
-    def rescues(self, ward: GuardedAccount | None = None) -> list[Rescue]:
-        """Return what is kept, of one account or of all, oldest first."""
-        if ward is None:
-            return self._read(Rescue, "SELECT body FROM guard_rescue ORDER BY number")
-        query = "SELECT body FROM guard_rescue WHERE ward = ? ORDER BY number"
-        return self._read(Rescue, query, ward.key)
+    def rescues(self) -> list[Rescue]:
+        """Return all stored rescues, oldest first."""
+        return self._read(Rescue, "SELECT body FROM guard_rescue ORDER BY number")
 
     def _read(self, kind: type[T], query: str, *arguments: object) -> list[T]:
         decode = msgspec.msgpack.Decoder(kind, strict=False).decode
         return [decode(body) for (body,) in self._store.read(query, arguments)]
 
 
-def _encode(one: object) -> bytes:
-    return msgspec.msgpack.encode(_plain(msgspec.to_builtins(one, builtin_types=(bytes,))))
+def _encode(record: object) -> bytes:
+    return msgspec.msgpack.encode(_plain(msgspec.to_builtins(record, builtin_types=(bytes,))))
 
 
 def _plain(value: Any) -> Any:
@@ -105,6 +106,6 @@ def _plain(value: Any) -> Any:
             return {name: _plain(part) for name, part in value.items()}
         case list() | tuple():
             return [_plain(part) for part in value]
-        case int() if value >= MOST:
+        case int() if value >= MAX_INTEGER:
             return str(value)
     return value

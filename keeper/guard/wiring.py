@@ -1,58 +1,79 @@
-"""The guard of a home, put together from `keeper.toml` and a keeper's own parts.
+"""Build the guard of a home from `keeper.toml` and `guard.db`.
 
-[venues.*] ─▶ places        [bridges.*] ─▶ lanes        guard.db ─▶ accounts
-
-The guard has a database of its own, since commands write to it while the keeper runs.
+The guard has its own database, because commands write to it while the keeper runs.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
+from typing import Any
 
-from keeper.bridges.settings import bridges_of
+from keeper.bridges.settings import bridges_of_home
 from keeper.chain.port import Chain
+from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.funding import GuardFunding
-from keeper.guard.service import Guard, GuardedVenue
+from keeper.guard.market import LendingMarket
+from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
+from keeper.guard.venues import LendingVenues
+from keeper.settings import config as settings
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.morpho_blue.section import MorphoSpec
-from keeper.venues.settings import VenueSpec, venues_of
+from keeper.venues.settings import venues_of
 
 
-class Places(dict[str, GuardedVenue]):
-    """Where accounts are guarded: pools of Aave by section, markets of Morpho Blue as NAME/0xID."""
+class Markets:
+    """The markets of a home: an Aave pool by its section, a Morpho market as SECTION/0xID.
 
-    def __init__(self, chains: Mapping[ChainId, Chain], venues: Iterable[VenueSpec]) -> None:
-        super().__init__()
-        self._morpho: dict[str, tuple[Chain, MorphoSpec]] = {}
-        for spec in venues:
-            if spec.chain not in chains:
-                continue
-            chain, what = chains[spec.chain], spec.what
-            if isinstance(what, AaveSpec):
-                market = AaveMarket(chain, what.market, what.tokens, what.coin)
-                self[spec.name] = GuardedVenue(market, what.dex.router if what.dex else b"")
-            elif isinstance(what, MorphoSpec):
-                self._morpho[spec.name] = chain, what
+    Only sections with a guarded account are parsed, so a broken plug-in does not affect the guard.
+    """
 
-    def __missing__(self, name: str) -> GuardedVenue:
-        section, _, market = name.partition("/")
-        chain, what = self._morpho[section]
-        self[name] = GuardedVenue(
-            MorphoMarket(chain, what, bytes.fromhex(market.removeprefix("0x")))
-        )
-        return self[name]
+    def __init__(self, config: Config, chains: Mapping[ChainId, Chain]) -> None:
+        self._config, self._chains = config, chains
+        self._markets: dict[str, LendingMarket] = {}
+
+    def get(self, name: str) -> LendingMarket:
+        """Return a market.
+
+        Raises:
+            ValueError: `keeper.toml` has no such section that can be guarded.
+        """
+        if name not in self._markets:
+            try:
+                self._markets[name] = self._open(name)
+            except ConfigError as error:
+                raise ValueError(str(error)) from error
+        return self._markets[name]
+
+    def _section(self, name: str) -> Mapping[str, Any]:
+        """Return a section. `keeper guard add` may have written it after the keeper started."""
+        found = self._config.venues.get(name) or settings.load(self._config.home).venues.get(name)
+        if found is None:
+            raise ValueError(f"keeper.toml has no [venues.{name}]")
+        return found
+
+    def _open(self, name: str) -> LendingMarket:
+        section, _, market_id = name.partition("/")
+        where = str(self._config.home / "keeper.toml")
+        (spec,) = venues_of({section: self._section(section)}, where)
+        if spec.chain not in self._chains:
+            raise ValueError(f"the running keeper has no endpoint of chain {spec.chain}")
+        chain, what = self._chains[spec.chain], spec.what
+        if isinstance(what, AaveSpec):
+            return AaveMarket(chain, what.market, what.tokens, what.coin, what.dex)
+        if isinstance(what, MorphoSpec):
+            return MorphoMarket(chain, what, bytes.fromhex(market_id.removeprefix("0x")))
+        raise ValueError(f"[venues.{section}] is of a kind that cannot be guarded")
 
 
-def book_of(config: Config, *, read_only: bool = False) -> GuardStore:
-    """Open what the guard of a home keeps; whoever opens it closes it.
+def open_store(config: Config, *, read_only: bool = False) -> GuardStore:
+    """Open a home's `guard.db`; the caller closes it.
 
     Raises:
         StoreError: the database cannot be used.
@@ -60,12 +81,26 @@ def book_of(config: Config, *, read_only: bool = False) -> GuardStore:
     return GuardStore(Store(config.home / "guard.db", read_only=read_only))
 
 
-def lanes_of(config: Config) -> tuple[SenderRole, ...]:
-    """Return whose accounts a keeper that works alone needs: the guard's if it guards anybody."""
+def guards_accounts(config: Config) -> bool:
+    """Return whether a home has a guarded account."""
     if not (config.home / "guard.db").exists():
+        return False
+    with closing(open_store(config, read_only=True)) as store:
+        return bool(store.wards())
+
+
+def liquidator_chains(config: Config) -> set[ChainId]:
+    """Return the chains on which a home runs a liquidator."""
+    rows = config.venues.values() if config.mode_of("liquidation") != "off" else ()
+    return {ChainId(row.get("chain", 0)) for row in rows if row.get("liquidate", True)}
+
+
+def lanes_of(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
+    """Return the accounts that a standalone keeper sends from on a chain, the guard's first."""
+    if not guards_accounts(config):
         return (SenderRole.URGENT,)
-    with closing(book_of(config, read_only=True)) as book:
-        return (SenderRole.URGENT, SenderRole.SETTLEMENT) if book.wards() else (SenderRole.URGENT,)
+    liquidates = chain in liquidator_chains(config)
+    return (SenderRole.SETTLEMENT, SenderRole.URGENT) if liquidates else (SenderRole.SETTLEMENT,)
 
 
 def guard_of(
@@ -75,20 +110,11 @@ def guard_of(
     account: bytes,
     metrics: Metrics,
 ) -> Guard:
-    """Return the guard of a home.
-
-    Args:
-        config: its settings.
-        chains: those that it reads.
-        executor: sends.
-        account: whose funds rescue.
-        metrics: the instruments.
+    """Return the guard of a home; `account` holds its funds.
 
     Raises:
-        ConfigError: a section cannot be used.
+        ConfigError: a bridge section is invalid.
     """
-    where = str(config.home / "keeper.toml")
-    bridges = bridges_of(config.bridges, bytes(32), where)
-    places = Places(chains, venues_of(config.venues, where))
-    purse = GuardFunding(chains, bridges, account)
-    return Guard(book_of(config), places, purse, bridges, chains, executor, metrics)
+    bridges, store = bridges_of_home(config), open_store(config)
+    venues = LendingVenues(chains, Markets(config, chains).get, bridges, executor, account, store)
+    return Guard(store, venues, executor.mode, metrics)

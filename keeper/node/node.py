@@ -36,6 +36,7 @@ from keeper.node.dashboard.overview import Overview
 from keeper.node.duties.slashing import Slasher
 from keeper.node.epoch.committee_files import card_addresses
 from keeper.node.epoch.manager import EpochManager
+from keeper.node.monitoring.heartbeat import report_liveness
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
 from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.reachability import ReachabilityMonitor
@@ -190,6 +191,7 @@ class Node:
             keys.address,
             self.recorder.put,
             self.metrics,
+            guarded=lambda: self.guard.owners,
         )
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
         self.epochs = EpochManager(self.parts, config, work)
@@ -212,8 +214,15 @@ class Node:
         self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
         self.margins = MarginsRoute(self.owners, lambda: self.epochs.shown)
         diary = EventLog(self.store)
-        guarded = GuardDashboard(self.guard, diary)
-        self.owner = NetworkDashboard(self.parts, self.epochs, seen, config, diary)
+        notifier = Notifier(config.notify, self.metrics)
+        guarded = GuardDashboard(
+            self.guard,
+            diary,
+            lambda title, *rest: notifier.announce(f"{self.owner.name()}: {title}", *rest),
+        )
+        self.owner: NetworkDashboard = NetworkDashboard(
+            self.parts, self.epochs, seen, config, diary
+        )
         self.overview = Overview(
             self.owner.name,
             keys.address,
@@ -221,7 +230,7 @@ class Node:
             (self.owner, guarded, self.held),
             (guarded, self.owner.accounts),
             lambda: guarded.stands() + self.owner.say(),
-            Notifier(config.notify, self.metrics),
+            notifier,
             self.metrics,
         )
 
@@ -286,6 +295,7 @@ class Node:
                 nursery.start_soon(self.overview.run)
                 nursery.start_soon(self.floor.run)
                 nursery.start_soon(self.guard.run)
+                nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
                 await self._until_indexed([self.network.hub])
                 self._admit_now()  # before the first frame: nobody is judged by an empty registry
                 await nursery.start(self.p2p.run)

@@ -6,6 +6,7 @@ signal does not: across containers that share the home, and beside a release tha
 """
 
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from pathlib import Path
 
 import structlog
@@ -20,6 +21,13 @@ log = structlog.get_logger(__name__)
 
 REQUEST_FILE = "reload.request"
 POLL_S = 1.0
+_reload: ContextVar[trio.Event | None] = ContextVar("reload", default=None)
+
+
+def is_reloading() -> bool:
+    """Return whether the calling component is being cancelled only to be started again."""
+    event = _reload.get()
+    return event is not None and event.is_set()
 
 
 async def run_reloading(
@@ -28,15 +36,17 @@ async def run_reloading(
     """Call `run` with the settings, and again with the new ones after each request."""
     latest: config.Config | None = settings
 
-    async def watch(current: config.Config, scope: trio.CancelScope) -> None:
+    async def watch(current: config.Config, scope: trio.CancelScope, event: trio.Event) -> None:
         nonlocal latest
         latest = await _requested(current)
+        event.set()
         scope.cancel()
 
     while latest is not None:
-        settings, latest = latest, None
+        settings, latest, event = latest, None, trio.Event()
+        _reload.set(event)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch, settings, nursery.cancel_scope)
+            nursery.start_soon(watch, settings, nursery.cancel_scope, event)
             await run(settings)
             nursery.cancel_scope.cancel()
 

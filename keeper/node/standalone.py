@@ -1,16 +1,18 @@
-"""A keeper without a network: it reads chains, runs its desks and sends, and asks nobody.
+"""A standalone keeper: it guards positions and liquidates on venues, without a network.
 
-    keeper.toml without network.json ─▶ chains ─▶ desks on other people's venues ─┬▶ executor
-                                               └▶ the guard of somebody's positions ─┘
+    keeper.toml without network.json ─▶ chains ─┬▶ guard ───────┬▶ executor
+                                                └▶ liquidators ─┘
 
-There is no committee, no peer and no port for others. What a node of a network runs beside its
-epochs is composed here of the same parts, over the same home, so that it can join one later.
+It has no committee, no peers and no public port. It uses the same components and the same home as a
+network node, so it can join a network later. No failure of another component ends the guard.
 """
 
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from typing import Any
 
+import msgspec
 import structlog
 import trio
 
@@ -19,15 +21,18 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.light_client.service import configured
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
+from keeper.common.errors import ConfigError, LocalError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.status import not_ready
 from keeper.guard.wiring import guard_of
 from keeper.node.api.status import Health, StatusRoutes
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.overview import Overview
 from keeper.node.dashboard.standalone import StandaloneDashboard
+from keeper.node.monitoring.heartbeat import report_liveness
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
 from keeper.node.monitoring.notifier import Notifier
 from keeper.node.startup import reach
@@ -45,7 +50,8 @@ from keeper.web.server import Server
 log = structlog.get_logger(__name__)
 
 LANES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
-"""Accounts of a keeper that works alone: for its desks, and for the guard."""
+"""The accounts of a standalone keeper: one for liquidations, and one for the guard."""
+RESTART_S = 10.0
 
 
 class StandaloneNode:
@@ -101,42 +107,81 @@ class StandaloneNode:
             self.chains,
             self.metrics,
         )
-        self.floor = VenueManager(
-            config,
-            self.chains,
-            self.store,
-            self.executor,
-            account_of(keys, SenderRole.URGENT),
-            self.recorder.put,
-            self.metrics,
-        )
         funds = account_of(keys, SenderRole.SETTLEMENT)
         self.guard = guard_of(config, self.chains, self.executor, funds, self.metrics)
+        self._failures: dict[str, str] = {}
+        self.floor = self._liquidators(config)
         self.status = StatusRoutes(config.node.mode, self.metrics, self.health, (self._status,))
-        diary = EventLog(self.store)
-        guarded = GuardDashboard(self.guard, diary)
-        self.owner = StandaloneDashboard(
+        events, notifier = EventLog(self.store), Notifier(config.notify, self.metrics)
+        guarded = GuardDashboard(
+            self.guard,
+            events,
+            lambda title, *rest: notifier.announce(f"{self.owner.name()}: {title}", *rest),
+        )
+        self.owner: StandaloneDashboard = StandaloneDashboard(
             config,
             keys.address,
             self.chains,
             self._followed,
-            {lane.value: account_of(keys, lane) for lane in LANES},
-            self.floor.status,
-            diary,
+            {SenderRole.URGENT.value: account_of(keys, SenderRole.URGENT)},
+            self._venues,
+            events,
             TransactionLedger(self.store),
             self.executor.unsigned,
+            guarded.coin_price,
         )
         self.recorder.heard = self.owner.hear
         self.overview = Overview(
             self.owner.name,
             keys.address,
-            diary,
+            events,
             (self.owner, guarded, self.held),
             (guarded,),
             lambda: guarded.stands() + self.owner.say(),
-            Notifier(config.notify, self.metrics),
+            notifier,
             self.metrics,
         )
+
+    def _liquidators(self, config: Config) -> VenueManager:
+        """Return the liquidators. If they cannot be set up, guarded accounts are still guarded."""
+        build = partial(
+            VenueManager,
+            chains=self.chains,
+            store=self.store,
+            executor=self.executor,
+            keeper=account_of(self.keys, SenderRole.URGENT),
+            record=self.recorder.put,
+            metrics=self.metrics,
+            guarded=lambda: self.guard.owners,
+        )
+        try:
+            return build(config)
+        except ConfigError as error:
+            if not self.guard.owners:
+                self.guard.close()
+                raise
+            log.error("liquidators_not_started", error=str(error))
+            self._failures["liquidators"] = f"not started: {error}"
+            return build(msgspec.structs.replace(config, venues={}))
+
+    async def _isolated(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
+        """Run a component, and restart it after an unexpected exception."""
+        while True:
+            try:
+                await run()
+                break
+            except* LocalError:
+                raise  # a full disk or a bad setting, which the supervisor or the owner resolves
+            except* Exception as group:
+                log.exception("component_failed", component=name)
+                self._failures[name] = f"it failed and is restarted: {group.exceptions[0]!r}"
+            await trio.sleep(RESTART_S)
+            del self._failures[name]
+
+    def _venues(self) -> list[dict[str, Any]]:
+        """Return the status of the liquidators, and a row for each component that failed."""
+        failed = [{"venue": name, "trouble": why} for name, why in self._failures.items()]
+        return self.floor.status() + failed
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled.
@@ -151,12 +196,13 @@ class StandaloneNode:
         with closing(self.store), self.held:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
-                nursery.start_soon(self.owner.run)
-                nursery.start_soon(self.overview.run)
+                nursery.start_soon(self._isolated, "gas monitor", self.owner.run)
+                nursery.start_soon(self._isolated, "dashboard", self.overview.run)
                 told = {chain: partial(self._unreached, chain) for chain in self.followed}
                 await reach(self.config.endpoints, told, nursery, failover=True)
                 for client in self.light_clients.values():
-                    nursery.start_soon(client.run, self.chains[client.chain].block)
+                    follow = partial(client.run, self.chains[client.chain].block)
+                    nursery.start_soon(self._isolated, "light client", follow)
                 for pulse in self.followed.values():
                     nursery.start_soon(pulse.run)
                 nursery.start_soon(self.executor.run)
@@ -165,6 +211,7 @@ class StandaloneNode:
                 log.info("keeper_started", alone=True, mode=self.config.node.mode, http=server.port)
                 nursery.start_soon(self.floor.run)
                 nursery.start_soon(self.guard.run)
+                nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
 
     def health(self) -> Health:
         """Return whether every chain is followed and every venue is at work, and what is not."""
@@ -175,15 +222,10 @@ class StandaloneNode:
         ]
         desks = [
             ("venue", f"{row['venue']}: {row['trouble']}")
-            for row in self.floor.status()
+            for row in self._venues()
             if row["trouble"]
         ]
-        guards = [
-            ("guard", f"0x{row['account'].hex()}: {row['trouble']}")
-            for row in self.guard.status()
-            if row["trouble"]
-        ]
-        return Health((*chains, *desks, *guards))
+        return Health((*chains, *desks, *not_ready(self.guard.statuses())))
 
     def _trouble(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
@@ -211,7 +253,7 @@ class StandaloneNode:
             "keccak": hashing.BACKEND,
             "lanes": {lane.value: account_of(self.keys, lane) for lane in LANES},
             "chains": {str(chain): self._followed(chain) for chain in self.followed},
-            "desks": self.floor.status(),
+            "desks": self._venues(),
             "guards": self.guard.status(),
             "policies": self.config.rungs,
             "peers": [],

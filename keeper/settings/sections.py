@@ -220,10 +220,19 @@ class Notify(Section, frozen=True):
         str,
         msgspec.Meta(description="What is worth a message: soon (what needs a look), or only act."),
     ] = "soon"
+    heartbeat: Annotated[
+        str,
+        msgspec.Meta(
+            description="A URL that the keeper requests every minute while it runs and can read "
+            "all guarded accounts. Let a monitoring service alert you when the requests stop."
+        ),
+    ] = ""
 
     def __post_init__(self) -> None:
         if self.least not in ("soon", "act"):
             raise ValueError(f"{self.least!r} is not soon or act")
+        if self.heartbeat and not self.heartbeat.startswith(("http://", "https://")):
+            raise ValueError("heartbeat must be an http:// or https:// URL")
 
 
 class SignerSection(Section, frozen=True):

@@ -13,8 +13,7 @@ from keeper.bridges.port import LaneTiming
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import ContractHarness
-from keeper.guard.decision import GuardSettings, RescueMethod
-from keeper.guard.rescue import GuardedAccount, RescueState
+from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import permit_call
 from tests.support.across_contracts import fill, make, spoke
@@ -24,6 +23,7 @@ from tests.support.guard_chains import (
     WISH,
     closed,
     guard_of,
+    inspected,
     mine,
     order_of,
     refusal,
@@ -52,20 +52,22 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
         nursery.start_soon(mine, anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
-        await trio.sleep(1)
+        await inspected(guard)
         assert not book.rescues()
         (row,) = guard.status()
         assert row["health"] == "1.383", row
         await world.fall(1750)  # 1.21
         (repaid,) = await until(book, 1)
-        assert (repaid.way, repaid.state) == (RescueMethod.REPAY, RescueState.DONE)
+        assert (repaid.method, repaid.state) == (RescueMethod.REPAY, RescueState.DONE)
         assert 1.59 < await world.aave.health(owner) / ETHER < 1.61
         left = await world.usdc.call("balanceOf", keeper)
         assert 900 * USD < left < 1_100 * USD, "no more than brings it to the target"
         await world.usdc.tx("transfer", owner, left, sender=keeper)
         await world.fall(1110)  # 1.015: the funds are gone, the order stands
         found = await until(book, 2)
-        assert (found[1].way, found[1].state) == (RescueMethod.UNWIND, RescueState.DONE), found[1]
+        assert (found[1].method, found[1].state) == (RescueMethod.UNWIND, RescueState.DONE), found[
+            1
+        ]
         assert 1.05 < await world.aave.health(owner) / ETHER < 1.15
         nursery.cancel_scope.cancel()
     await closed(chains)
@@ -96,21 +98,23 @@ async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_sp
         order = order_of(world, OWNER, collateral=staked.raw, debt=world.weth.raw)
         book.take_order(ward, await signed_by(world, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(world, {}, (), book, store)
-        found = await guard.explain(ward)
-        assert [one.threshold_ppm for one in found.position.collaterals] == [950_000]
-        assert found.position.penalty_ppm == 10_000
-        assert 1.05 < found.position.health_ppm / PPM < 1.06
-        assert not found.position.advice
-        (part,) = found.means[1:]
+        found = await inspected(guard)
+        assert [one.threshold_ppm for one in found.state.collaterals] == [950_000]
+        assert found.state.penalty_ppm == 10_000
+        assert 1.05 < found.state.health_ppm / PPM < 1.06
+        assert not found.state.advice
+        (part,) = found.sources[1:]
         assert not part.whole
 
         await speck.tx("mint", stranger, ETHER)
         await speck.tx("approve", aave.pool.address, ETHER, sender=stranger)
         await aave.pool.tx("supply", speck.address, 10**15, owner, 0, sender=stranger)
         await aave.configurator.tx("setReserveFreeze", speck.address, True)
-        found = await guard.explain(ward)
-        assert found.position.advice.startswith("DUST is pledged")
-        assert found.means[1].whole
+        await closed(chains)
+        guard, executor, chains = guard_of(world, {}, (), book, store)
+        found = await inspected(guard)
+        assert found.state.advice.startswith("DUST is enabled")
+        assert found.sources[1].whole
 
         price = 2_400 * 957 // 1000  # 1.01
         await feed.tx("set_answer", price * E8)
@@ -126,7 +130,7 @@ async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_sp
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
         (done,) = await until(book, 1)
-        assert (done.way, done.state) == (RescueMethod.UNWIND, RescueState.DONE), done
+        assert (done.method, done.state) == (RescueMethod.UNWIND, RescueState.DONE), done
         assert (await aave.pool.call("getUserAccountData", owner))[1] == 0, "nothing is owed"
         share = await aave.share(staked)
         assert await share.call("balanceOf", owner) > 4 * ETHER
@@ -164,14 +168,13 @@ async def test_brought_and_repaid_within_the_fill(anvil_binary: Path, tmp_path: 
         await world.fall(1750)
         await fill(there, there_pool, here_pool, world.usdc, relayer)
         (brought,) = await until(book, 1)
-        assert (brought.way, brought.state, brought.works) == (
+        assert (brought.method, brought.state, brought.repays_on_arrival) == (
             RescueMethod.BRING,
             RescueState.DONE,
             True,
         )
         assert 1.59 < await world.aave.health(owner) / ETHER < 1.61
         assert await world.usdc.call("balanceOf", handler.address) == 0
-        await trio.sleep(1)
         assert len(book.rescues()) == 1, "one danger, one rescue"
         nursery.cancel_scope.cancel()
     await closed(chains)

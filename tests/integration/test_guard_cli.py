@@ -93,7 +93,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         add = ("add", owner, "--venue")
         swapped = owner[:-1] + ("a" if owner[-1] != "a" else "b")
         for words, said in (
-            ((*add, "aave_v3@moon"), "there is no venue 'aave_v3@moon'"),
+            ((*add, "aave_v3@moon"), "'aave_v3@moon' is no known deployment"),
             ((*add, "wrong"), "does not answer as an Aave v3 pool"),
             ((*add, "away"), "which this home has no endpoint for"),
             (("add", swapped, "--venue", "aave"), "has a typo"),
@@ -116,10 +116,16 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         said = await run(*add, "aave", "--floor", "1.25", "--target", "1.6")
         assert "1.383" in said
         assert "−10 %" in said
-        assert "health 1.245" in said
-        assert "there is nothing" in said, "the keeper has no funds yet"
+        assert "the health factor is 1.245" in said
+        assert "there are no funds" in said, "the keeper has no funds yet"
         (row,) = json.loads(await run("list", "--json"))
         assert (row["account"], row["floor"], row["target"]) == (owner, "1.250", "1.600")
+        assert "WETH at $1,445.78" in said
+        await world.fall(1_750)  # 1.21: the limit can be raised below the floor
+        assert "$20,000 of $20,000 left" in await run(*add, "aave", "--max", "20000")
+        (row,) = json.loads(await run("list", "--json"))
+        assert (row["floor"], row["target"], row["max"]) == ("1.250", "1.600", "$20,000")
+        await world.fall(2_000)
 
         # the owner's order: no helper, then no signature, then another's, then his own
         order = ("order", owner, "--collateral", "weth", "--debt", "USDC")
@@ -141,15 +147,15 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert "no signature of the permit" in await run(*again, seal(OWNER, "order"))
         whole = (*again, seal(OWNER, "order"), "--permit", seal(OWNER, "permit"))
         assert "the order stands" in await run(*whole)
-        assert "its own collateral is sold only below" in await run("explain", owner)
-        assert "nothing had to be done" in await run("history")
+        assert "the unwind order cannot be used" not in await run("explain", owner)
+        assert "no rescue was needed" in await run("history")
         copy = tmp_path / "copy"
         await trio.to_thread.run_sync(lambda: save(home, tmp_path / "keeper.tar.gz"))
         await trio.to_thread.run_sync(lambda: restore(tmp_path / "keeper.tar.gz", copy))
         kept = await trio.to_thread.run_sync(lambda: keeper(copy, "list", "--json"))
         assert json.loads(kept)[0]["unwinds"] == "yes", "a backup has the guard's accounts"
         assert "no longer under guard" in await run("remove", owner, "--venue", "aave_v3@aave")
-        assert "nobody is under guard" in await run("list")
+        assert "no account is guarded" in await run("list")
 
 
 async def test_a_lone_keeper_decides_in_shadow(

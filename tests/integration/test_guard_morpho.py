@@ -8,9 +8,8 @@ import trio
 from keeper.common.store import Store
 from keeper.devnet.morpho import deploy_morpho
 from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.decision import GuardSettings, RescueMethod
-from keeper.guard.rescue import GuardedAccount, RescueState
-from keeper.guard.service import GuardedVenue
+from keeper.guard.market import read_position
+from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.venues import uniswap_v3
 from keeper.venues.morpho_blue.section import MorphoSpec
@@ -38,13 +37,14 @@ async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: 
             GuardedAccount(bytes.fromhex(one[2:]), name, GuardSettings(1_250_000, target, 10**12))
             for one, target in zip(people[1:3], (PART, WHOLE), strict=True)
         )
-        guard, executor, chains = guard_of(world, {}, (), book, store)
         dex = uniswap_v3.Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
         what = MorphoSpec(made.blue.raw, world.aave.oracle.raw, world.weth.raw, b"", dex)
-        market = MorphoMarket(chains[anvil.chain], what, made.id)
-        guard._places = {name: GuardedVenue(market)}
         book.guard(first)
-        found = (await guard.explain(first)).position
+        guard, executor, chains = guard_of(
+            world, {}, (), book, store, market=lambda chain: MorphoMarket(chain, what, made.id)
+        )
+        market = MorphoMarket(chains[anvil.chain], what, made.id)
+        found = await read_position(market, first.owner)
         assert found.health_ppm // 1_000 == 1_433
         assert [one.symbol for one in (*found.debts, *found.collaterals)] == ["USDC", "WETH"]
         assert found.collaterals[0].value == 20_000 * USD
@@ -54,12 +54,12 @@ async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: 
         nursery.start_soon(guard.run)
         await made.price(ETHER, 1_700 * USD)  # 1.218
         (done,) = await until(book, 1)
-        assert (done.way, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
-        (health,) = await market.healths([first.owner], (await market.chain.head()).ref)
+        assert (done.method, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
+        health = (await read_position(market, first.owner)).health_ppm
         assert 1_590_000 < health < 1_610_000
         book.guard(small)
         done = (await until(book, 2))[1]
-        assert (done.way, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
+        assert (done.method, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
         assert (await made.blue.call("position", made.id, people[2]))[1] == 0, "no share is left"
         nursery.cancel_scope.cancel()
     await closed(chains)

@@ -19,12 +19,20 @@ from keeper.chain.finality import DepthFinality
 from keeper.common.store import Store
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import deploy_uniswap
-from keeper.guard.decision import GuardSettings, RescueMethod
-from keeper.guard.rescue import GuardedAccount, RescueState
+from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.venues.deployments import known
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.guard_chains import KEEPER, closed, guard_of, mine, order_of, signed_by, until
+from tests.support.guard_chains import (
+    KEEPER,
+    closed,
+    guard_of,
+    inspected,
+    mine,
+    order_of,
+    signed_by,
+    until,
+)
 from tests.support.lending import E8, ETHER, USD
 from tests.support.policy_contracts import (
     AAVE,
@@ -122,7 +130,7 @@ async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: 
         order = order_of(made, OWNER, **wanted)
         book.take_order(ward, await signed_by(made, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(made, {}, (), book, store)
-        found = (await guard.explain(ward)).position
+        found = (await inspected(guard)).state
         assert found.collaterals[0].threshold_ppm == 930_000, "that of its eMode"
         assert found.penalty_ppm == 10_000
         nursery.start_soon(mine, shop.anvil)
@@ -130,8 +138,8 @@ async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: 
         nursery.start_soon(guard.run)
         await fall(keeper, 2)
         first, second = (await until(book, 2))[:2]
-        assert (first.way, first.state) == (RescueMethod.REPAY, RescueState.DONE), first
-        assert (second.way, second.state) == (RescueMethod.UNWIND, RescueState.DONE), second
+        assert (first.method, first.state) == (RescueMethod.REPAY, RescueState.DONE), first
+        assert (second.method, second.state) == (RescueMethod.UNWIND, RescueState.DONE), second
         assert (await made.aave.pool.call("getUserAccountData", who))[5] > 1.03 * ETHER
         nursery.cancel_scope.cancel()
     await closed(chains)

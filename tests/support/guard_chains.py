@@ -1,6 +1,6 @@
 """What guarding needs beside a lending market: `Unwind`, an owner who signs, a wish."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -15,16 +15,17 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.guard.adapters.aave_v3 import AaveMarket
-from keeper.guard.decision import GuardSettings
-from keeper.guard.funding import GuardFunding
-from keeper.guard.rescue import Rescue, RescueState
-from keeper.guard.service import Guard, GuardedVenue
+from keeper.guard.market import LendingMarket
+from keeper.guard.rescue import GuardSettings, Rescue, RescueState
+from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import SignedOrder, UnwindOrder, order_data, permit_data
+from keeper.guard.venues import LendingVenues
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.calls import AaveDeployment
+from keeper.venues.uniswap_v3 import Dex
 from tests.support.lending import Lending
 from tests.support.waiting import fail_after
 
@@ -84,7 +85,7 @@ async def refusal(contract: Contract, name: str, *args: Any, sender: str) -> str
 
 def guard_of(
     world: Lending, others: dict[ChainId, Anvil], bridges: tuple[Any, ...], book: GuardStore,
-    store: Store, mode: Mode = Mode.LIVE,
+    store: Store, mode: Mode = Mode.LIVE, market: Callable[[Any], LendingMarket] | None = None,
 ) -> tuple[Guard, Executor, Any]:  # fmt: skip
     """Return a guard of one venue, what sends for it, and its chains."""
     anvil = world.shop.anvil
@@ -94,11 +95,20 @@ def guard_of(
     account = bytes.fromhex(world.shop.people[KEEPER][2:])
     aave = world.aave
     pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
-    market = AaveMarket(chains[anvil.chain], pool, (), symbol("WETH"))
-    place = GuardedVenue(market, world.dex.router02.raw)
-    purse = GuardFunding(chains, bridges, account)
-    guard = Guard(book, {"aave": place}, purse, bridges, chains, executor, Metrics())
+    dex = Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
+    chain = chains[anvil.chain]
+    made = market(chain) if market else AaveMarket(chain, pool, (), symbol("WETH"), dex)
+    venues = LendingVenues(chains, lambda _: made, bridges, executor, account, book)
+    guard = Guard(book, venues, mode, Metrics())
     return guard, executor, chains
+
+
+async def inspected(guard: Guard) -> Any:
+    """Read the guard's only account once, and return the planner's input for it."""
+    await guard.inspect()
+    (status,) = guard.statuses()
+    assert status.planned is not None, status.error
+    return status.planned
 
 
 async def until(book: GuardStore, count: int) -> list[Rescue]:

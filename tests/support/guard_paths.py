@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from keeper.guard import backtest
 from keeper.guard.backtest import BacktestOutcomes, Case
-from keeper.guard.decision import GuardSettings
+from keeper.guard.rescue import GuardSettings
 
 SPAN_S = 2 * 3600
 Path = tuple[list[int], Case]
@@ -38,5 +38,12 @@ def play(path: Path, wish: GuardSettings) -> BacktestOutcomes:
 def shares(paths: Iterable[Path], wish: GuardSettings) -> dict[str, int]:
     """Return how many of some positions ended how."""
     ended = [play(path, wish) for path in paths]
-    names = ("positions", "savable", "lost", "lost_though_savable", "unguarded_lost")
+    names = (
+        "positions",
+        "savable",
+        "lost",
+        "lost_though_savable",
+        "lost_after_late_transfer",
+        "unguarded_lost",
+    )
     return {name: sum(getattr(one, name) for one in ended) for name in names}

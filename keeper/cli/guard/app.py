@@ -1,12 +1,6 @@
-"""`keeper guard`: keep a borrowing position alive with funds of this keeper.
+"""`keeper guard`: keep a borrowing position from being liquidated."""
 
-add, list, explain, history, remove    one's own accounts, or others': repaying needs no consent
-backtest                               what it would have saved over past prices
-order, deploy-helper                   what an owner signs, so that his collateral may be sold
-"""
-
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -14,6 +8,7 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.known import chain_ids
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -23,221 +18,253 @@ from keeper.cli.common.output import (
     print_rows,
     print_table,
 )
+from keeper.cli.guard import report
 from keeper.cli.guard.backtest import backtest
-from keeper.cli.guard.context import GuardContext
-from keeper.cli.guard.options import FLOOR, MOST, TARGET, Floor, Most, Target, wish_of
+from keeper.cli.guard.context import GuardContext, read_status
+from keeper.cli.guard.options import (
+    DAILY_LIMIT,
+    FLOOR,
+    TARGET,
+    DailyLimit,
+    Floor,
+    Target,
+    settings_of,
+)
 from keeper.cli.guard.order import deploy_helper, order
 from keeper.common.errors import ConfigError
-from keeper.common.units import PPM, ChainId, symbol, symbol_text
-from keeper.guard.decision import dollars, ratio
-from keeper.guard.position import NO_DEBT
-from keeper.guard.rescue import GuardedAccount
-from keeper.guard.service import Explained
-from keeper.guard.store import GuardStore
+from keeper.common.units import ChainId, symbol, symbol_text
+from keeper.guard.formatting import NO_DEBT, dollars, duration, percent, ratio
+from keeper.guard.planner import covered_fall
+from keeper.guard.rescue import AUTO, GuardedAccount
+from keeper.guard.service import Guard
+from keeper.guard.status import AccountStatus
 
 app = typer.Typer(no_args_is_help=True, help="Keep borrowing positions from liquidation.")
 
-Account = Annotated[str, typer.Argument(help="Address that borrows.")]
+Address = Annotated[str, typer.Argument(help="The borrower's address.")]
 VenueName = Annotated[
     str,
     typer.Option(
         "--venue",
-        help="Where it borrows: a section of [venues] or KIND@PLACE, at Morpho with /MARKET.",
+        help="Where it borrows: KIND@PLACE or a section of [venues], at Morpho with /MARKET.",
     ),
 ]
+OneVenue = Annotated[str, typer.Option("--venue", help="The venue, if it is guarded at several.")]
 
 
 def place_of(text: str) -> tuple[ChainId, bytes]:
-    """Return (chain, asset) of `42161:USDC`.
+    """Return (chain, asset) of `42161:USDC` or `arbitrum:USDC`.
 
     Raises:
         ConfigError: it has another form.
     """
-    chain, colon, asset = text.partition(":")
-    if not colon or not chain.isdigit() or not asset.isascii() or not 0 < len(asset) <= 32:
+    name, colon, asset = text.partition(":")
+    chain = int(name) if name.isdecimal() else chain_ids().get(name.lower())
+    if not colon or chain is None or not asset.isascii() or not 0 < len(asset) <= 32:
         raise ConfigError(f"{text!r} names no funds", where="--from", remedy="like 42161:USDC")
-    return ChainId(int(chain)), symbol(asset)
+    return ChainId(chain), symbol(asset)
 
 
 @app.command()
 def add(
-    address: Account,
+    context: typer.Context,
+    address: Address,
     venue: VenueName,
     floor: Floor = FLOOR,
     target: Target = TARGET,
     sources: Annotated[
         list[str] | None,
-        typer.Option("--from", help="CHAIN:ASSET whose funds may come; repeat; all if not given."),
+        typer.Option("--from", help="CHAIN:ASSET that may be bridged; repeat it. Default: all."),
     ] = None,
-    most: Most = MOST,
+    most: DailyLimit = DAILY_LIMIT,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Put an account under guard, or change what is asked for it. A running keeper takes it up."""
-    desk = GuardContext(home)
-    venue = desk.section(venue)
-    desk.venue(venue)
-    wish = wish_of(floor, target, most)
-    ward = GuardedAccount(
-        address_of(address, "ADDRESS"), venue, wish, tuple(map(place_of, sources or ()))
-    )
-    desk.check_sources(ward.sources)
-    found = desk.explained(ward)
-    health = found.position.health_ppm
-    if health >= NO_DEBT:
-        raise ConfigError(
-            f"{to_checksum_address(ward.owner)} owes nothing at {venue}",
-            where=f"chain {found.position.at.chain}",
-            remedy="is it the address that borrows, and the right venue?",
+    """Guard an account, or change the given options of one. A running keeper takes it up."""
+
+    def given(name: str, value: str) -> str | None:
+        source = context.get_parameter_source(name)
+        return None if source is not None and source.name == "DEFAULT" else value
+
+    guard, owner = GuardContext(home), address_of(address, "ADDRESS")
+    name = guard.propose_venue(venue)
+    with guard.book() as store:
+        stored = next(
+            (one for one in store.wards() if (one.owner, one.venue) == (owner, name)), None
         )
-    if health < wish.floor_ppm:
+    settings = settings_of(
+        given("floor", floor), given("target", target), given("most", most),
+        stored.settings if stored else None,
+    )  # fmt: skip
+    places = stored.sources if stored else ()
+    if sources:
+        places = () if sources == ["all"] else tuple(map(place_of, sources))
+        guard.check_sources(places)
+    account = GuardedAccount(owner, name, settings, places)
+
+    async def explain_new(running: Guard) -> report.Rows:
+        status = read_status(running, account)
+        _check_change(status, stored)
+        return report.explanation(running, status)
+
+    rows = guard.inspect(explain_new, account)
+    guard.write_venue()
+    with guard.book() as store:
+        store.guard(account)
+    _print_report(rows, as_json)
+
+
+def _check_change(status: AccountStatus, stored: GuardedAccount | None) -> None:
+    """Refuse a likely mistake: a new account without debt, or a floor above its health factor."""
+    assert status.planned is not None
+    account, health = status.account, status.planned.state.health_ppm
+    if stored is None and health >= NO_DEBT:
         raise ConfigError(
-            f"its health is {ratio(health)}, already below the floor {ratio(wish.floor_ppm)}",
+            f"{to_checksum_address(account.owner)} owes nothing at {account.venue}",
+            where="ADDRESS",
+            remedy="check that this address borrows at this venue",
+        )
+    floor = account.settings.floor_ppm
+    if health < floor and (stored is None or floor > stored.settings.floor_ppm):
+        raise ConfigError(
+            f"its health factor is {ratio(health)}, already below the floor {ratio(floor)}",
             where="--floor",
             remedy=f"choose a floor below {ratio(health)}, or repay some of its debt first",
         )
-    with desk.book() as book:
-        book.guard(ward)
-    _print(ward, found, as_json)
 
 
-@app.command(name="list")
-def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """List the accounts under guard."""
-    with GuardContext(home).book() as book:
-        rows = [_plain(ward, book.order(ward) is not None) for ward in book.wards()]
+def _print_report(rows: report.Rows, as_json: bool) -> None:
     if as_json:
-        print_json(rows)
-    elif rows:
-        print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], "Under guard")
-    else:
-        console().print("nobody is under guard; `keeper guard add` begins")
-
-
-def _plain(ward: GuardedAccount, order: bool) -> dict[str, Any]:
-    return {
-        "account": to_checksum_address(ward.owner),
-        "venue": ward.venue,
-        "floor": ratio(ward.wish.floor_ppm),
-        "target": ratio(ward.wish.target_ppm),
-        "max": dollars(ward.wish.most),
-        "from": ", ".join(f"{chain}:{symbol_text(asset)}" for chain, asset in ward.sources)
-        or "all",
-        "unwinds": "yes" if order else "no order",
-    }
-
-
-@contextmanager
-def _ward(
-    desk: GuardContext, address: str, venue: str
-) -> Iterator[tuple[GuardStore, GuardedAccount]]:
-    """Yield an account under guard.
-
-    Raises:
-        ConfigError: it is not, or it is at several venues.
-    """
-    owner, venue = address_of(address, "ADDRESS"), desk.section(venue)
-    with desk.book() as book:
-        found = [ward for ward in book.wards() if ward.owner == owner and venue in ("", ward.venue)]
-        if len(found) != 1:
-            said = "is not under guard" if not found else "is under guard at several venues"
-            raise ConfigError(
-                f"{to_checksum_address(owner)} {said}",
-                where=str(desk.settings.home / "guard.db"),
-                remedy="`keeper guard list` shows who is; --venue names one",
-            )
-        yield book, found[0]
-
-
-OneVenue = Annotated[str, typer.Option("--venue", help="Where, if it is guarded at several.")]
-
-
-@app.command()
-def explain(
-    address: Account, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
-) -> None:
-    """Say what the guard would do now and at lower prices, by which means, and why not."""
-    desk = GuardContext(home)
-    with _ward(desk, address, venue) as (_, ward):
-        pass
-    _print(ward, desk.explained(ward), as_json)
-
-
-def _print(ward: GuardedAccount, found: Explained, as_json: bool) -> None:
-    position, holds = found.position, found.pace.holds_s(found.position.health_ppm)
-    rows: list[tuple[str, object]] = [
-        ("account", f"{to_checksum_address(ward.owner)} at {ward.venue}"),
-        ("health", ratio(position.health_ppm)),
-        ("debt", ", ".join(f"{dollars(debt.value)} of {debt.symbol}" for debt in position.debts)),
-        (
-            "collateral",
-            ", ".join(
-                f"{dollars(collateral.value)} of {collateral.symbol}"
-                for collateral in position.collaterals
-            ),
-        ),
-        ("begins at", ratio(found.now.begin_ppm)),
-        ("holds for", f"{_span(holds)}, by what its prices did before" if holds else "no time"),
-        ("now", found.now.why),
-    ]
-    rows += [("to do", position.advice)] if position.advice else []
-    for fall, health, choice in found.falls:
-        said = (
-            choice.why if health > PPM else f"liquidated, if it fell so far at once; {choice.why}"
-        )
-        rows.append((f"−{fall // 10_000} %", f"health {ratio(health)}: {said}"))
-    rows.append(("funds at", f"{to_checksum_address(found.account)}, with coin for gas"))
-    rows += [
-        ("means", f"{one.name}: {dollars(one.most)} within {one.seconds} s") for one in found.means
-    ]
-    if as_json:
-        print_json([{"name": name, "says": said} for name, said in rows])
+        print_json([{"name": name, "says": text} for name, text in rows])
     else:
         print_rows("Under guard", rows)
 
 
-def _span(seconds: int) -> str:
-    if seconds < 120:
-        return f"{seconds} s"
-    return f"{seconds // 60} min" if seconds < 7200 else f"{seconds // 3600} h"
+def _print_list(rows: Sequence[Mapping[str, Any]], title: str, empty: str, as_json: bool) -> None:
+    if as_json:
+        print_json(rows)
+    elif rows:
+        print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], title)
+    else:
+        console().print(empty)
+
+
+@app.command(name="list")
+def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
+    """List the guarded accounts."""
+    with GuardContext(home).book() as store:
+        accounts, orders = store.wards(), store.orders()
+    rows = [
+        {
+            "account": to_checksum_address(one.owner),
+            "venue": one.venue,
+            "floor": ratio(one.settings.floor_ppm),
+            "target": "auto" if one.settings.target_ppm == AUTO else ratio(one.settings.target_ppm),
+            "max": dollars(one.settings.daily_limit),
+            "from": ", ".join(f"{at}:{symbol_text(asset)}" for at, asset in one.sources) or "all",
+            "unwinds": "yes" if one.key in orders else "no order",
+        }
+        for one in accounts
+    ]
+    _print_list(rows, "Under guard", "no account is guarded; `keeper guard add` adds one", as_json)
+
+
+@app.command()
+def explain(
+    address: Address, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
+) -> None:
+    """Show an account's protection, its funding sources, and the plan for lower prices."""
+    guard = GuardContext(home)
+    account = guard.account(address, venue)
+
+    async def explain_stored(running: Guard) -> report.Rows:
+        return report.explanation(running, read_status(running, account))
+
+    _print_report(guard.inspect(explain_stored), as_json)
+
+
+@app.command()
+def rehearse(
+    address: Address, venue: OneVenue = "", home: Home = Path(), as_json: JsonFlag = False
+) -> None:
+    """Simulate the account's rescues on the current chain state; nothing is sent.
+
+    The exit status is 1 if a source that has funds would fail, or if no source has funds.
+    """
+    guard = GuardContext(home)
+    account = guard.account(address, venue)
+
+    async def simulate(running: Guard) -> tuple[AccountStatus, list[report.Rehearsal]]:
+        return read_status(running, account), await report.rehearse(running, account)
+
+    status, results = guard.inspect(simulate)
+    assert status.planned is not None
+    assert status.decision is not None
+    state = status.planned.state
+    failed = any(one.error and not one.source.unusable for one in results)
+    covered = covered_fall(state, 0 if failed else status.decision.available)
+    ok = bool(results) and not any(one.error for one in results)
+    if as_json:
+        steps = [
+            {
+                "method": one.source.method.value,
+                "source": one.source.name,
+                "amount_uusd": one.amount,
+                "cost_uusd": one.source.cost(one.amount),
+                "seconds": one.source.seconds,
+                "error": one.error or None,
+            }
+            for one in results
+        ]
+        print_json({"ok": ok, "covered_fall_ppm": covered, "rescues": steps})
+    else:
+        rows = [
+            (
+                one.source.name,
+                f"would fail: {one.error}"
+                if one.error
+                else f"works: {dollars(one.amount)} within {duration(one.source.seconds)},"
+                f" at a cost of {dollars(one.source.cost(one.amount))}",
+            )
+            for one in results
+        ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
+        without = percent(covered_fall(state, 0))
+        rows.append(("covered", f"a price fall of {percent(covered)}; {without} without the guard"))
+        print_rows(f"Rehearsal for {to_checksum_address(account.owner)}", rows)
+    raise typer.Exit(0 if ok else 1)
 
 
 @app.command()
 def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """List what the guard did, or would have done, the newest first."""
-    with GuardContext(home).book() as book:
-        names = {ward.key: to_checksum_address(ward.owner) for ward in book.wards()}
-        found = list(reversed(book.rescues()))
+    """List what the guard did, or would have done, newest first."""
+    with GuardContext(home).book() as store:
+        names = {account.key: to_checksum_address(account.owner) for account in store.wards()}
+        rescues = store.rescues()
     rows = [
         {
             "when": datetime.fromtimestamp(rescue.began_s, UTC).isoformat(" ", "seconds"),
-            "account": names.get(rescue.ward, "no longer guarded"),
-            "means": rescue.way.value,
+            "account": names.get(rescue.account, "no longer guarded"),
+            "means": rescue.method.value,
             "amount": dollars(rescue.amount),
             "state": rescue.state.value,
             "why": rescue.why,
-            "end": rescue.said,
+            "end": rescue.result,
         }
-        for rescue in found
+        for rescue in reversed(rescues)
     ]
-    if as_json:
-        print_json(rows)
-    elif rows:
-        print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], "Rescues")
-    else:
-        console().print("nothing had to be done yet")
+    _print_list(rows, "Rescues", "no rescue was needed yet", as_json)
 
 
 @app.command()
-def remove(address: Account, venue: OneVenue = "", home: Home = Path()) -> None:
-    """Guard an account no longer. What is on its way to it still comes to its end."""
-    with _ward(GuardContext(home), address, venue) as (book, ward):
-        book.leave(ward)
-    console().print(f"{to_checksum_address(ward.owner)} is no longer under guard")
+def remove(address: Address, venue: OneVenue = "", home: Home = Path()) -> None:
+    """Stop guarding an account. A rescue that is under way is still completed."""
+    guard = GuardContext(home)
+    account = guard.account(address, venue)
+    with guard.book() as store:
+        store.leave(account)
+    console().print(f"{to_checksum_address(account.owner)} is no longer under guard")
 
 
 app.command()(backtest)
-
-
 app.command()(order)
 app.command()(deploy_helper)

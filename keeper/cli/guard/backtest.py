@@ -6,8 +6,17 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
-from keeper.cli.guard.options import FLOOR, MOST, TARGET, Floor, Most, Target, number_of, wish_of
+from keeper.cli.common.output import JsonFlag, console, print_json, print_table
+from keeper.cli.guard.options import (
+    DAILY_LIMIT,
+    FLOOR,
+    TARGET,
+    DailyLimit,
+    Floor,
+    Target,
+    number_of,
+    settings_of,
+)
 from keeper.cli.policy.backtest import ScenarioOption
 from keeper.cli.policy.options import (
     DataOption,
@@ -19,20 +28,29 @@ from keeper.cli.policy.options import (
 )
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.guard.backtest import THRESHOLD_PPM, BacktestOutcomes, Case, draw, earliest, replay
-from keeper.guard.decision import dollars, ratio
-from keeper.guard.volatility import Volatility
+from keeper.guard.backtest import (
+    BLOCK_S,
+    FIXED_RULE,
+    THRESHOLD_PPM,
+    BacktestOutcomes,
+    Case,
+    draw,
+    highest_trigger,
+    replay,
+)
+from keeper.guard.formatting import dollars, ratio
+from keeper.guard.rescue import AUTO, GuardSettings
 from policies.api import COLLATERAL, DEBT, MarketView, legs_of
 from policies.backtest.trial import load
 from policies.data.holdings import market_of
 from policies.data.initial_state import USDC
-from policies.data.sources import Opening, as_record, prices_in
+from policies.data.sources import Opening, as_record, notes_in, prices_in
 from policies.lib import sizing
 
 SPREAD = 0.25
-"""Between the least and the highest health that positions begin with."""
+"""Between the lowest and the highest opening health factor."""
 MARGIN_PPM = 10_000
-"""Health above where the guard acts at the latest, for the weakest position of a run."""
+"""How far above the trigger the weakest loan opens."""
 
 
 def backtest(
@@ -44,67 +62,82 @@ def backtest(
         typer.Option(help="A file with loans of your own: CSV, JSON, or a node's record."),
     ] = "",
     market: Annotated[
-        str, typer.Option(help="Whose prices the collateral has, where there are several.")
+        str, typer.Option(help="The market of the collateral, if the file has several.")
     ] = "",
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
     floor: Floor = FLOOR,
     target: Target = TARGET,
-    most: Most = MOST,
+    most: DailyLimit = DAILY_LIMIT,
     health: Annotated[
         str,
         typer.Option(
-            help="Least health that a position begins with, the highest is 0.25 more; if not"
-            " given, just above where the guard acts."
+            help="The lowest opening health factor; the highest is 0.25 more. By default it is"
+            " just above the trigger."
         ),
     ] = "",
-    positions: Annotated[int, typer.Option(min=1, max=10_000, help="How many.")] = 100,
-    seed: Annotated[int, typer.Option(help="Of their health, funds and lanes.")] = 1,
+    positions: Annotated[int, typer.Option(min=1, max=10_000, help="How many loans.")] = 100,
+    seed: Annotated[int, typer.Option(help="Draws their health factors, funds and delays.")] = 1,
+    block_time: Annotated[
+        int, typer.Option(min=1, max=30, help="Seconds per block: 2 on Base, 12 on Ethereum.")
+    ] = BLOCK_S,
     as_json: JsonFlag = False,
 ) -> None:
-    """Run the guard over past prices, beside the same positions without a guard."""
-    wish = wish_of(floor, target, most)
-    acts = earliest(wish, Volatility())
-    least = number_of(health, "--health", "1.01", "10") if health else acts + MARGIN_PPM
-    if least < wish.floor_ppm:
+    """Replay past prices for loans with the guard, with a fixed threshold, and with neither."""
+    settings = settings_of(floor, target, most)
+    lowest = highest_trigger(settings, block_time) + MARGIN_PPM
+    lowest = number_of(health, "--health", "1.01", "10") if health else lowest
+    if lowest < settings.floor_ppm:
         raise ConfigError(
-            f"positions would begin at {ratio(least)}, below the floor {ratio(wish.floor_ppm)}",
+            f"loans would open at {ratio(lowest)}, below the floor {ratio(settings.floor_ppm)}",
             where="--health",
-            remedy="choose a lower floor, or a health above it",
+            remedy="choose a lower floor, or a health factor above it",
         )
-    how = reading(market, decimal, dates, skip_bad)
-    chance = random.Random(seed)
-    cases = [draw(chance, least / PPM, least / PPM + SPREAD) for _ in range(positions)]
-    with (
-        plain_errors(),
-        as_record(scenario or record, how, Opening(1), data, accounts or 0) as found,
-    ):
+    how, rng = reading(market, decimal, dates, skip_bad), random.Random(seed)
+    cases = [draw(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
+    opening = Opening(1, step_s=block_time)
+    with plain_errors(), as_record(scenario or record, how, opening, data, accounts or 0) as found:
         if accounts:
-            cases = loans_of(load(found)[0], market, chance)
-            least = min(case.health_ppm for case in cases)
-        ended = replay(cases, wish, prices_in(found, market))
+            cases = loans_of(load(found)[0], market, rng)
+            lowest = min(case.health_ppm for case in cases)
+        guarded = replay(cases, settings, prices_in(found, market), block_time)
+        baseline = GuardSettings(PPM, AUTO, settings.daily_limit)
+        fixed = replay(cases, baseline, prices_in(found, market), block_time, FIXED_RULE)
+        notes = notes_in(found)
     if as_json:
-        print_json(_plain(ended))
+        print_json(_plain(guarded) | {"fixed_threshold": _plain(fixed), "notes": notes})
         return
-    rows: list[tuple[str, object]] = [
-        ("positions", f"{ended.positions}, of a health from {ratio(least)} on"),
-        ("liquidated without the guard", ended.unguarded_lost),
-        ("liquidated with it", ended.lost),
-        ("of these, funds and lanes could have saved", ended.lost_though_savable),
+    rows = [
+        (name, value, other)
+        for (name, value), (_, other) in zip(_rows(guarded), _rows(fixed), strict=True)
     ]
-    rows += [
-        (way.value, f"{one.count} times, moved {dollars(one.amount)}, cost {dollars(one.cost)}")
-        for way, one in ended.moved.items()
-    ]
-    if ended.lost < ended.positions:
-        rows.append(("worst health of those that it kept", ratio(ended.worst_ppm)))
-    print_rows(f"{scenario or record.name}, with and without the guard", rows)
-    if not ended.unguarded_lost:
-        console().print("these prices threaten none of them: try a lower --floor and --health")
+    print_table(("", "guard", "fixed: 1.10 to 1.20"), rows, f"{scenario or record.name}")
+    console().print(
+        f"{guarded.positions} loans opened at health factors from {ratio(lowest)};"
+        f" {guarded.unguarded_lost} are liquidated without any protection."
+    )
+    if not guarded.unguarded_lost:
+        console().print("These prices threaten no loan: try a lower --floor and --health.")
+    for note in notes:
+        console().print(note, markup=False)
 
 
-def loans_of(start: MarketView, market: str, chance: random.Random) -> list[Case]:
+def _rows(outcomes: BacktestOutcomes) -> list[tuple[str, object]]:
+    survived = outcomes.lost < outcomes.positions
+    return [
+        ("liquidated", outcomes.lost),
+        ("of these, savable with their funds", outcomes.lost_though_savable),
+        ("of the savable, after a late transfer", outcomes.lost_after_late_transfer),
+        *(
+            (method.value, f"{one.count} times, {dollars(one.amount)}, cost {dollars(one.cost)}")
+            for method, one in outcomes.moved.items()
+        ),
+        ("lowest health factor of a survivor", ratio(outcomes.worst_ppm) if survived else "none"),
+    ]
+
+
+def loans_of(start: MarketView, market: str, rng: random.Random) -> list[Case]:
     """Return the loans of dollars against one coin, with funds drawn in proportion to them.
 
     Raises:
@@ -122,7 +155,7 @@ def loans_of(start: MarketView, market: str, chance: random.Random) -> list[Case
                 price = prices[leg.market]
                 worth += sizing.value_floor(leg.size, price.price, price.decimals)
         if debt and worth:
-            case = draw(chance, 1, 2)
+            case = draw(rng, 1, 2)
             here, elsewhere = (part * debt // case.debt for part in (case.here, case.elsewhere))
             health = worth * THRESHOLD_PPM // debt
             found.append(Case(health, here, elsewhere, case.latency, case.order, debt))
@@ -137,6 +170,7 @@ def _plain(ended: BacktestOutcomes) -> dict[str, Any]:
         "liquidated_without_guard": ended.unguarded_lost,
         "liquidated": ended.lost,
         "liquidated_though_savable": ended.lost_though_savable,
+        "liquidated_after_late_transfer": ended.lost_after_late_transfer,
         "rescues": {
             way.value: {"count": one.count, "moved_uusd": one.amount, "cost_uusd": one.cost}
             for way, one in ended.moved.items()

@@ -1,45 +1,53 @@
-"""The guard of a home as commands use it: they read chains, and send nothing."""
+"""A home's guard as the commands use it. They read the chains and send nothing."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+import msgspec
 import trio
+from eth_utils.address import to_checksum_address
 
-from keeper.bridges.settings import bridges_of
+from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over_all
+from keeper.cli.common.output import address_of, console
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
-from keeper.common.metrics import Metrics
-from keeper.common.store import Store
+from keeper.common.files import read_text
 from keeper.common.units import ChainId, symbol_text
+from keeper.guard.inspection import inspect
+from keeper.guard.market import read_position
+from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
-from keeper.guard.service import Explained, Guard
+from keeper.guard.service import Guard
+from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
-from keeper.guard.wiring import book_of, guard_of
+from keeper.guard.wiring import Markets, open_store
 from keeper.settings import config, keys
+from keeper.settings.home import write_settings
+from keeper.settings.template import value_text
 from keeper.transactions.accounts import account_of
-from keeper.transactions.executor import Executor
-from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Mode, SenderRole
-from keeper.venues.deployments import section_name
+from keeper.transactions.request import SenderRole
+from keeper.venues.deployments import other_name, section_name, section_of
 
+T = TypeVar("T")
 MORPHO = "morpho_blue"
 GUARDED = ("aave_v3", MORPHO)
 IS_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
 class GuardContext:
-    """The guard of a home as a command uses it: it reads chains and sends nothing."""
+    """The settings, the stored accounts and the chains of one home."""
 
     def __init__(self, home: Path) -> None:
         self.settings = config.load(home.expanduser().resolve())
         self.where = str(self.settings.home / "keeper.toml")
+        self._proposed = ""
 
     def section(self, name: str) -> str:
-        """Return what a venue is called here: its section's name, and a market of it if named."""
+        """Return the name of a venue's section, followed by its market if one is given."""
         place, slash, market = name.partition("/")
         return section_name(place, self.settings.venues) + slash + market.lower()
 
@@ -85,7 +93,7 @@ class GuardContext:
             raise ConfigError(
                 f"{name} is on chain {row.get('chain')}, which this home has no endpoint for",
                 where=self.where,
-                remedy=f"add [chains.{row.get('chain')}] with rpc, or mend the venue's chain",
+                remedy=f"add [chains.{row.get('chain')}] with rpc, or correct the venue's chain",
             )
         return row
 
@@ -98,78 +106,131 @@ class GuardContext:
         row = self.venue(name)
         if "pool" not in row:
             raise ConfigError(
-                f"collateral at {name} is not sold by order: Morpho Blue lets go of it only to whom"
-                " its owner entrusts all he has there",
+                f"collateral at {name} is not sold by order: Morpho Blue would require an"
+                " authorization for all of the owner's positions",
                 where=self.where,
                 remedy="the guard repays from its own funds there; unwind at a pool of Aave v3",
             )
         return bytes.fromhex(str(row["pool"]).removeprefix("0x"))
 
-    def check_sources(self, sources: Sequence[tuple[ChainId, bytes]]) -> None:
-        """Refuse funds that nothing here can bring.
+    def propose_venue(self, name: str) -> str:
+        """Return a venue's name in this home. A known deployment is added, for now only in memory.
 
         Raises:
-            ConfigError: their chain has no endpoint, or no lane begins with that asset there.
+            ConfigError: the venue is unknown, or cannot be guarded.
         """
-        bridges = bridges_of(self.settings.bridges, bytes(32), self.where) if sources else ()
-        lanes = {(one.origin, one.asset) for bridge in bridges for one in bridge.crossings()}
+        place = name.partition("/")[0]
+        if "@" in place and section_name(place, self.settings.venues) not in self.settings.venues:
+            section = place.partition("@")[2]
+            self._proposed = other_name(place) if section in self.settings.venues else section
+            row = section_of(place) | {"liquidate": False}
+            venues = {**self.settings.venues, self._proposed: row}
+            self.settings = msgspec.structs.replace(self.settings, venues=venues)
+        section = self.section(name)
+        self.venue(section)
+        return section
+
+    def write_venue(self) -> None:
+        """Append the section that `propose_venue` added to `keeper.toml`."""
+        if self._proposed:
+            row, file = self.settings.venues[self._proposed], Path(self.where)
+            lines = [f"{key} = {value_text(value)}" for key, value in row.items()]
+            header = f"[venues.{self._proposed}]"
+            write_settings(file, "\n".join((read_text(file).rstrip(), "", header, *lines, "")))
+            console(err=True).print(f"added {header} to {file}, without a liquidator", markup=False)
+
+    def check_sources(self, sources: Sequence[tuple[ChainId, bytes]]) -> None:
+        """Refuse funds that no bridge of this home can move.
+
+        Raises:
+            ConfigError: their chain has no endpoint, or no bridge takes that asset there.
+        """
+        bridges = bridges_of_home(self.settings) if sources else ()
+        origins = {(one.origin, one.asset) for bridge in bridges for one in bridge.crossings()}
         for chain, asset in sources:
             name = symbol_text(asset)
             if chain not in self.settings.endpoints:
                 raise ConfigError(
                     f"{name} is to come from chain {chain}, and this home has no endpoint of it",
                     where="--from",
-                    remedy=f"add [chains.{chain}] with rpc, and a lane that joins both"
-                    " (docs/how-to/guard.md)",
+                    remedy=f"add [chains.{chain}] with rpc, and then run `keeper bridge add`",
                 )
-            if (chain, asset) not in lanes:
-                known = ", ".join(f"{at}:{symbol_text(what)}" for at, what in sorted(lanes))
+            if (chain, asset) not in origins:
+                known = ", ".join(f"{at}:{symbol_text(what)}" for at, what in sorted(origins))
                 raise ConfigError(
-                    f"no lane brings {name} from chain {chain}",
+                    f"no bridge takes {name} from chain {chain}",
                     where="--from",
-                    remedy=f"one of {known}"
-                    if known
-                    else "add [bridges.NAME] (docs/explanation/routing.md)",
+                    remedy=f"one of {known}" if known else "`keeper bridge add` adds one",
                 )
 
     @contextmanager
     def book(self) -> Iterator[GuardStore]:
-        """Open what the guard keeps on disk."""
-        with closing(book_of(self.settings)) as found:
-            yield found
+        """Open `guard.db`."""
+        with closing(open_store(self.settings)) as store:
+            yield store
 
-    def explained(self, ward: GuardedAccount) -> Explained:
-        """Return what is known of an account now.
+    def account(self, address: str, venue: str) -> GuardedAccount:
+        """Return a guarded account; `venue` may be empty.
 
         Raises:
-            UnreachableError: a chain cannot be asked.
-            ConfigError: the venue's contracts are others.
+            ConfigError: it is not guarded, or it is guarded at several venues.
         """
+        owner, venue = address_of(address, "ADDRESS"), self.section(venue)
+        with self.book() as store:
+            found = [
+                one for one in store.wards() if one.owner == owner and venue in ("", one.venue)
+            ]
+        if len(found) != 1:
+            state = "is under guard at several venues" if found else "is not under guard"
+            raise ConfigError(
+                f"{to_checksum_address(owner)} {state}",
+                where=str(self.settings.home / "guard.db"),
+                remedy="`keeper guard list` shows the accounts; --venue selects one",
+            )
+        return found[0]
 
-        async def look(guard: Guard) -> Explained:
-            return await guard.explain(ward)
-
-        found: Explained = self._with_guard(look, f"mend [venues.{ward.venue.partition('/')[0]}]")
+    def inspect(self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount) -> T:
+        """Read all accounts, with some added or replaced, and return what `work` makes of them."""
+        funds = account_of(keys.of(self.settings), SenderRole.SETTLEMENT)
+        with self._plain_errors():
+            found: T = trio.run(inspect, self.settings, funds, work, changed)
         return found
 
-    def _with_guard(self, work: Any, remedy: str) -> Any:
-        funds = account_of(keys.of(self.settings), SenderRole.SETTLEMENT)
+    def position(self, account: GuardedAccount) -> Position:
+        """Read one position."""
 
-        async def ask(chains: dict[ChainId, EvmChain]) -> Any:
-            executor = Executor(TransactionLedger(Store(":memory:")), chains, Mode.SHADOW, {})
-            guard = guard_of(self.settings, chains, executor, funds, Metrics())
-            try:
-                return await work(guard)
-            finally:
-                guard.close()
+        async def read(chains: dict[ChainId, EvmChain]) -> Position:
+            market = Markets(self.settings, chains).get(account.venue)
+            return await read_position(market, account.owner)
 
+        with self._plain_errors():
+            found: Position = trio.run(over_all, self.settings.endpoints, read)
+        return found
+
+    @contextmanager
+    def _plain_errors(self) -> Iterator[None]:
         try:
-            return trio.run(over_all, self.settings.endpoints, ask)
+            yield
         except RemoteFault as fault:
             raise UnreachableError(
-                f"a chain cannot be asked: {fault}",
+                f"a chain cannot be read: {fault}",
                 where=self.where,
-                remedy="`keeper doctor` says which endpoint is wrong",
+                remedy="`keeper doctor` checks every endpoint",
             ) from fault
         except ValueError as error:
+            remedy = "check the venue's addresses under [venues]"
             raise ConfigError(str(error), where=self.where, remedy=remedy) from error
+
+
+def read_status(guard: Guard, account: GuardedAccount) -> AccountStatus:
+    """Return the status of an account that `inspect` has read.
+
+    Raises:
+        RemoteFault: its chain could not be read.
+        ValueError: its venue does not report it.
+    """
+    status = guard.status_of(account.key)
+    assert status is not None
+    if status.planned is None:
+        raise status.fault or ValueError(status.error)
+    return status

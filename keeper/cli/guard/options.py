@@ -1,4 +1,4 @@
-"""What `keeper guard add` and `backtest` both ask: floor, target, and how much may be spent."""
+"""The options that `keeper guard add` and `backtest` share: floor, target and daily limit."""
 
 import re
 from decimal import Decimal, InvalidOperation
@@ -8,25 +8,32 @@ import typer
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.guard.decision import USD, GuardSettings, ratio
+from keeper.guard.formatting import ratio
+from keeper.guard.rescue import AUTO, GuardSettings
 
 Floor = Annotated[
-    str, typer.Option(help="Health below which the guard acts; 1: as late as is safe.")
+    str,
+    typer.Option(
+        help="Act below this health factor. 1 leaves it to the guard: 1.12, or up to 1.25 for slow"
+        " bridges."
+    ),
 ]
-Target = Annotated[str, typer.Option(help="Health that it restores.")]
-Most = Annotated[
-    str, typer.Option("--max", help="Most dollars of this keeper's to spend on it in a day.")
+Target = Annotated[
+    str, typer.Option(help="The health factor to restore, or auto for 0.10 above the trigger.")
 ]
-FLOOR, TARGET, MOST = "1", "1.5", "10000"
+DailyLimit = Annotated[
+    str, typer.Option("--max", help="Dollars of the keeper's funds that it may use in 24 hours.")
+]
+FLOOR, TARGET, DAILY_LIMIT = "1", "1.5", "10000"
 _GROUPED = re.compile(r"[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
-"""A number whose commas part thousands; another comma is somebody's decimal point."""
+"""A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
 
 
 def number_of(text: str, where: str, least: str, most: str) -> int:
     """Return a decimal number in millionths.
 
     Raises:
-        ConfigError: it is none, or out of range.
+        ConfigError: it is not a number, or out of range.
     """
     plain = text.strip().replace("_", "").removeprefix("$")
     try:
@@ -42,21 +49,26 @@ def number_of(text: str, where: str, least: str, most: str) -> int:
     return int(value * PPM)
 
 
-def wish_of(floor: str, target: str, most: str) -> GuardSettings:
-    """Return what is asked of the guard.
+def settings_of(
+    floor: str | None, target: str | None, limit: str | None, stored: GuardSettings | None = None
+) -> GuardSettings:
+    """Return the settings; an option that is None keeps its stored value or gets its default.
 
     Raises:
-        ConfigError: a number is none or out of range, or the target is not above the floor.
+        ConfigError: a number is invalid, or the target is not above the floor.
     """
-    wish = GuardSettings(
-        number_of(floor, "--floor", "1", "10"),
-        number_of(target, "--target", "1.01", "20"),
-        number_of(most, "--max", "1", "1000000000") * USD // PPM,
-    )
-    if wish.target_ppm <= wish.floor_ppm:
+    if stored is None:
+        stored = GuardSettings(PPM, int(Decimal(TARGET) * PPM), int(DAILY_LIMIT) * PPM)
+    floor_ppm = stored.floor_ppm if floor is None else number_of(floor, "--floor", "1", "10")
+    target_ppm = stored.target_ppm
+    if target is not None:
+        automatic = target.strip().lower() == "auto"
+        target_ppm = AUTO if automatic else number_of(target, "--target", "1.01", "20")
+    if target_ppm != AUTO and target_ppm <= floor_ppm:
         raise ConfigError(
-            f"the target {ratio(wish.target_ppm)} is not above the floor {ratio(wish.floor_ppm)}",
+            f"the target {ratio(target_ppm)} is not above the floor {ratio(floor_ppm)}",
             where="--target",
-            remedy="a rescue must lead out of danger: choose a higher target",
+            remedy="choose a higher target, or auto",
         )
-    return wish
+    dollars = stored.daily_limit if limit is None else number_of(limit, "--max", "1", "1000000000")
+    return GuardSettings(floor_ppm, target_ppm, dollars)

@@ -17,7 +17,7 @@ from keeper.chain.evm.connect import over
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import units_of
 from keeper.cli.common.onchain import send
-from keeper.cli.common.output import Home, address_of, console, print_json, print_rows
+from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.common.wallet import sign_order_in_browser
 from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import number_of
@@ -92,7 +92,7 @@ def order(
     """
     guard = GuardContext(home)
     account, previous = _account(guard, address, venue)
-    pool, position = guard.pool(account.venue), guard.explained(account).position
+    pool, position = guard.pool(account.venue), guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     sender = account_of(keys.of(guard.settings), SenderRole.SETTLEMENT)
     facts: Signing = _on_chain(
@@ -139,17 +139,9 @@ def _account(
     guard: GuardContext, address: str, venue: str
 ) -> tuple[GuardedAccount, SignedOrder | None]:
     """Return a guarded account and its current order."""
-    owner, venue = address_of(address, "ADDRESS"), guard.section(venue)
+    account = guard.account(address, venue)
     with guard.book() as store:
-        found = [one for one in store.wards() if one.owner == owner and venue in ("", one.venue)]
-        if len(found) != 1:
-            state = "is under guard at several venues" if found else "is not under guard"
-            raise ConfigError(
-                f"{to_checksum_address(owner)} {state}",
-                where=str(guard.settings.home / "guard.db"),
-                remedy="`keeper guard list` shows the accounts; --venue selects one",
-            )
-        return found[0], store.order(found[0])
+        return account, store.order(account)
 
 
 def _on_chain(guard: GuardContext, chain: ChainId, work: Any) -> Any:

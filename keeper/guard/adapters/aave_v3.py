@@ -1,63 +1,44 @@
-"""An Aave v3 pool as the guard sees it: whole positions, what prices did, and calls.
+"""An Aave v3 pool as a `LendingMarket`.
 
-    the pool's own word, what the owner uses, all prices ─▶ what he holds and owes there ─▶ Position
-    getRoundData of the feeds behind the prices ─▶ past, 500 prices in one request
-
-Which reserves there are is read again every ten minutes; the terms of those in use always are.
+A reading costs one view per account, `getUserAccountData`, and a few per reserve in use. The tokens
+that an account holds are cached. They are loaded again every hour, and as soon as they no longer
+add up to the totals that the pool reports.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import islice
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.port import BlockRef, Call, Chain
-from keeper.common.abi import answers, calldata
+from keeper.chain.port import Call, Chain, Log
+from keeper.common.abi import calldata
 from keeper.common.legs import LegKind
 from keeper.common.units import symbol_text
+from keeper.guard import repay_helper
+from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.market import read_outputs
 from keeper.guard.position import Position, TokenPosition
-from keeper.guard.volatility import Series
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
-from keeper.venues.port import outputs
+from keeper.venues.uniswap_v3 import Dex
 
-TERMS_S = 600
-ROUNDS = 500
-"""Past prices that are read of a feed: days of a calm market, hours of a wild one."""
-VARIABLE = 2
-"""Aave's rate mode."""
-_ADAPTED = ("BASE_TO_USD_AGGREGATOR()", "ASSET_TO_USD_AGGREGATOR()")
-"""The feed behind Aave's adapters, which have no rounds of their own: of what a staked coin is made
-of, and of a dollar whose price is capped (PriceCapAdapterBase and PriceCapAdapterStable)."""
-_ROUND = ("uint80", "int256", "uint256", "uint256", "uint80")
+CACHE_S, LOW_CACHE_S = 3_600, 60
+TOLERANCE = 2_000
+"""Cached holdings may differ from the pool's totals by one part in this many, for interest."""
+MAX_RELOADS = 3
+"""Holdings that never add up, as in a fork with another base currency, are not reloaded forever."""
+VARIABLE_RATE = 2
 
 
-class GuardedMarket(Protocol):
-    """What the guard asks of a place where somebody borrows."""
+@dataclass(frozen=True, slots=True)
+class _Holdings:
+    """One account's debts as (asset, amount), and its collateral with threshold and bonus too."""
 
-    @property
-    def chain(self) -> Chain:
-        """Where it is."""
-        ...
-
-    async def healths(self, owners: Sequence[bytes], at: BlockRef) -> list[int]:
-        """Return the health of each owner in ppm, `NO_DEBT` where nothing is owed."""
-        ...
-
-    async def position(self, owner: bytes, at: BlockRef, now_s: int) -> Position:
-        """Return everything that an owner holds and owes at a block."""
-        ...
-
-    async def past(self, tokens: Sequence[bytes], at: BlockRef) -> Mapping[bytes, Series]:
-        """Return what is known of the prices of tokens before a block."""
-        ...
-
-    async def coin_price(self, at: BlockRef) -> int:
-        """Return the price of the chain's coin in 10**-8 USD."""
-        ...
-
-    def repays(self, owner: bytes, token: bytes, amount: int) -> BridgeCall:
-        """Return the call that repays an owner's debt; more than is owed is not taken."""
-        ...
+    places: int = 0
+    debts: tuple[tuple[bytes, int], ...] = ()
+    collaterals: tuple[tuple[bytes, int, int, int], ...] = ()
+    first_out: tuple[str, ...] = ()
+    error: str = ""
 
 
 class AaveMarket:
@@ -65,148 +46,178 @@ class AaveMarket:
 
     Args:
         chain: where it is.
-        market: its contracts.
-        tokens: (32-byte symbol, address) of reserves that the operator named.
-        coin: symbol of the reserve that is priced as the chain's coin.
+        deployment: its contracts.
+        tokens: (32-byte symbol, address) of the reserves that the operator named.
+        coin: the symbol of the reserve that prices the chain's native token.
+        dex: where its collateral can be sold.
     """
+
+    liquidation_topic = aave_v3.LIQUIDATION_CALL
 
     def __init__(
         self,
         chain: Chain,
-        market: aave_v3.AaveDeployment,
+        deployment: aave_v3.AaveDeployment,
         tokens: Sequence[tuple[bytes, bytes]],
         coin: bytes,
+        dex: Dex | None = None,
     ) -> None:
-        self.chain, self._market, self._tokens, self._coin = chain, market, tokens, coin
-        self._read_s = 0
+        self.chain, self.contract, self.dex, self.coin_price = chain, deployment.pool, dex, 0
+        self._all = self._used = deployment
+        self._tokens, self._coin = tokens, coin
+        self._loaded_s: int | None = None
+        self._holdings: dict[bytes, _Holdings] = {}
+        self._account_reads: dict[bytes, Call] = {}
+        self._outdated: set[bytes] = set()
+        self._mismatches: dict[bytes, int] = {}
+        self._checked_s: dict[bytes, int] = {}
 
-    async def healths(self, owners: Sequence[bytes], at: BlockRef) -> list[int]:
-        """Return the health of each owner in ppm, by the pool's own word.
+    async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
+        """Load the reserves and the holdings that are missing or outdated."""
+        expired = self._loaded_s is None or now_s - self._loaded_s >= CACHE_S
+        if expired:
+            self._all = await read_reserves(self.chain, self._all, self._tokens)
+            self._holdings, self._account_reads, self._mismatches = {}, {}, {}
+            self._loaded_s = now_s
+        due = [one for one in owners if one not in self._holdings or one in self._outdated]
+        if not due and not expired:
+            return False
+        self._holdings.update(zip(due, await self._load(due), strict=True))
+        self._outdated.clear()
+        places = sum(1 << one.place for one in self._all.reserves if one.asset == self._coin)
+        for holdings in self._holdings.values():
+            places |= holdings.places
+        self._used = self._all.within(places)
+        for owner in due:
+            self._account_reads[owner] = aave_v3.account_data_read(self._all, owner)
+        return True
 
-        Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: the contract is no Aave v3 pool.
-        """
-        reads = [aave_v3.account_data_read(self._market, owner) for owner in owners]
-        found = await outputs(self.chain, reads, at)
-        if b"" in found:
-            raise ValueError(f"0x{self._market.pool.hex()} is no Aave v3 pool on chain {at.chain}")
-        return [aave_v3.health_of(one) for one in found]
-
-    async def position(self, owner: bytes, at: BlockRef, now_s: int) -> Position:
-        """Return everything that an owner holds and owes at a block.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: the contracts are not those of an Aave v3 pool.
-        """
-        if now_s - self._read_s >= TERMS_S:
-            self._market = await read_reserves(self.chain, self._market, self._tokens)
-            self._read_s = now_s
-        market = self._market
-        reads = (
-            aave_v3.account_data_read(market, owner),
-            *aave_v3.use_reads(market, owner),
-            *aave_v3.price_reads(market),
-        )
-        whole, used, mode, *told = await outputs(self.chain, reads, at)
-        prices = aave_v3.prices_of(market, told)
-        within = market.within(aave_v3.used_of(used).places)
-        number, category, idle = aave_v3.mode_of(mode), None, 0
-        more: tuple[Call, ...] = ()
-        if number:
-            more = *aave_v3.category_reads(market, number), aave_v3.idle_read(market, number)
-        now = aave_v3.state_reads(within)
-        reads = (*more, *now, *aave_v3.account_reads(within, owner))
-        found = await outputs(self.chain, reads, at)
-        if more:
-            category = aave_v3.category_of(market, number, found[: len(more)])
-            idle = aave_v3.number(found[len(more) - 1])
-        cut = len(more) + len(now)
-        market = aave_v3.state_of(within, found[len(more) : cut], now_s)
-        legs = aave_v3.legs_of(market, found[cut:])
-        terms = aave_v3.terms_of(market, legs, category)
-        parts: dict[LegKind, list[tuple[TokenPosition, int]]] = {kind: [] for kind in LegKind}
-        for leg in legs:
-            one, (threshold, bonus) = market.reserve(leg.market), terms.get(leg.market, (0, 0))
-            if leg.kind is LegKind.DEBT:
-                threshold = 0
-            name, price = symbol_text(one.asset), prices[one.asset]
-            shut = "" if one.shut == aave_v3.GRACE else one.shut
-            part = TokenPosition(one.token, name, one.decimals, leg.size, price, threshold, shut)
-            parts[leg.kind].append((part, bonus))
-        for rows in parts.values():
-            rows.sort(key=lambda row: -row[0].value)
-        debts = tuple(part for part, _ in parts[LegKind.DEBT])
-        held = [row for row in parts[LegKind.COLLATERAL] if row[0].threshold_ppm]
-        penalty = held[0][1] if held else 0
-        collaterals = tuple(part for part, _ in held)
-        first_out = tuple(
-            symbol_text(leg.market)
-            for leg in legs
-            if leg.kind is LegKind.COLLATERAL
-            and not aave_v3.backs(market.reserve(leg.market), category, idle)
-        )
-        health = aave_v3.health_of(whole)
-        return Position(owner, at, health, debts, collaterals, penalty, first_out)
-
-    async def coin_price(self, at: BlockRef) -> int:
-        """Return the price of the chain's coin in 10**-8 USD; 0 if no reserve is it.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: the contracts are not those of an Aave v3 pool.
-        """
-        if not self._market.reserves:
-            self._market = await read_reserves(self.chain, self._market, self._tokens)
-        told = await outputs(self.chain, aave_v3.price_reads(self._market), at)
-        return aave_v3.prices_of(self._market, told).get(self._coin, 0)
-
-    async def past(self, tokens: Sequence[bytes], at: BlockRef) -> Mapping[bytes, Series]:
-        """Return what the feeds behind tokens published last; nothing of a source without rounds.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-        """
-        return await past_of(self.chain, self._market.oracle, tokens, at)
-
-    def repays(self, owner: bytes, token: bytes, amount: int) -> BridgeCall:
-        """Return the call that repays an owner's debt; more than is owed is not taken."""
-        name = "repay(address,uint256,uint256,address)"
-        data = calldata(name, token, amount, VARIABLE, owner)
-        return BridgeCall(self.chain.id, self._market.pool, data)
-
-
-async def past_of(
-    chain: Chain, oracle: bytes, tokens: Sequence[bytes], at: BlockRef
-) -> Mapping[bytes, Series]:
-    """Return what the feeds behind an AaveOracle's prices published last, in units of their own.
-
-    Raises:
-        RemoteFault: the chain cannot be asked.
-    """
-    reads = [aave_v3.source_read(oracle, token) for token in tokens]
-    sources = [output[12:32] for output in await outputs(chain, reads, at)]
-    asks = [Call(source, calldata(name)) for source in sources for name in _ADAPTED]
-    told = iter(await outputs(chain, asks, at))
-    behind = [[next(told)[12:32] for _ in _ADAPTED] for _ in sources]
-    sources = [
-        next(filter(any, feeds), source) for source, feeds in zip(sources, behind, strict=True)
-    ]
-    newest = await outputs(
-        chain, [Call(source, calldata("latestRoundData()")) for source in sources], at
-    )
-    found = {}
-    for token, source, last in zip(tokens, sources, newest, strict=True):
-        if len(last) < 160:
-            continue
-        number = answers(_ROUND, last)[0]
-        first = max(number - ROUNDS, number >> 64 << 64)
-        reads = [
-            Call(source, calldata("getRoundData(uint80)", block))
-            for block in range(first + 1, number)
+    async def _load(self, owners: Sequence[bytes]) -> list[_Holdings]:
+        """Read which reserves and which eMode each owner uses, and then the amounts."""
+        pool = self._all
+        reads = [call for owner in owners for call in aave_v3.use_reads(pool, owner)]
+        first = await read_outputs(self.chain, reads)
+        places = [aave_v3.used_of(output).places for output in first[::2]]
+        modes = [aave_v3.mode_of(output) for output in first[1::2]]
+        used = [pool.within(bits) for bits in places]
+        numbers, reads = sorted(set(modes) - {0}), []
+        for number in numbers:
+            reads += [*aave_v3.category_reads(pool, number), aave_v3.idle_read(pool, number)]
+        for owner, within in zip(owners, used, strict=True):
+            reads += aave_v3.account_reads(within, owner)
+        outputs = iter(await read_outputs(self.chain, reads))
+        categories: dict[int, tuple[aave_v3.Category | None, int]] = {0: (None, 0)}
+        for number in numbers:
+            rows = list(islice(outputs, 3))
+            categories[number] = aave_v3.category_of(pool, number, rows), aave_v3.number(rows[2])
+        return [
+            _holdings_of(
+                within, bits, list(islice(outputs, len(within.reserves))), *categories[mode]
+            )
+            for within, bits, mode in zip(used, places, modes, strict=True)
         ]
-        rows = [*await outputs(chain, reads, at), last]
-        known = [answers(_ROUND, row) for row in rows if len(row) >= 160]
-        found[token] = tuple(sorted({int(row[3]): int(row[1]) for row in known if row[3]}.items()))
-    return found
+
+    def reads(self, owners: Sequence[bytes]) -> list[Call]:
+        """Return the prices and states of the reserves in use, and each owner's totals."""
+        shared = *aave_v3.price_reads(self._used), *aave_v3.state_reads(self._used)
+        return [*shared, *(self._account_reads[owner] for owner in owners)]
+
+    def positions(
+        self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
+    ) -> list[Position | str]:
+        """Value the cached holdings at the prices of this reading."""
+        count = len(self._used.reserves)
+        shared = count * (1 + aave_v3.STATE_READS)
+        prices = aave_v3.prices_of(self._used, outputs[:count])
+        state = aave_v3.state_of(self._used, outputs[count:shared], block_time_s)
+        self.coin_price = prices.get(self._coin, 0)
+        reserves = {one.asset: (one, symbol_text(one.asset)) for one in state.reserves}
+
+        def part(asset: bytes, amount: int, threshold_ppm: int = 0) -> TokenPosition:
+            reserve, name = reserves[asset]
+            shut = "" if reserve.shut == aave_v3.GRACE else reserve.shut  # repaying stays possible
+            return TokenPosition(
+                reserve.token, name, reserve.decimals, amount, prices[asset], threshold_ppm, shut
+            )
+
+        found: list[Position | str] = []
+        for owner, output in zip(owners, outputs[shared:], strict=True):
+            holdings = self._holdings[owner]
+            if len(output) < 6 * 32 or holdings.error:
+                self._note(owner, matches=not holdings.error)
+                found.append(holdings.error or "the pool's getUserAccountData failed for it")
+                continue
+            debts = sorted((part(*row) for row in holdings.debts), key=lambda one: -one.value)
+            held = [(part(*row[:3]), row[3]) for row in holdings.collaterals]
+            held.sort(key=lambda row: -row[0].value)
+            position = Position(
+                owner, self.chain.id, min(aave_v3.number(output[160:]) // 10**12, NO_DEBT),
+                tuple(debts), tuple(one for one, _ in held), held[0][1] if held else 0,
+                holdings.first_out, "Aave v3",
+            )  # fmt: skip
+            collateral = sum(one.value for one in position.collaterals)
+            matches = _close(collateral, output) and _close(position.debt, output[32:])
+            self._note(owner, matches=matches)
+            # Donated dust does not change the totals, but it decides how an unwind must be done.
+            is_low = position.health_ppm < position.rule.unwind_below_ppm
+            if is_low and block_time_s - self._checked_s.get(owner, 0) >= LOW_CACHE_S:
+                self._checked_s[owner] = block_time_s
+                self._outdated.add(owner)
+            found.append(position)
+        return found
+
+    def _note(self, owner: bytes, *, matches: bool) -> None:
+        if matches:
+            self._mismatches.pop(owner, None)
+        elif (count := self._mismatches.get(owner, 0)) < MAX_RELOADS:
+            self._mismatches[owner] = count + 1
+            self._outdated.add(owner)
+
+    def repay(
+        self, owner: bytes, debt: TokenPosition, units: int, below_ppm: int | None
+    ) -> BridgeCall:
+        """Return the call that repays a debt. The pool takes no more than is owed."""
+        if below_ppm is not None:
+            return repay_helper.repay_aave(
+                self.chain.id, self.contract, owner, debt.token, units, below_ppm
+            )
+        signature = "repay(address,uint256,uint256,address)"
+        data = calldata(signature, debt.token, units, VARIABLE_RATE, owner)
+        return BridgeCall(self.chain.id, self.contract, data)
+
+    def liquidated(self, log: Log) -> bytes:
+        """Return the borrower of a `LiquidationCall` event."""
+        return log.topics[3][12:] if len(log.topics) == 4 else b""
+
+
+def _close(value: int, word: bytes) -> bool:
+    """Return whether µUSD agree with a total of the pool, which is in 10**-8 USD."""
+    total = aave_v3.number(word) // 100
+    return abs(value - total) <= total // TOLERANCE + USD // 100
+
+
+def _holdings_of(
+    used: aave_v3.AaveDeployment,
+    places: int,
+    outputs: Sequence[bytes],
+    category: aave_v3.Category | None,
+    idle: int,
+) -> _Holdings:
+    try:
+        legs = aave_v3.legs_of(used, outputs)
+    except ValueError:
+        return _Holdings(error=f"0x{used.data.hex()} does not answer as Aave's data provider")
+    terms = aave_v3.terms_of(used, legs, category)
+    pledged = [leg for leg in legs if leg.kind is LegKind.COLLATERAL]
+    return _Holdings(
+        places,
+        tuple((leg.market, leg.size) for leg in legs if leg.kind is LegKind.DEBT),
+        tuple(
+            (leg.market, leg.size, *terms[leg.market]) for leg in pledged if terms[leg.market][0]
+        ),
+        tuple(
+            symbol_text(leg.market)
+            for leg in pledged
+            if not aave_v3.backs(used.reserve(leg.market), category, idle)
+        ),
+    )

@@ -1,26 +1,28 @@
-"""One market of Morpho Blue as the guard sees it: a position is one debt on one collateral.
+"""One market of Morpho Blue as a `LendingMarket`: each position has one debt and one collateral.
 
-    [venues.NAME] of kind morpho_blue, and the market's id ─▶ positions, past prices, repayments
-
-Repaying needs no consent. Morpho refuses more than is owed, so all of a debt is repaid by its
-shares. Sources: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
+Morpho rejects a repayment above the debt, so a whole debt is repaid by its shares.
+Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.port import BlockRef, Chain
+from keeper.chain.port import Call, Chain, Log
 from keeper.common.abi import calldata
+from keeper.common.hashing import type_hash
 from keeper.common.units import PPM
-from keeper.guard.adapters.aave_v3 import past_of
-from keeper.guard.position import NO_DEBT, Position, TokenPosition
-from keeper.guard.volatility import Series
+from keeper.guard import repay_helper
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.position import Position, TokenPosition
 from keeper.venues.morpho_blue import calls
 from keeper.venues.morpho_blue.section import MorphoSpec
-from keeper.venues.port import outputs
+from keeper.venues.port import outputs as outputs_at
+from keeper.venues.pricing import usd_prices
 from keeper.venues.tokens import Names, price_read
 
 _REPAY = "repay((address,address,address,address,uint256),uint256,uint256,address,bytes)"
+_SHARED_READS = 5
+SWAP_PRICE_S = 600
 
 
 class MorphoMarket:
@@ -28,103 +30,113 @@ class MorphoMarket:
 
     Args:
         chain: where it is.
-        what: the deployment.
-        market: its id, 32 bytes.
+        spec: the deployment.
+        market_id: 32 bytes.
     """
 
-    def __init__(self, chain: Chain, what: MorphoSpec, market: bytes) -> None:
-        self.chain, self._what, self._id = chain, what, market
+    dex = None
+    liquidation_topic = type_hash(
+        "Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)"
+    )
+
+    def __init__(self, chain: Chain, spec: MorphoSpec, market_id: bytes) -> None:
+        self.chain, self.contract, self.coin_price = chain, spec.blue, 0
+        self._spec, self._id = spec, market_id
         self._names = Names(chain)
-        self._market: calls.MorphoMarketParams | None = None
-        self._owed: dict[bytes, tuple[int, int]] = {}
-        """Owner ─▶ what he owed when he was last looked at, and its shares."""
+        self._params: calls.MorphoMarketParams | None = None
+        self._totals = b""
+        """The market's totals at the previous reading, from which the interest rate is read."""
+        self._shares: dict[bytes, int] = {}
+        self._unlisted = False
+        self._swap_price, self._swap_price_s = 0, -SWAP_PRICE_S
+        """The loan token's price from Uniswap, for a token that the oracle does not list."""
 
-    async def _known(self, at: BlockRef) -> calls.MorphoMarketParams:
-        if self._market is None:
-            (found,) = await outputs(self.chain, [calls.params_read(self._what.blue, self._id)], at)
-            made = calls.market_of(self._id, found) if found else None
-            if made is None or not any(made.loan):
-                raise ValueError(
-                    f"0x{self._id.hex()} is no market of Morpho Blue at 0x{self._what.blue.hex()}"
-                )
-            await self._names.learn((made.loan, made.collateral), at)
-            self._market = made
-        return self._market
+    @property
+    def _market(self) -> calls.MorphoMarketParams:
+        assert self._params is not None, "`refresh` comes first"
+        return self._params
 
-    async def _read(
-        self, owners: Sequence[bytes], at: BlockRef
-    ) -> tuple[calls.MorphoMarketParams, calls.Pool, list[calls.MorphoPosition]]:
-        market = await self._known(at)
-        reads = [
-            *calls.state_reads(self._what.blue, market),
-            *(calls.position_read(self._what.blue, self._id, owner) for owner in owners),
-        ]
-        state, price, *people = await outputs(self.chain, reads, at)
-        if not any(price):
+    async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
+        """Load the market's parameters, which never change, and the price of an unlisted loan."""
+        if self._unlisted and now_s - self._swap_price_s >= SWAP_PRICE_S:
+            spec, loan, at = self._spec, self._market.loan, (await self.chain.head()).ref
+            via = spec.dollar, spec.coin
+            prices = await usd_prices(self.chain, spec.oracle, spec.dex, via, [loan], at)
+            self._swap_price, self._swap_price_s = prices[loan], now_s
+            return True
+        if self._params is not None:
+            return False
+        at = (await self.chain.head()).ref
+        (output,) = await outputs_at(self.chain, [calls.params_read(self.contract, self._id)], at)
+        params = calls.market_of(self._id, output) if output else None
+        if params is None or not any(params.loan):
             raise ValueError(
-                f"the oracle of market 0x{self._id.hex()} tells no price, so no health is known"
+                f"0x{self._id.hex()} is no market of Morpho Blue at 0x{self.contract.hex()}"
             )
-        (rate,) = await outputs(self.chain, [calls.rate_read(market, state)], at)
-        now_s = (await self.chain.head()).timestamp
-        pool = calls.pool_of((state, price, rate), now_s)
-        return market, pool, [calls.position_of(person) for person in people]
+        await self._names.learn((params.loan, params.collateral), at)
+        self._totals, _ = await outputs_at(self.chain, calls.state_reads(self.contract, params), at)
+        self._params = params
+        return True
 
-    async def healths(self, owners: Sequence[bytes], at: BlockRef) -> list[int]:
-        """Return the health of each owner in ppm, `NO_DEBT` where nothing is owed.
+    def reads(self, owners: Sequence[bytes]) -> list[Call]:
+        """Return the market's totals, price and rate, two dollar prices, and each position."""
+        return [
+            *calls.state_reads(self.contract, self._market),
+            calls.rate_read(self._market, self._totals),
+            price_read(self._spec.oracle, self._market.loan),
+            price_read(self._spec.oracle, self._spec.coin),
+            *(calls.position_read(self.contract, self._id, owner) for owner in owners),
+        ]
 
-        Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: there is no such market.
-        """
-        market, pool, people = await self._read(owners, at)
-        return [min(NO_DEBT, person.health_ppm(market, pool)) for person in people]
+    def positions(
+        self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
+    ) -> list[Position | str]:
+        """Compute each position as the contract would, with the interest up to this block."""
+        market, names = self._market, self._names
+        totals, price, rate, loan_usd, coin_usd = outputs[:_SHARED_READS]
+        self.coin_price = int.from_bytes(coin_usd[:32], "big")
+        self._unlisted = not any(loan_usd)
+        usd = int.from_bytes(loan_usd[:32], "big") or self._swap_price
+        if not any(price):
+            return [f"the oracle of market 0x{self._id.hex()} has no price"] * len(owners)
+        if not usd:
+            return [f"there is no price of {names.text(market.loan)}"] * len(owners)
+        pool = calls.pool_of((totals, price, rate), block_time_s)
+        self._totals = totals
+        loan_decimals, decimals = names.decimals(market.loan), names.decimals(market.collateral)
+        collateral_usd = pool.price * 10**decimals * usd // (calls.PRICE_SCALE * 10**loan_decimals)
+        found: list[Position | str] = []
+        for owner, output in zip(owners, outputs[_SHARED_READS:], strict=True):
+            raw = calls.position_of(output)
+            self._shares[owner] = raw.shares
+            owed = pool.owed(raw.shares)
+            debt = TokenPosition(market.loan, names.text(market.loan), loan_decimals, owed, usd)
+            held = TokenPosition(
+                market.collateral, names.text(market.collateral), decimals, raw.collateral,
+                collateral_usd, market.lltv * PPM // calls.WAD,
+            )  # fmt: skip
+            found.append(
+                Position(
+                    owner, self.chain.id, min(NO_DEBT, raw.health_ppm(market, pool)),
+                    (debt,) if owed else (), (held,) if raw.collateral else (), market.bonus_ppm,
+                    protocol="Morpho Blue",
+                )
+            )  # fmt: skip
+        return found
 
-    async def position(self, owner: bytes, at: BlockRef, now_s: int) -> Position:
-        """Return what an owner pledged and owes in this market.
+    def repay(
+        self, owner: bytes, debt: TokenPosition, units: int, below_ppm: int | None
+    ) -> BridgeCall:
+        """Return the call that repays a debt, by its shares if `units` covers all of it."""
+        params = self._market.params
+        if below_ppm is not None:
+            return repay_helper.repay_morpho(
+                self.chain.id, self.contract, params, owner, units, below_ppm
+            )
+        amounts = (0, self._shares[owner]) if units >= debt.amount else (units, 0)
+        data = calldata(_REPAY, params, *amounts, owner, b"")
+        return BridgeCall(self.chain.id, self.contract, data)
 
-        Raises:
-            RemoteFault: the chain cannot be asked.
-            ValueError: there is no such market.
-        """
-        market, pool, (one,) = await self._read([owner], at)
-        (told,) = await outputs(self.chain, [price_read(self._what.oracle, market.loan)], at)
-        dollars, owed = int.from_bytes(told[:32], "big"), pool.owed(one.shares)
-        if not dollars:
-            name = self._names.text(market.loan)
-            raise ValueError(f"the oracle of the section has no price of {name}, which is owed")
-        self._owed[owner] = owed, one.shares
-        units = self._names.decimals(market.loan), self._names.decimals(market.collateral)
-        price = pool.price * 10 ** units[1] * dollars // (calls.PRICE_SCALE * 10 ** units[0])
-        debt = TokenPosition(market.loan, self._names.text(market.loan), units[0], owed, dollars)
-        threshold = market.lltv * PPM // calls.WAD
-        name = self._names.text(market.collateral)
-        held = TokenPosition(market.collateral, name, units[1], one.collateral, price, threshold)
-        return Position(
-            owner, at, min(NO_DEBT, one.health_ppm(market, pool)), (debt,) if owed else (),
-            (held,) if one.collateral else (), market.bonus_ppm,
-        )  # fmt: skip
-
-    async def past(self, tokens: Sequence[bytes], at: BlockRef) -> Mapping[bytes, Series]:
-        """Return the past prices of those tokens that the section's oracle knows.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-        """
-        return await past_of(self.chain, self._what.oracle, tokens, at)
-
-    async def coin_price(self, at: BlockRef) -> int:
-        """Return the price of the chain's coin in 10**-8 USD.
-
-        Raises:
-            RemoteFault: the chain cannot be asked.
-        """
-        (told,) = await outputs(self.chain, [price_read(self._what.oracle, self._what.coin)], at)
-        return int.from_bytes(told[:32], "big")
-
-    def repays(self, owner: bytes, token: bytes, amount: int) -> BridgeCall:
-        """Return the call that repays an owner's debt, all of it where the amount covers it."""
-        assert self._market is not None, "a position was read before"
-        owed, shares = self._owed[owner]
-        parts = (0, shares) if amount >= owed else (amount, 0)
-        data = calldata(_REPAY, self._market.params, *parts, owner, b"")
-        return BridgeCall(self.chain.id, self._what.blue, data)
+    def liquidated(self, log: Log) -> bytes:
+        """Return the borrower of a `Liquidate` event of this market."""
+        return log.topics[3][12:] if len(log.topics) == 4 and log.topics[1] == self._id else b""

@@ -1,210 +1,359 @@
-"""The positions that a keeper guards, as its owner sees them, and what it did for them."""
+"""The guard on the dashboard: positions, funds, bridges, and one event and message per rescue."""
 
+import time
 from collections import defaultdict, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from keeper.common.units import PPM
-from keeper.guard.position import TokenPosition, after_fall
-from keeper.guard.rescue import GuardedAccount, Rescue
-from keeper.guard.rescue import RescueState as Stage
-from keeper.guard.service import FALLS_PPM, Guard, KnownAccount
+from keeper.common.units import PPM, ChainId
+from keeper.guard.history import phase_of
+from keeper.guard.port import Phase
+from keeper.guard.protection import ProtectionState
+from keeper.guard.repay_helper import NOT_NEEDED
+from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.guard.service import Guard
+from keeper.guard.status import FALLS_PPM, AccountStatus
+from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.accounts import LINE
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import (
+    CHAINS,
     MOST_HEALTH,
     chain_name,
     count,
     dollars,
+    gas,
     health,
+    sentence,
     short,
     title,
 )
+from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+from keeper.node.monitoring.gas_balance import FEW, GAS
 
-ENDS = {
-    Stage.DONE: (Urgency.FINE, "{who} was rescued"),
-    Stage.FAILED: (Urgency.ACT, "A rescue of {who} failed"),
-    Stage.TOLD: (Urgency.SOON, "{who} needed a rescue, and the mode allows none"),
+URGENCY = {
+    ProtectionState.PROTECTED: Urgency.FINE,
+    ProtectionState.DEGRADED: Urgency.SOON,
+    ProtectionState.RESCUING: Urgency.SOON,
+    ProtectionState.OVERDUE: Urgency.ACT,
+    ProtectionState.UNPROTECTED: Urgency.ACT,
+    ProtectionState.UNKNOWN: Urgency.UNKNOWN,
 }
+TOTALS = {
+    RescueMethod.REPAY: "Repaid with the keeper's funds",
+    RescueMethod.BRING: "Transferred over bridges",
+    RescueMethod.UNWIND: "Repaid by selling collateral",
+}
+MAX_SHOWN_TRANSACTIONS = 1_000
+NEWS_S = 3_600
+"""A rescue that is first seen later than this gets an event and no message."""
+
+Announce = Callable[[str, str, Urgency], None]
+"""Takes the title, the body and the urgency of a message."""
 
 
 class GuardDashboard:
-    """Accounts and troubles of the guard.
+    """The guard's accounts, alerts and events.
 
     Args:
-        guard: at work.
-        diary: where rescues are told.
+        guard: the running guard.
+        events: the stored history. Its keys make sure that each event is announced once.
+        announce: sends a message to the owner.
+        clock: returns unix seconds.
     """
 
     title = "My positions"
 
-    def __init__(self, guard: Guard, diary: EventLog) -> None:
-        self._guard, self._diary = guard, diary
+    def __init__(
+        self,
+        guard: Guard,
+        events: EventLog,
+        announce: Announce = lambda title, body, urgency: None,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._guard, self._events, self._announce, self._clock = guard, events, announce, clock
+        self._alerts = GuardAlerts()
         self._lines: dict[bytes, deque[tuple[float, int]]] = defaultdict(lambda: deque(maxlen=LINE))
-        self._told: set[tuple[bytes, Stage]] = set()
-        self._since_ms = diary.since_ms()
-        """Until the first look: what ended before was told by an earlier life, and forgotten."""
-
-    # what changes
+        self._phases: dict[bytes, Phase] = {}
+        self._since_ms = events.since_ms()
+        """At the first look, older rescues were logged by an earlier run and have been pruned."""
 
     def look(self, now: float) -> None:
-        """Note how every position stands, and tell the rescues that are new or ended."""
-        names = {}
-        for ward, seen in self._guard.watched():
-            names[ward.key] = ward
-            if seen.position is not None:
-                self._lines[ward.key].append((now, _bounded(seen.position.health_ppm)))
-        for gone in self._lines.keys() - names.keys():
-            del self._lines[gone]
-        rescues = {(rescue.id, rescue.state): rescue for rescue in self._guard.rescues()}
-        for name, rescue in rescues.items():
-            ended_ms = (rescue.ended_s or rescue.began_s) * 1000
-            if name not in self._told and ended_ms >= self._since_ms:
-                self._tell(rescue, names.get(rescue.ward))
-        self._told, self._since_ms = set(rescues), 0
+        """Sample the health factors, and log the rescues and liquidations that are new."""
+        guard, owners = self._guard, {}
+        for status in guard.statuses():
+            owners[status.account.key] = status.account.owner
+            if status.planned is not None:
+                point = now, _bounded(status.planned.state.health_ppm)
+                self._lines[status.account.key].append(point)
+        for removed in self._lines.keys() - owners.keys():
+            del self._lines[removed]
+        phases = {}
+        for rescue in guard.journal.rescues.values():
+            phase = phases[rescue.id] = phase_of(rescue, guard.progress)
+            current = (rescue.ended_s or rescue.began_s) * 1000 >= self._since_ms
+            if phase is not self._phases.get(rescue.id) and current:
+                self._log(rescue, phase, owners.get(rescue.account))
+        self._phases, self._since_ms = phases, 0
+        while guard.liquidations:
+            found = guard.liquidations[0]
+            text = f"{_name(owners.get(found.account))} was liquidated"
+            event = DashboardEvent(
+                f"liquidation {found.id} {found.account.hex()}", Urgency.ACT, text,
+                sentence(found.detail), account="0x" + found.account.hex(),
+            )  # fmt: skip
+            if self._events.tell(event, int(self._clock() * 1000)):
+                self._announce(text, event.why, Urgency.ACT)
+            guard.liquidations.popleft()
 
-    def _tell(self, one: Rescue, ward: GuardedAccount | None) -> None:
-        who = short(ward.owner) if ward else "An account"
-        account = "0x" + one.ward.hex()
-        facts = (("Amount", dollars(one.amount)), ("Health then", health(one.health_ppm)))
-        key = f"rescue {one.id.hex()}"
-        if one.state is not Stage.TOLD:
-            text = f"{who} fell too low; {dollars(one.amount)} are on their way"
-            begun = DashboardEvent(
-                f"{key} began", Urgency.SOON, text, one.why, account=account, facts=facts
-            )
-            self._diary.tell(begun, one.began_s * 1000)
-        if one.state in ENDS:
-            state, text = ENDS[one.state]
-            why = f"{one.why}. {one.said}".strip()
-            ended = DashboardEvent(
-                f"{key} ended", state, text.format(who=who), why, account=account, facts=facts
-            )
-            self._diary.tell(ended, (one.ended_s or one.began_s) * 1000)
+    def _log(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
+        name, amount = _name(owner), dollars(rescue.amount)
+        transfer = rescue.method is RescueMethod.BRING
+        known = self._guard.progress.get(rescue.id)
+        result = known.detail if known else rescue.result
+        step, urgency, notify = "ended", Urgency.FINE, False
+        if rescue.state is RescueState.TOLD:
+            urgency, text = Urgency.SOON, f"{name} needed {amount}; only live mode sends it"
+        elif phase is Phase.FAILED and NOT_NEEDED in result:
+            urgency, text = Urgency.INFO, f"A repayment of {amount} for {name} was no longer needed"
+        elif phase is Phase.FAILED:
+            undone = self._phases.get(rescue.id) is Phase.APPLIED
+            step, urgency = "undone" if undone else step, Urgency.ACT
+            text = f"A rescue of {name} with {amount} failed"
+        elif phase not in (Phase.APPLIED, Phase.DONE):
+            if not transfer or phase is Phase.REVERTED:
+                return
+            step, urgency, text = "began", Urgency.SOON, f"{amount} is on its way to {name}"
+        elif transfer and not rescue.repays_on_arrival:
+            urgency, text = Urgency.INFO, f"{amount} arrived for {name}"
+        else:
+            how = {
+                RescueMethod.BRING: "over a bridge",
+                RescueMethod.UNWIND: "by selling collateral",
+            }
+            text = f"{name} was rescued: {amount} repaid {how.get(rescue.method, '')}".rstrip()
+            notify = self._clock() - rescue.began_s < NEWS_S
+        facts = ("Amount", amount), ("Health factor before", health(rescue.health_ppm))
+        why = f"{sentence(rescue.why)} {result if step != 'began' else ''}".strip()
+        event = DashboardEvent(
+            f"rescue {rescue.id.hex()} {step}", urgency, text, why,
+            account="0x" + rescue.account.hex(), facts=facts,
+        )  # fmt: skip
+        at_s = rescue.began_s if step == "began" else rescue.ended_s or self._clock()
+        if self._events.tell(event, int(at_s * 1000)) and notify:
+            self._announce(text, f"{why}\n{self._summary(rescue.account)}", Urgency.SOON)
+        if phase is Phase.DONE and rescue.fee:
+            self._events.earn(rescue.id, "Bridge fees of the guard, at most", -rescue.fee)
+
+    def _summary(self, key: bytes) -> str:
+        status = self._guard.status_of(key)
+        if status is None or status.planned is None:
+            return ""
+        now = health(status.planned.state.health_ppm)
+        return f"The health factor is now {now}. {sentence(_limit_text(status))}"
 
     def troubles(self, now: float) -> Iterator[Alert]:
-        """Yield positions in danger that nothing is done for, and those that cannot be read."""
-        for ward, seen in self._guard.watched():
-            who, at = short(ward.owner), seen.position
-            if seen.trouble:
-                step = Remedy("See what is known:", "keeper guard list")
-                yield Alert("venue", who, f"{who} cannot be read: {seen.trouble}"[:200], (step,))
-            if at is None or at.health_ppm >= max(seen.choice.begin_ppm, PPM):
-                continue
-            if seen.going.acting or seen.going.coming:  # funds that are late or lost help nobody
-                continue
-            stands = f"the health of {who} is {health(at.health_ppm)}"
-            if seen.choice.means is None:
-                step = Remedy(
-                    "Send what it owes, on any of its chains, to", "0x" + self._guard.account.hex()
+        """Yield the alerts of accounts that are not protected, and of the guard's own account."""
+        guard, address = self._guard, self._guard.venues.funding_address
+        yield from self._alerts.step(now, guard.statuses(), address, live=guard.live)
+        if guard.journal.error:
+            yield Alert("unwritten", "guard.db", f"rescues are not stored: {guard.journal.error}")
+        for chain, wei, pays in self._gas() if guard.live else ():
+            if pays < FEW:
+                where = chain_name(chain)
+                enough = count(pays, "transaction") if pays else "no transaction"
+                why = f"the guard's account has {gas(wei, chain)} on {where}, enough for {enough}"
+                step = Remedy(f"Send gas on {where} to", address)
+                yield Alert(
+                    "little_gas" if pays else "gas", f"{address[:6]}… on {where}", why, (step,)
                 )
-                yield Alert("funds", who, f"{stands}; {seen.choice.why}"[:200], (step,))
-            elif seen.told is not None:  # what live mode would have done
-                step = Remedy("Let it act: under [node] of keeper.toml", 'mode = "live"')
-                why = f"{stands}, and its keeper's mode sends nothing"
-                yield Alert("floor", who, why, (step,))
+
+    def _gas(self) -> Iterator[tuple[ChainId, int, int]]:
+        """Yield (chain, wei, transactions that it pays) wherever the guard may have to send."""
+        venues = self._guard.venues
+        if not isinstance(venues, LendingVenues) or not self._guard.owners:
+            return
+        for chain in venues.balances.in_use:
+            funds = venues.balances.funds[chain]
+            if funds.number and (venues.chains[chain].has_accounts or any(funds.tokens.values())):
+                price = max(venues.balances.gas_price(chain), 1)
+                yield chain, funds.native, funds.native // (price * GAS)
+
+    def coin_price(self, chain: ChainId) -> int:
+        """Return a native token's price in 10**-8 USD as a guarded market reports it, or 0."""
+        venues = self._guard.venues
+        prices = venues.balances.coin_prices if isinstance(venues, LendingVenues) else {}
+        symbols = {other: CHAINS[other][1] for other in (chain, *prices) if other in CHAINS}
+        same = (prices[other] for other in prices if symbols.get(other, "") == symbols.get(chain))
+        return prices.get(chain) or next(same, 0)
 
     def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
-        """Return nothing: its accounts are rows of the page."""
-        return {}
+        """Return the part with the guard's funds, if it has accounts."""
+        guard = self._guard
+        if not guard.owners:
+            return {}
+        reserves = guard.reserves()
+        total = dollars(sum(reserve.value for reserve in reserves.values()))
+        part = {
+            "say": f"The guard holds {total} in tokens that its accounts owe.",
+            "address": guard.venues.funding_address,
+            "reserves": [
+                {"id": key, "name": reserve.name, "uusd": reserve.value}
+                for key, reserve in sorted(reserves.items())
+            ],
+            "gas": [
+                {
+                    "id": str(chain),
+                    "chain": title(chain_name(chain)),
+                    "balance": gas(wei, chain),
+                    "pays": f"{min(pays, MAX_SHOWN_TRANSACTIONS):,}"
+                    + "+" * (pays > MAX_SHOWN_TRANSACTIONS),
+                }
+                for chain, wei, pays in self._gas()
+            ],
+            "bridges": self._bridges(),
+            "rescues": self._totals(),
+        }
+        return {"guard": part}
+
+    def _bridges(self) -> list[dict[str, Any]]:
+        routes = {
+            source.id: source
+            for status in self._guard.statuses()
+            for source in (status.planned.sources if status.planned else ())
+            if source.method is RescueMethod.BRING
+        }
+        return [
+            {
+                "id": source.id,
+                "name": source.name,
+                "state": Urgency.SOON if source.unusable else Urgency.FINE,
+                "standing": "unusable" if source.unusable else "usable",
+                "says": sentence(source.unusable or f"a rescue takes up to {source.seconds} s"),
+            }
+            for source in routes.values()
+        ]
+
+    def _totals(self) -> list[dict[str, Any]]:
+        rows: dict[RescueMethod, dict[str, Any]] = {}
+        for rescue in self._guard.journal.rescues.values():
+            if phase_of(rescue, self._guard.progress) in (Phase.APPLIED, Phase.DONE):
+                empty = {"id": rescue.method, "name": TOTALS[rescue.method]}
+                row = rows.setdefault(
+                    rescue.method, empty | {"times": 0, "uusd": 0, "cost_uusd": 0}
+                )
+                for key, value in (
+                    ("times", 1),
+                    ("uusd", rescue.amount),
+                    ("cost_uusd", rescue.cost),
+                ):
+                    row[key] += value
+        return list(rows.values())
 
     def stands(self) -> str:
-        """Return how the positions stand while nothing is wrong; nothing where there are none."""
-        read = [(seen.position, seen.choice) for _, seen in self._guard.watched() if seen.position]
-        low = sum(at.health_ppm < max(choice.begin_ppm, PPM) for at, choice in read)
-        if low:
-            return f"{count(low, 'position is', 'positions are')} being rescued. "
-        return (
-            f"{count(len(read), 'position is', 'positions are')} above the floor. " if read else ""
-        )
-
-    # rows
+        """Return the sentence about the accounts for when there is no alert."""
+        protected = [
+            status.protection.covered_fall_ppm
+            for status in self._guard.statuses()
+            if status.protection.state is ProtectionState.PROTECTED
+        ]
+        if not protected:
+            return ""
+        subject = count(len(protected), "position is", "positions are")
+        return f"{subject} protected against a price fall of {min(protected) // 10_000} %. "
 
     def say(self) -> str:
-        """Return how many there are."""
-        watched = self._guard.watched()
-        if not watched:
-            return "None is guarded yet: keeper guard add ACCOUNT"
-        return f"{count(len(watched), 'position')} under guard. The lowest health first."
+        """Return the caption of the list of positions."""
+        if not self._guard.owners:
+            return "No position is guarded yet: keeper guard add ACCOUNT"
+        guarded = count(len(self._guard.accounts), "position")
+        return f"{guarded} under guard, the lowest health factor first."
 
     def find(self, text: str) -> Sequence[str]:
-        """Return ids whose owner or venue has this text."""
+        """Return the ids of the accounts whose address or venue contains a text."""
         wanted = text.strip().lower().partition("…")[0]
         found = [
-            (seen.position.health_ppm if seen.position else -1, "0x" + ward.key.hex())
-            for ward, seen in self._guard.watched()
-            if wanted in f"0x{ward.owner.hex()} {ward.venue.lower()}"
+            (status.planned.state.health_ppm if status.planned else -1, status.account.key)
+            for status in self._guard.statuses()
+            if wanted in f"0x{status.account.owner.hex()} {status.account.venue.lower()}"
         ]
-        return [account for _, account in sorted(found)]
+        return ["0x" + key.hex() for _, key in sorted(found)]
 
     def row(self, account: str) -> dict[str, Any] | None:
-        """Return one position."""
-        for ward, seen in self._guard.watched():
-            if "0x" + ward.key.hex() == account:
-                return self._row(account, ward, seen)
-        return None
-
-    def _row(self, account: str, ward: GuardedAccount, seen: KnownAccount) -> dict[str, Any]:
-        at, begin = seen.position, max(seen.choice.begin_ppm, PPM)
-        now = None if at is None else at.health_ppm
-        state, standing = _standing(now, begin)
-        last, line = self._diary.last_about(account), self._lines[ward.key]
-        passed = max(1, round((line[-1][0] - line[0][0]) / 60)) if line else 1
-        falls = [] if now is None else [(fall, after_fall(now, fall)) for fall in FALLS_PPM]
+        """Return one position by its id."""
+        try:
+            status = self._guard.status_of(bytes.fromhex(account.removeprefix("0x")))
+        except ValueError:
+            return None
+        if status is None:
+            return None
+        state, decision = status.planned.state if status.planned else None, status.decision
+        last, line = self._events.last_about(account), self._lines[status.account.key]
+        minutes = max(1, round((line[-1][0] - line[0][0]) / 60)) if line else 1
+        price = state.liquidation_price if state else ""
+        facts = [f"Liquidation price: {price}."] if price else []
+        facts += [sentence(_limit_text(status))] if state else []
         return {
             "id": account,
-            "name": short(ward.owner),
-            "where": ward.venue if at is None else f"{ward.venue}, {chain_name(at.at.chain)}",
-            "state": state,
-            "standing": standing,
-            "health_ppm": None if now is None else _bounded(now),
-            "floor_ppm": _bounded(begin),
-            "target_ppm": _bounded(ward.wish.target_ppm),
+            "address": "0x" + status.account.owner.hex(),
+            "name": short(status.account.owner),
+            "where": state.place if state else status.account.venue,
+            "facts": " ".join(facts),
+            "state": URGENCY[status.protection.state],
+            "standing": status.protection.state.value,
+            "health_ppm": _bounded(state.health_ppm) if state else None,
+            "floor_ppm": _bounded(decision.trigger_ppm if decision else PPM),
+            "target_ppm": _bounded(decision.target_ppm if decision else PPM),
             "line": [point for _, point in line] or [0],
-            "span": f"last {passed} min",
-            "falls": [_fall(fall, then, begin) for fall, then in falls],
+            "span": f"last {minutes} min",
+            "falls": [_fall(status, fall) for fall in FALLS_PPM] if state else [],
             "last": last["text"] if last else None,
             "last_at": last["at"] if last else None,
-            "next": ". ".join(filter(None, (seen.choice.why, at.advice if at else ""))),
-            "legs": [] if at is None else _legs(at.at.chain, at.collaterals, at.debts),
+            "next": " ".join(
+                sentence(text)
+                for text in (status.protection.reason, state and state.advice)
+                if text
+            ),
+            "legs": [
+                {
+                    "id": index,
+                    "chain": leg.place,
+                    "venue": leg.kind,
+                    "amount": leg.amount,
+                    "uusd": leg.value,
+                }
+                for index, leg in enumerate(state.legs if state else ())
+            ],
             "proven": False,
         }
+
+
+def _name(owner: bytes | None) -> str:
+    return "A removed account" if owner is None else short(owner)
 
 
 def _bounded(health_ppm: int) -> int:
     return max(0, min(MOST_HEALTH, health_ppm))
 
 
-def _standing(now: int | None, begin: int) -> tuple[Urgency, str]:
-    if now is None:
-        return Urgency.UNKNOWN, "not read yet"
-    if now >= begin:
-        return Urgency.FINE, "above floor"
-    return (Urgency.SOON, "below floor") if now >= PPM else (Urgency.ACT, "below 1.00")
+def _limit_text(status: AccountStatus) -> str:
+    assert status.planned is not None
+    limit = status.planned.settings.daily_limit
+    left = max(limit - status.planned.usage.spent, 0)
+    return f"{dollars(left)} of the daily limit of {dollars(limit)} is left"
 
 
-def _fall(fall_ppm: int, then_ppm: int, begin: int) -> dict[str, Any]:
-    state, then = Urgency.FINE, "fine"
-    if then_ppm < begin:
-        state, then = Urgency.SOON, "guard acts"
-    if then_ppm < PPM:
-        state, then = Urgency.ACT, "in danger"
-    return {"fall_ppm": fall_ppm, "health_ppm": _bounded(then_ppm), "state": state, "then": then}
-
-
-def _legs(
-    chain: int, held: Sequence[TokenPosition], owed: Sequence[TokenPosition]
-) -> list[dict[str, Any]]:
-    rows = [(part, "collateral", part.value) for part in held]
-    rows += [(part, "debt", -part.value) for part in owed]
-    return [
-        {
-            "id": at,
-            "chain": title(chain_name(chain)),
-            "venue": what,
-            "amount": f"{part.amount / 10**part.decimals:,.4f} {part.symbol}",
-            "uusd": value,
-        }
-        for at, (part, what, value) in enumerate(rows)
-    ]
+def _fall(status: AccountStatus, fall_ppm: int) -> dict[str, Any]:
+    """Return what a gradual price fall would do to an account."""
+    assert status.planned is not None
+    assert status.decision is not None
+    then = status.planned.state.shocked(fall_ppm).health_ppm
+    acts = status.protection.state is not ProtectionState.UNPROTECTED
+    if then >= status.decision.trigger_ppm:
+        state, text = Urgency.FINE, "fine"
+    elif fall_ppm <= status.protection.covered_fall_ppm and acts:
+        state, text = Urgency.SOON, "guard acts"
+    else:
+        state, text = Urgency.ACT, "not covered"
+    return {"fall_ppm": fall_ppm, "health_ppm": _bounded(then), "state": state, "then": text}

@@ -7,6 +7,7 @@ from typing import Any
 
 from keeper.chain.port import Chain
 from keeper.common.units import ChainId
+from keeper.guard.wiring import liquidator_chains
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
@@ -36,6 +37,7 @@ class StandaloneDashboard:
         desks: what its venues say: `venue`, `trouble`; of those at work, `acts` and `notes` too.
         diary, ledger: what was earned, and paid for gas.
         unsigned: accounts whose keys cannot be had now, and why.
+        coin_price: of a chain's native token in 10**-8 USD, or 0 if it is unknown.
     """
 
     def __init__(
@@ -49,13 +51,16 @@ class StandaloneDashboard:
         diary: EventLog,
         ledger: TransactionLedger,
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
+        coin_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self._config, self._address = config, address
         self._chains, self._status, self._desks = tuple(chains), status, desks
         self._began = math.inf
         paying = senders if config.node.mode == "live" else {}
-        self._purse = GasBalanceMonitor(chains, paying, time.time, unsigned, STANDALONE_EVERY_S)
-        self._money = Earnings(diary, ledger, self._purse, lambda _: 0)
+        # The guard reads its own gas with its other balances, so only liquidators are polled here.
+        polled = {chain: chains[chain] for chain in liquidator_chains(config) if chain in chains}
+        self._purse = GasBalanceMonitor(polled, paying, time.time, unsigned, STANDALONE_EVERY_S)
+        self._money = Earnings(diary, ledger, self._purse, coin_price)
         self._diary = diary
 
     async def run(self) -> None:

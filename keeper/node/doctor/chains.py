@@ -241,7 +241,7 @@ async def _chain(
         before_gloas = client is not None and client.gloas_epoch < 0
         seen.found += await _prospects(chain.id, works, most, before_gloas, ask)
         seen.found += await _history(chain, works, ask)
-        lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings)
+        lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings, chain.id)
         live = settings.node.mode == "live"
         seen.found += await _contents(spec, chain, mine, lanes, live, running, call)
     except (FlowkeeperError, DecodingError, ArithmeticError, *_ODD) as error:

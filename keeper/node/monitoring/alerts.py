@@ -4,6 +4,7 @@ A source names a kind, what it is about, why, and what to do; title and end stan
 page, messages and commands say the same. A title has at most 26 characters: it fits a phone.
 """
 
+import math
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -59,6 +60,21 @@ KINDS = {
     "funds": AlertKind(Urgency.ACT, "A guard lacks funds.", "The guard has funds again"),
     "floor": AlertKind(
         Urgency.ACT, "An account is in danger.", "The account is above its floor again"
+    ),
+    "overdue": AlertKind(Urgency.ACT, "A rescue is overdue.", "The rescue has ended", settle_s=0.0),
+    "limit": AlertKind(Urgency.ACT, "A daily limit is used up.", "The daily limit has room again"),
+    "unread": AlertKind(
+        Urgency.ACT, "An account cannot be read.", "The account is read again", settle_s=0.0
+    ),
+    # Shown on the page and never raised: the owner gets one message, when the rescue has worked.
+    "rescuing": AlertKind(
+        Urgency.SOON, "A rescue is under way.", "The rescue has ended", settle_s=math.inf
+    ),
+    "unprotected": AlertKind(
+        Urgency.SOON, "An account is unprotected.", "The account can be rescued", settle_s=15.0
+    ),
+    "degraded": AlertKind(
+        Urgency.SOON, "Protection is reduced.", "Protection is no longer reduced", settle_s=20.0
     ),
     "stuck": AlertKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
     "unsealed": AlertKind(Urgency.SOON, "Nothing is sealed.", "Views are sealed again"),

@@ -71,12 +71,16 @@ class Notifier:
     def tell(self, name: str, change: AlertRaised | AlertResolved) -> None:
         """Queue a message about a change that is urgent enough."""
         state = change.trouble.means.state
-        if WORST.index(state) > WORST.index(self._least):
-            return
         level = "success" if isinstance(change, AlertResolved) else LEVELS.get(state, "info")
+        self.announce(*text_of(name, change), state, level)
+
+    def announce(self, title: str, body: str, urgency: Urgency, level: str = "") -> None:
+        """Queue a message, unless it is less urgent than the receivers asked for."""
+        if WORST.index(urgency) > WORST.index(self._least):
+            return
         for into, _ in self._queues.values():
             try:
-                into.send_nowait((*text_of(name, change), level))
+                into.send_nowait((title, body, level or LEVELS.get(urgency, "info")))
             except trio.WouldBlock:
                 self._sent.labels("dropped").inc()
 

@@ -11,7 +11,8 @@ from keeper.cli.main import app as every
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.guard.backtest import Case, replay
-from keeper.guard.decision import USD, GuardSettings, RescueMethod
+from keeper.guard.formatting import USD
+from keeper.guard.rescue import GuardSettings, RescueMethod
 from policies.api import MarketView, Price
 from policies.data.sources import prices_in
 from policies.records.format import RecordWriter, Viewed
@@ -23,7 +24,7 @@ HOUR_S = 3_600
 
 def test_on_the_sample_the_guard_saves_what_can_be_saved() -> None:
     done = CliRunner().invoke(
-        app, ["backtest", "--scenario", "sample", "--positions", "40", "--json"]
+        app, ["backtest", "--scenario", "sample", "--positions", "40", "--health", "1.05", "--json"]
     )
     assert done.exit_code == 0, done.exception
     found = json.loads(done.stdout)
@@ -33,6 +34,27 @@ def test_on_the_sample_the_guard_saves_what_can_be_saved() -> None:
     assert found["liquidated"] <= 2
     assert found["worst_health_ppm"] > PPM
     assert all(one["moved_uusd"] > one["cost_uusd"] > 0 for one in found["rescues"].values())
+    assert found["liquidated_after_late_transfer"] == 0
+    assert found["fixed_threshold"]["rescues"] != found["rescues"]
+
+
+def test_savable_depends_on_funds_and_not_on_the_trigger_or_the_bridge() -> None:
+    prices = [(2 * at, (2_000 - 2 * at) * 10**8) for at in range(251)]  # −25 % in 500 s
+    late = Case(1_200_000, 0, 5_001 * USD, (900,), order=False)
+    for floor in (PPM, 1_190_000):
+        ended = replay([late], GuardSettings(floor, 1_500_000, 10_000 * USD), prices)
+        assert (ended.savable, ended.lost_though_savable, ended.lost_after_late_transfer) == (
+            1,
+            1,
+            1,
+        )
+    assert not replay([Case(1_200_000, 0, 4_999 * USD, (5,), order=False)], WISH, prices).savable
+
+
+def test_slower_blocks_lose_a_loan_that_fast_blocks_save() -> None:
+    prices = [(at, (2_000 - 12 * at) * 10**8) for at in range(35)]
+    case = Case(1_130_000, 20_000 * USD, 0, (5,), order=False)
+    assert [replay([case], WISH, prices, block_s).lost for block_s in (2, 12)] == [0, 1]
 
 
 @pytest.mark.parametrize(("here", "lost"), [(0, 1), (20_000 * USD, 0)])

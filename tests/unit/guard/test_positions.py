@@ -10,7 +10,11 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.guard.market import read_position
 from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, AaveDeployment
+from keeper.venues.morpho_blue.section import MorphoSpec
+from tests.unit.venues import test_morpho_markets as morpho
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1), bytes(32))
@@ -31,11 +35,13 @@ class Chain:
 
     def __init__(self, bits: int, grace_s: int) -> None:
         self.bits, self.grace_s = {USDC: bits, WETH: ACTIVE}, grace_s
+        self.debt, self.requests = 3, 0
 
     async def head(self) -> Header:
         return Header(AT, bytes(32), Timestamp(NOW_S), b"", b"", Wei(1), 0, 0)
 
     async def calls(self, calls: list[Call], at: BlockRef) -> tuple[Simulation, ...]:
+        self.requests += 1
         return tuple(Simulation(bool(told := self._told(call)), told) for call in calls)
 
     def _told(self, call: Call) -> bytes:
@@ -49,9 +55,9 @@ class Chain:
         if call.data[:4] == name_of("symbol()"):
             return encode(["string"], ["USDC" if call.to == USDC else "WETH"])
         if call.data[:4] == name_of("getUserAccountData(address)"):
-            return encode(["uint256"] * 6, [0, 0, 0, 0, 0, 11 * 10**17])
+            return encode(["uint256"] * 6, [5 * 10**8, self.debt * 10**8, 0, 0, 0, 11 * 10**17])
         if call.data[:4] == name_of("getUserReserveData(address,address)"):
-            held, owed = (5 * 10**6, 0) if place else (0, 3 * 10**6)
+            held, owed = (5 * 10**6, 0) if place else (0, self.debt * 10**6)
             return encode(["uint256"] * 9, [held, 0, owed, 0, 0, 0, 0, 0, place])
         told = {
             name_of("getUserConfiguration(address)"): 0b1001,
@@ -77,8 +83,27 @@ class Chain:
 async def test_a_debt_that_the_pool_takes_nothing_of(bits: int, grace_s: int, shut: str) -> None:
     chain: Any = Chain(bits, grace_s)
     market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
-    found = await market.position(OWNER, AT, NOW_S)
+    found = await read_position(market, OWNER)
     assert found.health_ppm == 1_100_000
     (debt,), (held,) = found.debts, found.collaterals
     assert (debt.symbol, debt.amount, debt.shut) == ("USDC", 3 * 10**6, shut)
     assert (held.symbol, held.threshold_ppm, held.shut) == ("WETH", 830_000, "")
+
+
+async def test_holdings_are_cached_until_the_pool_reports_other_totals() -> None:
+    chain: Any = Chain(ACTIVE, 0)
+    market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
+    await read_position(market, OWNER)
+    chain.requests = 0
+    await read_position(market, OWNER)
+    assert chain.requests == 1
+    chain.debt = 4
+    assert (await read_position(market, OWNER)).debt == 4 * 10**6
+
+
+@pytest.mark.parametrize("price", [None, 0])
+async def test_a_morpho_position_without_a_price_is_an_error_and_not_a_danger(price: Any) -> None:
+    chain: Any = morpho.Chain(price)
+    spec = MorphoSpec(morpho.BLUE, morpho.PRICES, morpho.COIN, b"", morpho.DEX)
+    with pytest.raises(ValueError, match="no price"):
+        await read_position(MorphoMarket(chain, spec, morpho.MARKET), morpho.WHO)

@@ -11,7 +11,6 @@ from keeper.common.abi import answers, word
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei
-from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD
 from keeper.venues.morpho_blue.section import MorphoSpec
@@ -80,19 +79,11 @@ def venue_of(chain: Any) -> MorphoVenue:
 
 async def test_a_silent_oracle_makes_nobody_ill() -> None:
     """Nobody can be liquidated there, and whoever repaid would pay for nothing."""
-    what = MorphoSpec(BLUE, PRICES, COIN, b"", DEX)
     for price, ill in ((PRICE_SCALE, True), (None, False), (0, False)):
         chain: Any = Chain(price)
-        market, venue = MorphoMarket(chain, what, MARKET), venue_of(chain)
+        venue = venue_of(chain)
         view = await venue.view([MARKET + WHO], HEAD)
         assert bool(view.tasks) == bool(venue.near) == ill
-        if ill:
-            (health,) = await market.healths([WHO], AT)
-            assert health == LLTV * PPM // WAD * COLLATERAL // OWED
-            continue
-        for asked in (market.healths([WHO], AT), market.position(WHO, AT, 0)):
-            with pytest.raises(ValueError, match="no price"):
-                await asked
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from keeper.common.store import Store
-from keeper.guard.decision import RescueMethod
-from keeper.guard.rescue import Rescue, RescueState
+from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.event_log import BOOKED, KEPT, DashboardEvent, EventLog
 from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.monitoring.alerts import Urgency
@@ -48,7 +47,12 @@ def test_a_start_tells_no_old_rescue_as_news() -> None:
         )
         for at in (100, 300)
     )
-    guard = SimpleNamespace(watched=list, rescues=lambda: [old, new])
+    guard = SimpleNamespace(
+        statuses=list,
+        progress={},
+        liquidations=[],
+        journal=SimpleNamespace(rescues={1: old, 2: new}),
+    )
 
     def life() -> None:
         owner = GuardDashboard(cast(Any, guard), diary)
@@ -57,9 +61,9 @@ def test_a_start_tells_no_old_rescue_as_news() -> None:
 
     life()
     first = diary.newest(9)
-    assert len(first) == 4
+    assert len(first) == 2
     for number in range(KEPT):
         diary.tell(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
     life()
     told = [row["at"] for row in diary.newest(3)]
-    assert told == [300_000, 300_000, 200_000], "what was told last year is no news"
+    assert told == [300_000, 200_000, 200_000], "what was told last year is no news"

@@ -1,0 +1,111 @@
+"""The reports of `keeper guard add`, `explain` and `rehearse`, as (name, text) rows."""
+
+import time
+from dataclasses import dataclass
+
+from eth_utils.address import to_checksum_address
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import USD, dollars, duration, percent, ratio
+from keeper.guard.planner import Action
+from keeper.guard.port import FundingSource
+from keeper.guard.rescue import GuardedAccount, RescueMethod
+from keeper.guard.service import Guard
+from keeper.guard.status import FALLS_PPM, AccountStatus, draft_of
+from keeper.guard.venues import LendingVenues
+from keeper.node.dashboard.guard_alerts import remedy_of
+
+Rows = list[tuple[str, str]]
+
+
+def explanation(guard: Guard, status: AccountStatus) -> Rows:
+    """Return the protection of an account that was read, and the plan for lower prices."""
+    planned, decision, account = status.planned, status.decision, status.account
+    assert planned is not None
+    assert decision is not None
+    state, protection, limit = planned.state, status.protection, account.settings.daily_limit
+    holds_s = state.rule.holds_s(state.health_ppm)
+
+    def holdings(kind: str) -> str:
+        legs = [leg for leg in state.legs if leg.kind == kind]
+        return ", ".join(f"{leg.amount} ({dollars(abs(leg.value))})" for leg in legs)
+
+    rows = [
+        ("account", f"{to_checksum_address(account.owner)} at {account.venue}"),
+        ("protection", f"{protection.state.value}: {protection.reason}"),
+        ("health", ratio(state.health_ppm)),
+        ("debt", holdings("debt")),
+        ("collateral", holdings("collateral")),
+        ("liquidation price", state.liquidation_price or "none"),
+        ("begins at", ratio(decision.trigger_ppm)),
+        ("restores", ratio(decision.target_ppm)),
+        ("holds for", f"{duration(holds_s)} of the worst known crash" if holds_s else "no time"),
+        ("daily limit", f"{dollars(max(limit - planned.usage.spent, 0))} of {dollars(limit)} left"),
+        ("now", decision.why),
+    ]
+    for fall in FALLS_PPM:
+        then, choice = guard.after_fall(account.key, fall)
+        sudden = "liquidated if the fall is sudden; " if then.state.health_ppm < PPM else ""
+        rows.append((f"−{percent(fall)}", sudden + choice.why))
+    rows.append(("funds at", guard.venues.funding_address))
+    rows += [("means", _source_text(guard, source)) for source in planned.sources]
+    return rows + [("to do", step) for step in _steps(guard, status)]
+
+
+def _available(guard: Guard, source: FundingSource) -> int:
+    reserve = guard.reserves().get(source.reserve)
+    return source.capacity if reserve is None else min(source.capacity, reserve.value)
+
+
+def _source_text(guard: Guard, source: FundingSource) -> str:
+    if source.unusable:
+        return f"{source.name} cannot be used: {source.unusable}"
+    return f"{source.name}: {dollars(_available(guard, source))} within {duration(source.seconds)}"
+
+
+def _steps(guard: Guard, status: AccountStatus) -> list[str]:
+    assert status.planned is not None
+    steps = [status.planned.state.advice]
+    remedies = [remedy_of(status, guard.venues.funding_address, live=True)]
+    remedies = remedies if status.protection.shortage else []
+    if not guard.live:
+        remedies.append(remedy_of(status, guard.venues.funding_address, live=False))
+    steps += [f"{one.text} {one.command}" for one in remedies if "explain" not in one.command]
+    venues = guard.venues
+    if isinstance(venues, LendingVenues) and not venues.for_account(status.account).conditional:
+        steps.append(
+            "Optional, so that a repayment cannot coincide with your own:"
+            f" keeper guard deploy-helper --venue {status.account.venue}"
+        )
+    return [step for step in steps if step]
+
+
+@dataclass(frozen=True, slots=True)
+class Rehearsal:
+    """The result of simulating one funding source. `error` is empty if it would work."""
+
+    source: FundingSource
+    amount: int
+    error: str
+
+
+async def rehearse(guard: Guard, account: GuardedAccount) -> list[Rehearsal]:
+    """Simulate one rescue from every source that has funds, at the latest block."""
+    status = guard.status_of(account.key)
+    assert status is not None
+    assert status.planned is not None
+    assert status.decision is not None
+    venue, found = guard.venues.for_account(account), []
+    left = max(account.settings.daily_limit - status.planned.usage.spent, 0)
+    for source in status.planned.sources:
+        reserve = guard.reserves().get(source.reserve)
+        if reserve is not None and reserve.value < USD:
+            continue
+        amount, error = min(status.decision.full_rescue, _available(guard, source)), source.unusable
+        if source.method is not RescueMethod.UNWIND:
+            amount = min(amount, left)
+            error = error or ("" if left >= USD else "the daily limit is used up")
+        if not error:
+            error = await venue.rehearse(draft_of(status, Action(source, amount), int(time.time())))
+        found.append(Rehearsal(source, amount, error))
+    return found

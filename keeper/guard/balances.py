@@ -1,0 +1,155 @@
+"""The guard account's tokens and gas on every chain, and what gas costs there.
+
+On a chain with guarded accounts, the balances are part of the call that reads the positions. A
+chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+import trio
+
+from keeper.chain.port import Call, Chain, Fees
+from keeper.chain.reads import read
+from keeper.common.abi import balance_of
+from keeper.common.errors import RemoteFault
+from keeper.common.units import ChainId, ceil_div
+
+IDLE_S, URGENT_S, RETRY_S = 150, 6, 20
+FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
+TIMEOUT_S = 20
+WEI_PRICE_PER_MICRO_USD = 10**20
+"""Wei times a price in 10**-8 USD, per µUSD."""
+DEFAULT_COIN_PRICE = 3_000 * 10**8
+"""The price of a native token while no market reports one."""
+NEVER = float("-inf")
+
+
+@dataclass(frozen=True, slots=True)
+class ChainFunds:
+    """The guard account on one chain, at one block.
+
+    Args:
+        number, timestamp, base_fee: of that block.
+        native: its balance for gas, in wei.
+        tokens: its balances by token.
+        read_at: unix seconds of the last attempt to read.
+        error: why that attempt failed; the other fields are then older.
+    """
+
+    number: int = 0
+    timestamp: int = 0
+    base_fee: int = 0
+    native: int = 0
+    tokens: Mapping[bytes, int] = field(default_factory=dict)
+    read_at: float = NEVER
+    error: str = "it has not been read yet"
+
+
+class Balances:
+    """Reads one account on all chains.
+
+    Args:
+        chains: those that have endpoints.
+        account: the address that holds the guard's funds on each of them.
+        clock: returns unix seconds.
+    """
+
+    def __init__(
+        self, chains: Mapping[ChainId, Chain], account: bytes, clock: Callable[[], float]
+    ) -> None:
+        self.chains, self.account, self._clock = chains, account, clock
+        self.funds = {chain: ChainFunds() for chain in chains}
+        self.coin_prices: dict[ChainId, int] = {}
+        self._tracked: dict[ChainId, dict[bytes, Call]] = {}
+        self._fees: dict[ChainId, tuple[Fees, float]] = {}
+        self._urgent_until = NEVER
+
+    def track(self, chain: ChainId, token: bytes) -> bool:
+        """Include a token in the readings of a chain; return whether it is new."""
+        tokens = self._tracked.setdefault(chain, {})
+        if token in tokens:
+            return False
+        tokens[token] = Call(token, balance_of(self.account))
+        self.funds[chain] = replace(self.funds[chain], read_at=NEVER)
+        return True
+
+    @property
+    def in_use(self) -> list[ChainId]:
+        """The chains where an account borrows, or from which funds could reach one."""
+        return list(self._tracked)
+
+    @property
+    def urgent(self) -> bool:
+        """Whether an account was recently near its trigger, or a transfer was leaving."""
+        return self._clock() < self._urgent_until
+
+    def hurry(self) -> None:
+        """Refresh balances, fees and quotes more often for a while."""
+        self._urgent_until = self._clock() + 2 * URGENT_S
+
+    async def read(
+        self, chain: ChainId, calls: Sequence[Call] = ()
+    ) -> tuple[ChainFunds, list[bytes]]:
+        """Read the balances and other views in one call. A failed view has an empty output.
+
+        Raises:
+            RemoteFault: the chain cannot be read.
+        """
+        tokens = dict(self._tracked.get(chain, {}))
+        try:
+            reading = await read(
+                self.chains[chain], [*tokens.values(), *calls], balances=[self.account]
+            )
+        except RemoteFault as fault:
+            self._failed(chain, str(fault))
+            raise
+        outputs = [result.output if result.ok else b"" for result in reading.results]
+        held = {
+            token: int.from_bytes(output[:32], "big")
+            for token, output in zip(tokens, outputs, strict=False)
+        }
+        complete = len(tokens) == len(self._tracked.get(chain, ()))
+        funds = self.funds[chain] = ChainFunds(
+            reading.number, reading.timestamp, reading.base_fee, reading.balances[0], held,
+            self._clock() if complete else NEVER, "",
+        )  # fmt: skip
+        return funds, outputs[len(tokens) :]
+
+    def _failed(self, chain: ChainId, error: str) -> None:
+        self.funds[chain] = replace(self.funds[chain], read_at=self._clock(), error=error)
+
+    async def refresh(self, chain: ChainId) -> None:
+        """Read a chain's balances and fees if they are due. A failure is kept in `funds`."""
+        if chain not in self._tracked:
+            return
+        funds, now, urgent = self.funds[chain], self._clock(), self.urgent
+        pause = URGENT_S if urgent else RETRY_S if funds.error else IDLE_S
+        fees_at = self._fees[chain][1] if chain in self._fees else NEVER
+        try:
+            with trio.fail_after(TIMEOUT_S):
+                if now - funds.read_at >= pause:
+                    funds, _ = await self.read(chain)
+                if not funds.error and now - fees_at >= (FEES_URGENT_S if urgent else FEES_IDLE_S):
+                    self._fees[chain] = await self.chains[chain].fees(), now
+        except (RemoteFault, trio.TooSlowError) as fault:
+            self._failed(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
+
+    def gas_price(self, chain: ChainId) -> int:
+        """Return the current price of gas in wei."""
+        known, base = self._fees.get(chain), self.funds[chain].base_fee
+        return base if known is None else (base or known[0].base) + known[0].tip
+
+    def gas_cost(self, chain: ChainId, gas: int, wei: int = 0) -> int:
+        """Return the µUSD that some gas and some wei are worth, rounded up."""
+        total = gas * self.gas_price(chain) + wei
+        return ceil_div(total * self.coin_price(chain), WEI_PRICE_PER_MICRO_USD)
+
+    def to_wei(self, chain: ChainId, value: int) -> int:
+        """Convert µUSD to a chain's native token, rounding down."""
+        return value * WEI_PRICE_PER_MICRO_USD // self.coin_price(chain)
+
+    def coin_price(self, chain: ChainId) -> int:
+        """Return the native token's price. An unknown one counts as the highest known price."""
+        prices = self.coin_prices
+        return prices.get(chain) or max(prices.values(), default=0) or DEFAULT_COIN_PRICE

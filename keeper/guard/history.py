@@ -1,0 +1,147 @@
+"""What an account's rescues add up to: pending actions, the daily limit, and backoff. Pure.
+
+Everything that left the keeper counts against the daily limit until it is known to be back or
+unspent. A rescue whose progress is unknown counts as pending.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from keeper.bridges.port import BACK_S
+from keeper.guard.formatting import duration
+from keeper.guard.port import Phase, Progress
+from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.route.congestion import WINDOW, quantile
+
+DAY_S = 86_400
+BACKOFF_S, MAX_DOUBLINGS = 2, 5
+"""The pause after a failed rescue doubles up to 64 s, since a longer one could lose the account."""
+LATE_FACTOR, MIN_LATE_S, MAX_LATE_S = 3, 15, 20
+"""A transfer is overdue after three times its expected time. A repayment or an unwind is overdue
+after 15 to 20 s, or its expected time if that is longer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """The effect of an account's earlier rescues on the next decision; values are µUSD.
+
+    Args:
+        acting: a repayment or an unwind is pending.
+        incoming: transfers that are on their way and not overdue.
+        incoming_repayment: the part of `incoming` that repays the debt on arrival.
+        spent: repayments and fees of the last 24 hours, and all funds that are still in transit.
+        unused: funds that arrived in the last 24 hours and were not repaid. They can pay for a
+            repayment, and they count against further transfers.
+        pending: the pending rescue with the earliest deadline.
+    """
+
+    acting: bool = False
+    incoming: int = 0
+    incoming_repayment: int = 0
+    spent: int = 0
+    unused: int = 0
+    pending: Rescue | None = None
+
+
+def due_s(rescue: Rescue) -> int:
+    """Return the time after which a pending rescue is overdue."""
+    allowed = max(LATE_FACTOR * rescue.seconds, MIN_LATE_S)
+    if rescue.method is not RescueMethod.BRING:
+        allowed = max(min(allowed, MAX_LATE_S), rescue.seconds)
+    return rescue.began_s + allowed
+
+
+def phase_of(rescue: Rescue, progress: Mapping[bytes, Progress]) -> Phase:
+    """Return the phase of any rescue, open or closed."""
+    if rescue.state is not RescueState.OPEN:
+        return Phase.DONE if rescue.state is RescueState.DONE else Phase.FAILED
+    known = progress.get(rescue.id)
+    return Phase.SENDING if known is None else known.phase
+
+
+def usage_of(rescues: Iterable[Rescue], progress: Mapping[bytes, Progress], now_s: int) -> Usage:
+    """Sum up the rescues of one account."""
+    acting, pending = False, None
+    incoming = incoming_repayment = spent = repaid = arrived = 0
+    for rescue in rescues:
+        phase = phase_of(rescue, progress)
+        is_pending = phase in (Phase.SENDING, Phase.IN_TRANSIT)
+        recent = now_s - rescue.began_s < DAY_S or rescue.state is RescueState.OPEN
+        if phase is Phase.FAILED or not recent:
+            continue
+        if is_pending and (pending is None or due_s(rescue) < due_s(pending)):
+            pending = rescue
+        if rescue.method is not RescueMethod.BRING:
+            acting |= is_pending
+            repaid += rescue.amount if rescue.method is RescueMethod.REPAY else 0
+            continue
+        if is_pending and now_s <= due_s(rescue):
+            incoming += rescue.amount
+            incoming_repayment += rescue.amount if rescue.repays_on_arrival else 0
+        spent += rescue.fee
+        delivered = phase in (Phase.APPLIED, Phase.DONE) and not rescue.missing
+        if delivered and not rescue.repays_on_arrival:
+            arrived += rescue.amount
+        else:
+            spent += rescue.amount
+    unused = max(arrived - repaid, 0)
+    return Usage(acting, incoming, incoming_repayment, spent + repaid, unused, pending)
+
+
+def backoff(
+    rescues: Sequence[Rescue], progress: Mapping[bytes, Progress], now_s: int
+) -> dict[str, str]:
+    """Return the sources that failed recently for one account, by id, with the reason."""
+    failures: dict[str, tuple[int, Rescue]] = {}
+    for rescue in rescues:
+        phase = phase_of(rescue, progress)
+        if phase in (Phase.FAILED, Phase.REVERTED) and rescue.state is not RescueState.TOLD:
+            failures[rescue.source] = failures.get(rescue.source, (0, rescue))[0] + 1, rescue
+        elif phase in (Phase.APPLIED, Phase.DONE):
+            failures.pop(rescue.source, None)
+    paused = {}
+    for source, (count, last) in failures.items():
+        failed_s = last.ended_s or last.began_s + last.seconds
+        if now_s < failed_s + BACKOFF_S * 2 ** min(count - 1, MAX_DOUBLINGS):
+            cause = last.result or "the transaction reverted"
+            paused[source] = f"attempt {count} failed ({cause}); the guard will try again"
+    return paused
+
+
+@dataclass(frozen=True, slots=True)
+class RouteRecord:
+    """What the transfers of all accounts show about the bridge routes, by source id.
+
+    Args:
+        blocked: why a route gets no more funds.
+        seconds: the time that its transfers took, in 95 of 100 cases.
+    """
+
+    blocked: Mapping[str, str]
+    seconds: Mapping[str, int]
+
+
+def route_record(
+    rescues: Iterable[Rescue], progress: Mapping[bytes, Progress], now_s: int
+) -> RouteRecord:
+    """Find the routes that are overdue, refund transfers or lose them, and their observed times."""
+    blocked: dict[str, str] = {}
+    times: dict[str, list[int]] = {}
+    for rescue in rescues:
+        if rescue.method is not RescueMethod.BRING:
+            continue
+        age = now_s - rescue.began_s
+        if rescue.arrived_s and age < DAY_S:
+            times.setdefault(rescue.source, []).append(rescue.arrived_s - rescue.began_s)
+        if rescue.missing and age < DAY_S:
+            blocked[rescue.source] = "a delivered transfer did not raise the keeper's balance"
+        elif rescue.returned and age < BACK_S:
+            blocked[rescue.source] = "a transfer was not delivered and is being refunded"
+        elif phase_of(rescue, progress) in (Phase.SENDING, Phase.IN_TRANSIT) and (
+            now_s > due_s(rescue)
+        ):
+            known = progress.get(rescue.id)
+            cause = f" ({known.detail})" if known and known.detail else ""
+            blocked[rescue.source] = f"a transfer has not arrived after {duration(age)}{cause}"
+    seconds = {source: quantile(seen[-WINDOW:], 950_000) for source, seen in times.items()}
+    return RouteRecord(blocked, seconds)

@@ -1,0 +1,73 @@
+"""The running guard's rescues: held in memory, and written through to `guard.db`."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+import structlog
+import trio
+
+from keeper.common.errors import StoreBlockedError
+from keeper.guard.history import DAY_S
+from keeper.guard.rescue import Rescue, RescueState
+from keeper.guard.store import GuardStore
+
+log = structlog.get_logger(__name__)
+
+KEPT = 1_000
+"""Closed rescues that are kept, in addition to all that still count against a daily limit."""
+Blocking = Callable[[Callable[[], None]], Awaitable[None]]
+"""Runs a function that waits for the disk."""
+
+
+class RescueJournal:
+    """All rescues by id, oldest first.
+
+    If the disk is full, a rescue is kept in memory and written as soon as that is possible. The
+    guard sends it anyway, because a liquidation costs more than a lost record.
+    """
+
+    def __init__(self, store: GuardStore, blocking: Blocking = trio.to_thread.run_sync) -> None:
+        self._store, self._blocking = store, blocking
+        self.rescues = {rescue.id: rescue for rescue in store.rescues()}
+        self._unsaved: dict[bytes, Rescue] = {}
+        self._writing = trio.StrictFIFOLock()
+        self.error = ""
+        """Why the last write failed, or an empty string."""
+
+    def open(self) -> list[Rescue]:
+        """Return the rescues whose outcome is not final."""
+        return [rescue for rescue in self.rescues.values() if rescue.state is RescueState.OPEN]
+
+    async def save(self, rescues: Sequence[Rescue], now_s: int) -> None:
+        """Record new or changed rescues, and write everything that is not on disk yet."""
+        for rescue in rescues:
+            self.rescues[rescue.id] = self._unsaved[rescue.id] = rescue
+        if not self._unsaved:
+            return
+        async with self._writing:
+            batch, expired = list(self._unsaved.values()), self._expired(now_s)
+            try:
+                await self._blocking(partial(self._store.save, batch, expired))
+            except StoreBlockedError as error:
+                if not self.error:
+                    log.warning("guard_not_stored", error=str(error))
+                self.error = str(error)
+                return
+            self.error = ""
+            for rescue in batch:
+                if self._unsaved.get(rescue.id) is rescue:
+                    del self._unsaved[rescue.id]
+            for rescue_id in expired:
+                del self.rescues[rescue_id]
+
+    def _expired(self, now_s: int) -> list[bytes]:
+        """Return the oldest closed rescues beyond `KEPT` that no daily limit depends on."""
+        if len(self.rescues) <= KEPT:
+            return []
+        closed = [one for one in self.rescues.values() if one.state is not RescueState.OPEN]
+        return [
+            rescue.id
+            for rescue in closed[:-KEPT]
+            if now_s - rescue.began_s >= DAY_S
+            or (rescue.state is not RescueState.DONE and not rescue.returned)
+        ]

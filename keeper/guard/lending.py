@@ -1,0 +1,382 @@
+"""All lending markets of one EVM chain, as a `GuardedVenue`.
+
+One RPC call reads every position, the guard's balances and allowances, and the arrival of every
+transfer, all at the same block.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+
+import trio
+
+from keeper.bridges.known import chain_name
+from keeper.chain.port import Call
+from keeper.common.abi import calldata
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.units import BlockNumber, ChainId, ceil_div
+from keeper.guard import funding, repay_helper
+from keeper.guard.balances import Balances, ChainFunds
+from keeper.guard.execution import RescueTracker
+from keeper.guard.formatting import NO_DEBT, dollars, duration
+from keeper.guard.market import LendingMarket
+from keeper.guard.port import AccountReading, Liquidation, Phase, Progress, VenueReading
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.quotes import OrderQuotes, RouteQuotes
+from keeper.guard.rehearsal import simulate_in_order
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
+from keeper.guard.unwind_order import SignedOrder
+
+BLOCKS_TO_EFFECT, MIN_EFFECT_S = 2, 2
+SAMPLE_BLOCKS, MAX_BLOCK_S = 100, 15
+"""The block time is averaged over some blocks, and capped because the chain may have halted."""
+FIRST_CHECK_S = 3.0
+"""How long a reading waits for the first check of a route or an order."""
+PREPARE_S = 8.0
+MAX_SEARCH_BLOCKS = 200
+"""Bounds the log query for a liquidation, since free plans allow ten blocks per call."""
+MAX_SUSPECTS = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class LendingServices:
+    """What the venues of all chains share."""
+
+    balances: Balances
+    routes: RouteQuotes
+    order_quotes: OrderQuotes
+    tracker: RescueTracker
+    market_of: Callable[[str], LendingMarket]
+    orders: Callable[[], Mapping[bytes, SignedOrder]]
+    refresh: Callable[[], Awaitable[None]]
+    clock: Callable[[], float]
+
+
+class LendingChain:
+    """The guarded accounts of one chain."""
+
+    def __init__(self, chain: ChainId, services: LendingServices) -> None:
+        self.chain, self._services = chain, services
+        self.conditional = False
+        """Whether the contract for conditional repayments is deployed here."""
+        self._block_s = 0
+        self._funds = ChainFunds()
+        self._advanced_at = 0.0
+        self._final_floor = 0
+        self._positions: dict[bytes, tuple[LendingMarket, Position]] = {}
+        self._allowances: dict[tuple[bytes, bytes], int] = {}
+        self._promised: list[Rescue] = []
+        self._suspects: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
+            maxlen=MAX_SUSPECTS
+        )
+        self._liquidations: list[Liquidation] = []
+
+    @property
+    def has_accounts(self) -> bool:
+        """Whether the last reading included a position."""
+        return bool(self._positions)
+
+    async def read(
+        self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
+    ) -> VenueReading:
+        """Read the chain once; again only if the first answer shows tokens that are new."""
+        services = self._services
+        if urgent:
+            services.balances.hurry()
+        if not self._block_s:
+            self._block_s = await self._measure_block_time()
+        groups: dict[LendingMarket, list[GuardedAccount]] = defaultdict(list)
+        for account in accounts:
+            groups[services.market_of(account.venue)].append(account)
+        previous, previous_number = self._positions, self._funds.number
+        found: dict[bytes, AccountReading | str] = {}
+        await self._load(groups, found)
+        arrivals = await self._read_once(groups, rescues, found)
+        if await self._load(groups, found):
+            arrivals = await self._read_once(groups, rescues, found)
+        if self._track_new():
+            with trio.move_on_after(FIRST_CHECK_S):
+                await services.refresh()
+            arrivals = await self._read_once(groups, rescues, found)
+        self._note_suspects(previous, previous_number)
+        progress = await self._progress(rescues, arrivals)
+        seconds = max(MIN_EFFECT_S, BLOCKS_TO_EFFECT * self._block_s)
+        finder = funding.SourceFinder(
+            self.chain, self._funds, services.balances, services.routes, seconds
+        )
+        orders = services.orders()
+        for account in accounts:
+            if account.key in self._positions:
+                market, position = self._positions[account.key]
+                sources = finder.of(account, position)
+                if position.debts and (signed := orders.get(account.key)) is not None:
+                    quote = services.order_quotes.get(account.key, signed, market, position)
+                    sources.append(finder.unwind(position, quote))
+                found[account.key] = AccountReading(position, tuple(sources))
+        liquidations, self._liquidations = self._liquidations, []
+        silence = services.clock() - self._advanced_at
+        age = max(silence - BLOCKS_TO_EFFECT * self._block_s, 0)
+        stalled = f"{chain_name(self.chain)} has shown no new block for {duration(int(silence))}"
+        return VenueReading(
+            found, finder.reserves, progress, min(self._block_s, 2), age, stalled if age else "",
+            liquidations,
+        )  # fmt: skip
+
+    async def _measure_block_time(self) -> int:
+        chain = self._services.balances.chains[self.chain]
+        head = await chain.head()
+        blocks = min(head.ref.number, SAMPLE_BLOCKS)
+        (first,) = await chain.by_number([head.ref.number - blocks])
+        return max(min(ceil_div(head.timestamp - first.timestamp, max(blocks, 1)), MAX_BLOCK_S), 1)
+
+    async def _load(
+        self,
+        groups: dict[LendingMarket, list[GuardedAccount]],
+        errors: dict[bytes, AccountReading | str],
+    ) -> bool:
+        """Let the markets update their caches, and drop a market that is misconfigured."""
+        loaded, now_s = False, int(self._services.clock())
+        for market, accounts in list(groups.items()):
+            try:
+                loaded |= await market.refresh([account.owner for account in accounts], now_s)
+            except ValueError as error:
+                errors.update((account.key, str(error)) for account in groups.pop(market))
+                loaded = True
+        return loaded
+
+    async def _read_once(
+        self,
+        groups: Mapping[LendingMarket, Sequence[GuardedAccount]],
+        rescues: Sequence[Rescue],
+        errors: dict[bytes, AccountReading | str],
+    ) -> list[list[bytes]]:
+        """Update positions, funds and allowances; return the arrival outputs of each rescue."""
+        balances = self._services.balances
+        owners = {market: [one.owner for one in accounts] for market, accounts in groups.items()}
+        market_reads = [market.reads(owners[market]) for market in groups]
+        arrival_reads = [self._services.tracker.arrival_reads(rescue) for rescue in rescues]
+        spenders = list(self._allowances)
+        calls = [repay_helper.deployed_read()]
+        calls += [
+            Call(token, calldata("allowance(address,address)", balances.account, spender))
+            for token, spender in spenders
+        ]
+        calls += [call for reads in (*market_reads, *arrival_reads) for call in reads]
+        funds, all_outputs = await balances.read(self.chain, calls)
+        if funds.number < self._final_floor:
+            cause = f"the endpoint is at block {funds.number}, behind a final repayment"
+            raise RemoteFault(chain_name(self.chain), Reason.MISSING_BLOCK, cause)
+        if funds.number != self._funds.number:
+            self._advanced_at = self._services.clock()
+        self._funds, self._positions, outputs = funds, {}, iter(all_outputs)
+        self.conditional = repay_helper.is_deployed(next(outputs))
+        for spender in spenders:
+            self._allowances[spender] = int.from_bytes(next(outputs)[:32], "big")
+        for (market, accounts), reads in zip(groups.items(), market_reads, strict=True):
+            rows = list(islice(outputs, len(reads)))
+            try:
+                positions = market.positions(owners[market], rows, funds.timestamp)
+            except ValueError as error:
+                positions = [str(error)] * len(accounts)
+            if market.coin_price:
+                balances.coin_prices[self.chain] = market.coin_price
+            for account, position in zip(accounts, positions, strict=True):
+                if isinstance(position, str):
+                    errors[account.key] = position
+                else:
+                    self._positions[account.key] = market, position
+        return [list(islice(outputs, len(reads))) for reads in arrival_reads]
+
+    def _track_new(self) -> bool:
+        """Add the balances, allowances and routes of new debt tokens to the readings."""
+        services, new = self._services, False
+        debts = {
+            (debt.token, market.contract)
+            for market, position in self._positions.values()
+            for debt in position.debts
+        }
+        for token, contract in sorted(debts - self._allowances.keys()):
+            new = True
+            services.balances.track(self.chain, token)
+            self._allowances[token, contract] = 0
+            self._allowances.setdefault((token, repay_helper.helper_address()), 0)
+            for route in services.routes.routes:
+                crossing = route.crossing
+                if crossing.destination == self.chain and route.bridge.tokens(crossing)[1] == token:
+                    services.routes.want(route)
+        return new
+
+    async def _progress(
+        self, rescues: Sequence[Rescue], arrivals: Sequence[Sequence[bytes]]
+    ) -> dict[bytes, Progress]:
+        tracker = self._services.tracker
+        tasks = [await tracker.task(rescue) for rescue in rescues]
+        found = {}
+        for rescue, task, arrival in zip(rescues, tasks, arrivals, strict=True):
+            progress = found[rescue.id] = tracker.progress(rescue, task, self._funds, arrival)
+            if progress.phase is Phase.DONE and rescue.crossing is None and task is not None:
+                self._final_floor = max(self._final_floor, task.outcome.block)
+        self._promised = [
+            one.rescue
+            for one in found.values()
+            if not one.debited and one.phase is not Phase.FAILED
+        ]
+        return found
+
+    def _note_suspects(
+        self, previous: Mapping[bytes, tuple[LendingMarket, Position]], number: int
+    ) -> None:
+        """Note accounts whose debt and collateral both fell, as they do in a liquidation."""
+        for key, (market, now) in self._positions.items():
+            before = previous[key][1] if key in previous else now
+            if _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
+                self._suspects.append((key, market, before, number))
+
+    async def find_liquidations(self) -> None:
+        """Look up in the logs whether the noted accounts were liquidated.
+
+        Raises:
+            RemoteFault: the chain cannot be read; the next call tries again.
+        """
+        suspects = list(self._suspects)
+        if not suspects:
+            return
+        chain = self._services.balances.chains[self.chain]
+        head = (await chain.head()).ref
+        first = max(min(row[3] for row in suspects), head.number - MAX_SEARCH_BLOCKS)
+        for market in dict.fromkeys(row[1] for row in suspects):
+            logs = await chain.history(
+                [market.contract], BlockNumber(first), head, [market.liquidation_topic]
+            )
+            by_owner = {market.liquidated(log): log.transaction for log in logs}
+            for key, there, before, _ in suspects:
+                if there is market and before.owner in by_owner:
+                    name = "0x" + by_owner[before.owner].hex()
+                    detail = f"its debt was {dollars(before.debt)} before transaction {name}"
+                    self._liquidations.append(Liquidation(key, name, detail))
+        for _ in suspects:
+            self._suspects.popleft()
+
+    async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
+        """Ask for receipts, because the ledger may not have noticed a reorg yet."""
+        tracker, number = self._services.tracker, self._funds.number
+        tasks = [(rescue.id, await tracker.task(rescue)) for rescue in rescues]
+        mined = {name: task.outcome for name, task in tasks if task and task.outcome.succeeded}
+        chain = self._services.balances.chains[self.chain]
+        receipts = await chain.receipts([outcome.transaction for outcome in mined.values()])
+        return {
+            name
+            for (name, outcome), receipt in zip(mined.items(), receipts, strict=True)
+            if receipt is not None
+            and receipt.block.hash == outcome.block_hash
+            and receipt.block.number <= number
+        }
+
+    async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
+        """Add the transactions. Only a transfer needs requests: its route is checked again."""
+        free = await self._free_units(drafts)
+        prepared: list[Rescue | str] = []
+        for draft in drafts:
+            market, position = self._positions[draft.account]
+            try:
+                if draft.method is RescueMethod.REPAY:
+                    rescue = self._repayment(draft, market, position, free)
+                elif draft.method is RescueMethod.UNWIND:
+                    rescue = self._unwind(draft, position)
+                else:
+                    route = self._services.routes.by_id[draft.source]
+                    below = draft.below_ppm if self.conditional else None
+                    rescue, units = funding.transfer(draft, route, market, position, free, below)
+                    free[rescue.reserve] -= units
+            except ValueError as error:
+                prepared.append(str(error))
+                continue
+            chain = rescue.sends[-1].chain
+            fee_cap = self._services.balances.to_wei(chain, position.at_stake)
+            rescue = rescue.changed(
+                deadline=self._services.tracker.deadline(chain), fee_cap=fee_cap
+            )
+            self._promised.append(rescue)
+            prepared.append(rescue)
+        return prepared
+
+    async def _free_units(self, drafts: Sequence[Rescue]) -> dict[str, int]:
+        """Check the routes of transfers, and return the token units in each reserve."""
+        routes = self._services.routes
+        free = {reserve_id(self.chain, token): units for token, units in self._funds.tokens.items()}
+        largest: dict[str, int] = {}
+        for draft in drafts:
+            if draft.method is RescueMethod.BRING:
+                route = routes.by_id[draft.source]
+                token = route.bridge.tokens(route.crossing)[1]
+                debt = funding.find(self._positions[draft.account][1].debts, token)
+                units = debt.units(draft.amount) if debt else 0
+                largest[draft.source] = max(largest.get(draft.source, 0), units)
+        if not largest:
+            return free
+        asked = [(routes.by_id[source], units) for source, units in largest.items()]
+        with trio.move_on_after(PREPARE_S) as timeout:
+            await routes.check(asked)
+        for route, _ in asked:
+            assert route.quote is not None
+            if timeout.cancelled_caught:
+                route.quote = route.quote.unusable(f"its check took over {PREPARE_S:.0f} s")
+            free[reserve_id(route.crossing.origin, route.quote.token_in)] = route.quote.balance
+        return free
+
+    def _repayment(
+        self, draft: Rescue, market: LendingMarket, position: Position, free: dict[str, int]
+    ) -> Rescue:
+        debt = next(one for one in position.debts if funding.repay_id(one.token) == draft.source)
+        reserve = reserve_id(self.chain, debt.token)
+        units = min(funding.units_to_repay(debt, draft.amount), free[reserve])
+        if units <= 0:
+            raise ValueError(f"no {debt.symbol} is left")
+        free[reserve] -= units
+        call = market.repay(
+            position.owner, debt, units, draft.below_ppm if self.conditional else None
+        )
+        allowance = self._allowances[debt.token, call.to]
+        # The helper pulls only from its caller, so one approval serves all repayments. The
+        # venue's own contract is approved for the exact amount.
+        wanted = funding.UNLIMITED if self.conditional else units
+        shared = any(other.reserve == reserve for other in self._promised)
+        covered = allowance > funding.UNLIMITED // 2 or (allowance >= units and not shared)
+        first = [] if covered else funding.approvals(call, debt.token, allowance, wanted)
+        return draft.changed(sends=(*first, call), token=debt.token)
+
+    def _unwind(self, draft: Rescue, position: Position) -> Rescue:
+        quote = self._services.order_quotes.use(draft.account)
+        debt = funding.find(position.debts, quote.signed.order.debt) if quote else None
+        if quote is None or debt is None or quote.reason:
+            raise ValueError(quote.reason if quote else "the order was withdrawn")
+        whole = draft.amount >= debt.value
+        units = debt.amount if whole else min(debt.units(draft.amount), quote.max_repay(position))
+        sends = quote.calls(position, units)
+        if not sends:
+            raise ValueError("the order allows no sale at this health factor")
+        return draft.changed(sends=sends, amount=debt.value_of(units))
+
+    async def rehearse(self, draft: Rescue) -> str:
+        """Simulate an action at the latest block, with its health factor bound lifted."""
+        if draft.method is RescueMethod.UNWIND:
+            return ""  # the order's quote has simulated the sale
+        promised = list(self._promised)
+        (rescue,) = await self.prepare([draft.changed(below_ppm=NO_DEBT)])
+        self._promised = promised
+        if isinstance(rescue, str):
+            return rescue
+        balances = self._services.balances
+        chain = balances.chains[rescue.sends[-1].chain]
+        return await simulate_in_order(chain, balances.account, rescue.sends)
+
+    async def execute(self, rescue: Rescue) -> None:
+        """Send a stored rescue, and deliver it if it is a transfer."""
+        await self._services.tracker.execute(rescue)
+
+
+def _shrank(before: Sequence[TokenPosition], now: tuple[TokenPosition, ...]) -> bool:
+    amounts = {part.token: part.amount for part in now}
+    return any(amounts.get(part.token, 0) < part.amount for part in before)

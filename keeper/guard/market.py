@@ -1,0 +1,95 @@
+"""What the guard needs from one lending market on an EVM chain.
+
+An adapter does not read positions itself. It lists its reads and decodes their outputs, so that all
+markets of a chain, the keeper's balances and the bridge arrivals share one RPC call.
+"""
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from keeper.bridges.port import BridgeCall
+from keeper.chain.port import Call, Chain, Log
+from keeper.chain.reads import read
+from keeper.guard.position import Position, TokenPosition
+from keeper.venues.uniswap_v3 import Dex
+
+
+class LendingMarket(Protocol):
+    """One Aave pool or one Morpho market."""
+
+    @property
+    def chain(self) -> Chain:
+        """Where it is."""
+        ...
+
+    @property
+    def contract(self) -> bytes:
+        """The contract that takes repayments and logs liquidations."""
+        ...
+
+    @property
+    def dex(self) -> Dex | None:
+        """Where collateral can be sold, if unwinding is possible."""
+        ...
+
+    @property
+    def coin_price(self) -> int:
+        """The native token's price in 10**-8 USD at the last reading; 0 if it is unknown."""
+        ...
+
+    @property
+    def liquidation_topic(self) -> bytes:
+        """The first topic of its liquidation event."""
+        ...
+
+    async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
+        """Load what `reads` depends on, if it is missing or outdated; return whether it was.
+
+        Raises:
+            RemoteFault: the chain cannot be read.
+            ValueError: the contracts are not this kind of market.
+        """
+        ...
+
+    def reads(self, owners: Sequence[bytes]) -> list[Call]:
+        """Return the reads that show the owners' positions."""
+        ...
+
+    def positions(
+        self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
+    ) -> list[Position | str]:
+        """Decode the outputs of `reads`. A position that cannot be read gives the reason."""
+        ...
+
+    def repay(
+        self, owner: bytes, debt: TokenPosition, units: int, below_ppm: int | None
+    ) -> BridgeCall:
+        """Return the call that repays at most `units`; conditional if `below_ppm` is given."""
+        ...
+
+    def liquidated(self, log: Log) -> bytes:
+        """Return the borrower of a liquidation event, or nothing if it is of another market."""
+        ...
+
+
+async def read_outputs(chain: Chain, calls: Sequence[Call]) -> list[bytes]:
+    """Read views at the latest block. A view that fails has an empty output."""
+    return [one.output if one.ok else b"" for one in (await read(chain, calls)).results]
+
+
+async def read_position(market: LendingMarket, owner: bytes) -> Position:
+    """Read one position.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+        ValueError: the market does not report it.
+    """
+    now_s = (await market.chain.head()).timestamp
+    while True:
+        await market.refresh([owner], now_s)
+        outputs = await read_outputs(market.chain, market.reads([owner]))
+        (position,) = market.positions([owner], outputs, now_s)
+        if not await market.refresh([owner], now_s):
+            if isinstance(position, str):
+                raise ValueError(position)
+            return position

@@ -1,0 +1,347 @@
+"""Decide for all accounts and all funds together. Pure, and linear in the number of accounts.
+
+1. The slowest funding source that an account needs sets its trigger (`trigger.py`).
+2. Each account claims what restores its target: from funds at the venue first, then from transfers.
+3. If a reserve does not cover its claims, the lowest health factors are raised to a common level.
+   The share of an account that is still above its trigger is held back for it.
+4. An account that remains below the unwind level sells collateral, if its owner ordered that.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from keeper.common.units import PPM, ceil_div
+from keeper.guard.formatting import NO_DEBT, USD, dollars, ratio
+from keeper.guard.history import Usage
+from keeper.guard.port import AccountState, FundingSource
+from keeper.guard.rescue import GuardSettings, RescueMethod
+
+REACTION_S = 5
+"""The time to notice a price, which is added to the time of every source."""
+MIN_COST_MULTIPLE = 2
+"""An action must move at least this multiple of its cost, and at least a dollar."""
+CEILING_MARGIN_PPM = 5_000
+"""An unwind aims this far below its order's ceiling, which the contract enforces."""
+
+
+class Shortage(StrEnum):
+    """Why an account cannot get a full rescue."""
+
+    NONE = ""
+    FUNDS = "funds"
+    LIMIT = "limit"
+    SOURCE = "source"
+    """A source has funds, but is unusable or too expensive."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedAccount:
+    """The planner's input for one account."""
+
+    settings: GuardSettings
+    state: AccountState
+    sources: Sequence[FundingSource]
+    usage: Usage = field(default_factory=Usage)
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """Use `amount` µUSD from a source."""
+
+    source: FundingSource
+    amount: int
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The planner's result for one account.
+
+    Args:
+        trigger_ppm, target_ppm: where the guard starts, and what it restores.
+        actions: what to do now: at most one repayment or unwind, and any transfers.
+        why: the decision as a sentence.
+        available: the account's share of the usable reserves, within its daily limit.
+        full_rescue: the amount that raises it from the trigger, or from below, to the target.
+        shortage: why `available` is less than `full_rescue`, or why no action is possible.
+        unusable: a clause for each source that has funds and cannot be used.
+    """
+
+    trigger_ppm: int
+    target_ppm: int
+    actions: tuple[Action, ...]
+    why: str
+    available: int
+    full_rescue: int
+    shortage: Shortage
+    unusable: tuple[str, ...]
+
+
+@dataclass(slots=True)
+class _Draft:
+    """One account while the plan is being made; `covered` is what earlier sources provide."""
+
+    account: PlannedAccount
+    ranked: list[FundingSource]
+    trigger: int = 0
+    target: int = 0
+    share: int = 0
+    full_rescue: int = 0
+    covered: int = 0
+    committed: int = 0
+    actions: list[Action] = field(default_factory=list)
+    obstacles: list[tuple[Shortage, str]] = field(default_factory=list)
+
+    @property
+    def endangered(self) -> bool:
+        return self.account.state.health_ppm < self.trigger
+
+    @property
+    def remaining_limit(self) -> int:
+        return max(self.account.settings.daily_limit - self.account.usage.spent - self.committed, 0)
+
+
+def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> list[Decision]:
+    """Return a decision for each account, in order.
+
+    Args:
+        accounts: all accounts that have a current reading.
+        reserves: by id, the µUSD that are not promised to a pending rescue.
+    """
+    drafts = [_Draft(account, _ranked(account, reserves)) for account in accounts]
+    exposure: dict[str, int] = defaultdict(int)
+    for draft in drafts:
+        for reserve in {source.reserve for source in draft.ranked}:
+            exposure[reserve] += draft.account.state.debt
+    for draft in drafts:
+        _set_levels(draft, reserves, exposure)
+    free = [draft for draft in drafts if not draft.account.usage.acting]
+    if any(draft.endangered for draft in free):
+        _allocate(free, dict(reserves))
+        for draft in free:
+            _add_unwind(draft)
+    return [_decision(draft, reserves) for draft in drafts]
+
+
+def _ranked(account: PlannedAccount, reserves: Mapping[str, int]) -> list[FundingSource]:
+    """Order the usable funds: those at the venue, then timely transfers by cost, then by speed."""
+    state = account.state
+    usable = [
+        source
+        for source in account.sources
+        if source.method is not RescueMethod.UNWIND
+        and not source.unusable
+        and min(source.capacity, reserves.get(source.reserve, 0))
+        >= max(USD, source.minimum, MIN_COST_MULTIPLE * source.fixed_cost)
+    ]
+
+    def order(source: FundingSource) -> tuple[bool, int, int, str]:
+        size = min(source.capacity, reserves[source.reserve], max(state.debt // 10, 1))
+        level = state.rule.level(source.seconds + REACTION_S)
+        # A route in a slower tier would need an earlier trigger, so it ranks behind faster ones.
+        return (
+            source.method is RescueMethod.BRING,
+            level,
+            source.cost(size) * PPM // size,
+            source.id,
+        )
+
+    return sorted(usable, key=order) if len(usable) > 1 else usable
+
+
+def _set_levels(draft: _Draft, reserves: Mapping[str, int], exposure: Mapping[str, int]) -> None:
+    """Add sources until the account's share of them covers one rescue."""
+    state, settings = draft.account.state, draft.account.settings
+    draft.trigger, draft.target = state.rule.bounds(settings, 0)
+    counted: set[str] = set()
+    for source in draft.ranked:
+        if source.reserve in counted:
+            continue
+        counted.add(source.reserve)
+        if draft.share < min(_full_rescue(draft), draft.remaining_limit):
+            draft.trigger, draft.target = state.rule.bounds(settings, source.seconds + REACTION_S)
+        share = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
+        draft.share += min(share, source.capacity)
+    draft.full_rescue = _full_rescue(draft)
+
+
+CASH = FundingSource(RescueMethod.REPAY, "", "", NO_DEBT, 0)
+"""Stands for any of the keeper's funds when an amount is converted to a health factor."""
+
+
+def _full_rescue(draft: _Draft) -> int:
+    state = draft.account.state
+    if draft.trigger < state.health_ppm < NO_DEBT:
+        state = state.shocked(PPM - draft.trigger * PPM // state.health_ppm)
+    return state.needs(CASH, draft.target)
+
+
+def _allocate(drafts: Sequence[_Draft], reserves: dict[str, int]) -> None:
+    """Serve every account's first source, then every account's second source, and so on."""
+    for method in (RescueMethod.REPAY, RescueMethod.BRING):
+        queues = [[one for one in draft.ranked if one.method is method] for draft in drafts]
+        for rank in range(max(map(len, queues), default=0)):
+            claims: dict[str, list[tuple[_Draft, FundingSource, int]]] = defaultdict(list)
+            for draft, queue in zip(drafts, queues, strict=True):
+                if rank < len(queue) and (wanted := _claim(draft, queue[rank])) > 0:
+                    claims[queue[rank].reserve].append((draft, queue[rank], wanted))
+            for reserve, group in claims.items():
+                amounts = _level(group, reserves[reserve])
+                for (draft, source, _), amount in zip(group, amounts, strict=True):
+                    reserves[reserve] -= _grant(draft, source, amount)
+
+
+def _missing(draft: _Draft, source: FundingSource, level_ppm: int) -> int:
+    """Return what an account lacks to reach a level, after other sources and incoming funds."""
+    state, usage = draft.account.state, draft.account.usage
+    # A transfer that repays by itself is not duplicated, unless liquidation is imminent.
+    imminent = state.health_ppm < (PPM + state.rule.unwind_below_ppm) // 2
+    incoming = 0 if imminent else usage.incoming_repayment
+    return max(state.needs(source, level_ppm) - draft.covered - incoming, 0)
+
+
+def _claim(draft: _Draft, source: FundingSource) -> int:
+    """Return the amount that an account would take from a source with an unlimited reserve."""
+    usage, allowed = draft.account.usage, draft.remaining_limit
+    if source.method is RescueMethod.BRING:
+        if usage.incoming:
+            return 0
+        repaying = sum(one.amount for one in draft.actions if one.source.method is CASH.method)
+        allowed -= max(usage.unused - repaying, 0)
+        allowed -= source.cost(max(allowed, 0))
+    wanted = _missing(draft, source, draft.target)
+    if allowed < min(wanted, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
+        draft.obstacles.append((Shortage.LIMIT, _limit_text(draft)))
+        return 0
+    return min(wanted, source.capacity, allowed)
+
+
+def _level(claims: Sequence[tuple[_Draft, FundingSource, int]], available: int) -> list[int]:
+    """Divide a reserve so that the lowest health factors rise to one common level."""
+
+    def amounts(level_ppm: int) -> list[int]:
+        return [min(most, _missing(draft, source, level_ppm)) for draft, source, most in claims]
+
+    wanted = [most for _, _, most in claims]
+    if sum(wanted) <= available:
+        return wanted
+    if len(claims) == 1:
+        return [available]
+    low, high = 1, max(draft.target for draft, _, _ in claims)
+    while high - low > 1:
+        middle = (low + high) // 2
+        low, high = (middle, high) if sum(amounts(middle)) <= available else (low, middle)
+    return amounts(low)
+
+
+def _grant(draft: _Draft, source: FundingSource, amount: int) -> int:
+    """Give an amount to an account, and return how much of the reserve that takes."""
+    cost = source.cost(amount)
+    if draft.endangered:
+        if amount < max(USD, source.minimum, MIN_COST_MULTIPLE * cost):
+            if _missing(draft, source, draft.target) > amount:
+                text = f"only {dollars(amount)} of {source.name} is free for this account"
+            else:
+                text = f"{dollars(amount)} of {source.name} would cost {dollars(cost)} to use"
+            draft.obstacles.append((Shortage.FUNDS, text))
+            return 0
+        if cost >= draft.account.state.at_stake:
+            text = f"{source.name} would cost {dollars(cost)}, more than a liquidation"
+            draft.obstacles.append((Shortage.SOURCE, text))
+            return 0
+        # A second repayment waits for the next reading, which shows the effect of the first.
+        if source.method is RescueMethod.BRING or not draft.actions:
+            draft.actions.append(Action(source, amount))
+    draft.covered += amount
+    draft.committed += amount + (cost if source.method is RescueMethod.BRING else 0)
+    return amount
+
+
+def _add_unwind(draft: _Draft) -> None:
+    """Sell collateral as the last resort. Transfers do not count, because they may be too late."""
+    state = draft.account.state
+    if any(action.source.method is RescueMethod.REPAY for action in draft.actions):
+        return
+    orders = [one for one in draft.account.sources if one.method is RescueMethod.UNWIND]
+    for source in sorted(orders, key=lambda one: one.cost(state.debt)):
+        below = min(state.rule.unwind_below_ppm, source.below_ppm)
+        if source.unusable or source.capacity <= 0 or not draft.endangered:
+            continue
+        if state.health_ppm >= below:
+            draft.obstacles.append(
+                (Shortage.FUNDS, f"collateral is sold only below {ratio(below)}")
+            )
+            continue
+        target = min(state.rule.unwind_to_ppm, source.above_ppm - CEILING_MARGIN_PPM)
+        amount = min(state.needs(source, target), source.capacity)
+        if source.whole:
+            amount = state.debt if source.capacity >= state.debt else 0
+        if amount <= 0 or state.after(source, amount) <= state.health_ppm:
+            text = "selling collateral would not raise the health factor"
+        elif source.cost(amount) >= state.at_stake:
+            cost = dollars(source.cost(amount))
+            text = f"selling collateral would cost {cost}, more than a liquidation"
+        else:
+            draft.actions.insert(0, Action(source, amount))
+            return
+        draft.obstacles.append((Shortage.SOURCE, text))
+
+
+def _limit_text(draft: _Draft) -> str:
+    return f"the daily limit of {dollars(draft.account.settings.daily_limit)} is used up"
+
+
+def _decision(draft: _Draft, reserves: Mapping[str, int]) -> Decision:
+    account = draft.account
+    state, usage = account.state, account.usage
+    limit = max(account.settings.daily_limit - usage.spent, 0)
+    available = min(draft.share, limit)
+    obstacles = [(Shortage.LIMIT, _limit_text(draft))] if limit < USD else []
+    unusable = tuple(
+        f"{source.name} cannot be used: {source.unusable}"
+        for source in account.sources
+        if source.unusable and (not source.reserve or reserves.get(source.reserve, USD) >= USD)
+    )
+    obstacles += [(Shortage.SOURCE, text) for text in unusable] + draft.obstacles
+    shortage = Shortage.NONE
+    if available < draft.full_rescue or (draft.endangered and not draft.actions):
+        kinds = {kind for kind, _ in obstacles}
+        if Shortage.LIMIT in kinds or limit < min(draft.share, draft.full_rescue):
+            shortage = Shortage.LIMIT
+        else:
+            shortage = Shortage.SOURCE if Shortage.SOURCE in kinds else Shortage.FUNDS
+    why = f"the health factor is {ratio(state.health_ppm)}"
+    if state.health_ppm >= NO_DEBT:
+        why = "the account has no debt"
+    elif not draft.endangered:
+        why += f", and the guard starts below {ratio(draft.trigger)}"
+    else:
+        if draft.actions:
+            reasons = [describe(state, action) for action in draft.actions]
+        elif usage.acting:
+            reasons = ["a transaction for the account is pending"]
+        else:
+            reasons = [f"{dollars(usage.incoming)} is on its way"] if usage.incoming else []
+            reasons += dict.fromkeys(text for _, text in obstacles)
+        why += f", below {ratio(draft.trigger)}: " + ("; ".join(reasons) or "there are no funds")
+    return Decision(
+        draft.trigger, draft.target, tuple(draft.actions), why, available, draft.full_rescue,
+        shortage, unusable,
+    )  # fmt: skip
+
+
+def covered_fall(state: AccountState, funds: int) -> int:
+    """Return the gradual price fall, in ppm, that an account survives with some funds."""
+    health = state.after(CASH, funds)
+    return PPM if health >= NO_DEBT else max(PPM - ceil_div(PPM * PPM, max(health, 1)), 0)
+
+
+def describe(state: AccountState, action: Action) -> str:
+    """Return an action as a clause with its amount and cost."""
+    source, amount = action.source, dollars(action.amount)
+    cost = f"cost {dollars(source.cost(action.amount))}"
+    if source.method is RescueMethod.BRING:
+        return f"transfer {amount} of {source.name} ({cost})"
+    after = ratio(state.after(source, action.amount))
+    return f"repay {amount} with {source.name} (health factor then {after}, {cost})"

@@ -1,0 +1,263 @@
+"""What the guard needs from a venue. Nothing here assumes a chain, a block or a transaction.
+
+An account is described by its distance to liquidation d: the fraction by which prices must move
+against it until it is liquidated. The guard works with the health factor 1 / (1 − d), which is a
+lending market's own figure. A margin account must report this value too, and not equity divided by
+maintenance margin. Values are µUSD and ratios are ppm.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Protocol
+
+from keeper.common.units import ppm_ceil
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.guard.trigger import TriggerRule
+
+
+@dataclass(frozen=True, slots=True)
+class FundingSource:
+    """One way to improve one account.
+
+    Args:
+        method: its kind.
+        id: stable between readings; failures and transfer times are recorded under it.
+        name: for people, such as "USDC on Base".
+        capacity: the maximum that it can do for this account, whatever the reserve holds.
+        seconds: the time until it takes effect, in 95 of 100 cases.
+        reserve: the id of the keeper's funds that it draws on; empty for an unwind.
+        fixed_cost, cost_ppm: gas, fees and slippage.
+        unusable: why it cannot be used now; empty if it can.
+        minimum: the smallest amount that it accepts.
+        repays_on_arrival: a transfer that improves the account without a further action.
+        threshold_ppm: for an unwind, the liquidation threshold of the collateral that is sold.
+        below_ppm, above_ppm: for an unwind, the range of health factors that its owner allows.
+        whole: an unwind that repays all of the debt or nothing.
+    """
+
+    method: RescueMethod
+    id: str
+    name: str
+    capacity: int
+    seconds: int
+    reserve: str = ""
+    fixed_cost: int = 0
+    cost_ppm: int = 0
+    unusable: str = ""
+    minimum: int = 0
+    repays_on_arrival: bool = False
+    threshold_ppm: int = 0
+    below_ppm: int = NO_DEBT
+    above_ppm: int = NO_DEBT
+    whole: bool = False
+
+    def cost(self, amount: int) -> int:
+        """Return the cost of using it for an amount, rounded up."""
+        return self.fixed_cost + ppm_ceil(amount, self.cost_ppm)
+
+
+@dataclass(frozen=True, slots=True)
+class Leg:
+    """One holding of an account, for display. `value` is negative for a debt or a short."""
+
+    place: str
+    kind: str
+    amount: str
+    value: int
+
+
+class AccountState(Protocol):
+    """One account at one moment. All members are pure."""
+
+    @property
+    def health_ppm(self) -> int:
+        """1 / (1 − distance to liquidation); `NO_DEBT` if the account cannot be liquidated."""
+        ...
+
+    @property
+    def debt(self) -> int:
+        """The account's exposure. Shared reserves are attributed in proportion to it."""
+        ...
+
+    @property
+    def at_stake(self) -> int:
+        """What a liquidation would cost the owner."""
+        ...
+
+    @property
+    def rule(self) -> TriggerRule:
+        """The levels that suit this account."""
+        ...
+
+    @property
+    def advice(self) -> str:
+        """What the owner should change at the venue, or an empty string."""
+        ...
+
+    @property
+    def place(self) -> str:
+        """Where it is, for people."""
+        ...
+
+    @property
+    def legs(self) -> Sequence[Leg]:
+        """Its holdings."""
+        ...
+
+    @property
+    def liquidation_price(self) -> str:
+        """The price at which it is liquidated, as text, or an empty string."""
+        ...
+
+    def needs(self, source: FundingSource, target_ppm: int) -> int:
+        """Return the amount from a source that raises the health factor to a target."""
+        ...
+
+    def after(self, source: FundingSource, amount: int) -> int:
+        """Return the health factor after an amount from a source has taken effect."""
+        ...
+
+    def shocked(self, fall_ppm: int) -> "AccountState":
+        """Return the account after prices have moved against it by a fraction."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class AccountReading:
+    """An account and its funding sources, including those that are unusable."""
+
+    state: AccountState
+    sources: tuple[FundingSource, ...]
+
+
+class Phase(StrEnum):
+    """How far an open rescue is, as far as one reading of its venue shows."""
+
+    SENDING = "sending"
+    """The reading does not include its effect, and it can still take effect."""
+    IN_TRANSIT = "in transit"
+    APPLIED = "applied"
+    """The reading includes its effect, which is not final yet."""
+    REVERTED = "reverted"
+    """It had no effect, but that is not final yet."""
+    DONE = "done"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The observed progress of an open rescue.
+
+    Args:
+        rescue: the record, with anything new that should be stored.
+        phase: how far it is.
+        debited: the reported reserve no longer includes its amount.
+        detail: its transaction hash, or the cause of a delay or a failure.
+    """
+
+    rescue: Rescue
+    phase: Phase
+    debited: bool = False
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Reserve:
+    """Funds of the keeper in one place."""
+
+    name: str
+    value: int
+
+
+@dataclass(frozen=True, slots=True)
+class Liquidation:
+    """A guarded account was liquidated; `id` is unique for each event."""
+
+    account: bytes
+    id: str
+    detail: str
+
+
+@dataclass(frozen=True, slots=True)
+class VenueReading:
+    """One consistent view of a venue.
+
+    Args:
+        accounts: by account key, its reading or the reason why it could not be read.
+        reserves: by id, the funds that the sources draw on.
+        progress: by rescue id, for the open rescues.
+        interval_s: the shortest useful time between two readings.
+        age_s, stalled: how far the venue's data may lag behind, and why.
+        liquidations: those found since the previous reading.
+    """
+
+    accounts: Mapping[bytes, AccountReading | str]
+    reserves: Mapping[str, Reserve] = field(default_factory=dict)
+    progress: Mapping[bytes, Progress] = field(default_factory=dict)
+    interval_s: float = 1.0
+    age_s: float = 0.0
+    stalled: str = ""
+    liquidations: Sequence[Liquidation] = ()
+
+
+class GuardedVenue(Protocol):
+    """Accounts that are read together, such as those of all lending markets on one chain.
+
+    The async methods raise `RemoteFault` if the venue cannot be reached.
+    """
+
+    async def read(
+        self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
+    ) -> VenueReading:
+        """Read accounts and open rescues. `urgent` asks for fresher reserves and quotes."""
+        ...
+
+    async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
+        """Return the ids of those applied rescues that the last reading is verified to include.
+
+        The guard asks before it acts again for an account whose earlier rescue is not final.
+        """
+        ...
+
+    async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
+        """Check each draft's whole path, and return it with its steps or the reason against it."""
+        ...
+
+    async def rehearse(self, draft: Rescue) -> str:
+        """Simulate a draft as if it were due; return why it would fail, or an empty string."""
+        ...
+
+    async def execute(self, rescue: Rescue) -> None:
+        """Send the steps of a stored rescue. Calling it again never repeats a step."""
+        ...
+
+
+class VenueDirectory(Protocol):
+    """All venues of a keeper."""
+
+    @property
+    def funding_address(self) -> str:
+        """Where the owner sends funds for rescues."""
+        ...
+
+    def for_account(self, account: GuardedAccount) -> GuardedVenue:
+        """Return the venue of an account.
+
+        Raises:
+            ValueError: it is not configured, or cannot be guarded.
+        """
+        ...
+
+    def for_rescue(self, rescue: Rescue) -> GuardedVenue | None:
+        """Return the venue that follows an open rescue; None while it is not configured."""
+        ...
+
+    async def refresh(self) -> None:
+        """Update reserves and quotes once, for a command that does not call `run`."""
+        ...
+
+    async def run(self) -> None:
+        """Keep reserves and quotes current and deliver transfers, until cancelled."""
+        ...

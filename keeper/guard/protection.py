@@ -1,0 +1,140 @@
+"""How well an account is protected, computed from observed facts. Pure.
+
+`explain`, `doctor`, the dashboard, the metrics and the notifications all show this one result.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import NO_DEBT, USD, dollars, duration, percent, ratio
+from keeper.guard.history import due_s
+from keeper.guard.planner import Decision, PlannedAccount, Shortage, covered_fall
+from keeper.guard.port import Progress
+from keeper.guard.rescue import RescueMethod
+
+STALE_S = 15
+"""The age at which a reading no longer counts: three missed readings."""
+
+
+class ProtectionState(StrEnum):
+    """The states of a guarded account. Only PROTECTED is shown as green."""
+
+    PROTECTED = "protected"
+    DEGRADED = "degraded"
+    RESCUING = "rescuing"
+    OVERDUE = "overdue"
+    UNPROTECTED = "unprotected"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Protection:
+    """The protection of one account.
+
+    Args:
+        state: the verdict.
+        reason: a clause with the values behind it.
+        covered_fall_ppm: the gradual price fall that the account survives with the usable funds,
+            without selling collateral.
+        shortage: what the owner can change, if anything is lacking.
+        endangered: the health factor is below the trigger.
+        liquidatable: the health factor is below 1.
+        deadline_s: when the pending rescue becomes overdue; 0 if there is none.
+    """
+
+    state: ProtectionState
+    reason: str
+    covered_fall_ppm: int = 0
+    shortage: Shortage = Shortage.NONE
+    endangered: bool = False
+    liquidatable: bool = False
+    deadline_s: int = 0
+
+
+def unknown(reason: str) -> Protection:
+    """Return the protection of an account without a current reading."""
+    return Protection(ProtectionState.UNKNOWN, reason)
+
+
+def assess(
+    account: PlannedAccount,
+    decision: Decision,
+    progress: Mapping[bytes, Progress],
+    *,
+    age_s: float,
+    now_s: int,
+    live: bool,
+    error: str = "",
+) -> Protection:
+    """Return the protection of an account.
+
+    Args:
+        account: the planner's input.
+        decision: the planner's result.
+        progress: of the open rescues, by id.
+        age_s: the age of the reading.
+        now_s: unix seconds.
+        live: whether the keeper may send transactions.
+        error: why there is no newer reading, if that is known.
+    """
+    health, pending = account.state.health_ppm, account.usage.pending
+    if age_s > STALE_S:
+        cause = f": {error}" if error else ""
+        age = duration(int(age_s))
+        return unknown(f"the last health factor, {ratio(health)}, is {age} old{cause}")
+    covered = covered_fall(account.state, decision.available if live else 0)
+    endangered, deadline = health < decision.trigger_ppm, due_s(pending) if pending else 0
+    shortage = decision.shortage
+    if pending is not None:
+        what = {RescueMethod.BRING: "a transfer", RescueMethod.UNWIND: "an unwind"}
+        subject = f"{what.get(pending.method, 'a repayment')} of {dollars(pending.amount)}"
+        known = progress.get(pending.id)
+        cause = f" ({known.detail})" if known and known.detail else ""
+        late = now_s > deadline or health < PPM
+        state = ProtectionState.OVERDUE if late else ProtectionState.RESCUING
+        reason = (
+            f"the health factor is {ratio(health)}, and {subject} has been pending for"
+            f" {duration(max(now_s - pending.began_s, 0))}{cause}"
+        )
+    elif health >= NO_DEBT:
+        state, reason, shortage = ProtectionState.PROTECTED, decision.why, Shortage.NONE
+    elif not live:
+        state = ProtectionState.UNPROTECTED
+        reason = f"the keeper is not in live mode and sends nothing; {decision.why}"
+    elif endangered:
+        acts = bool(decision.actions) and health >= PPM
+        state = ProtectionState.RESCUING if acts else ProtectionState.UNPROTECTED
+        reason = decision.why
+    else:
+        state, reason = _at_rest(account, decision, covered)
+    return Protection(state, reason, covered, shortage, endangered, health < PPM, deadline)
+
+
+def _at_rest(
+    account: PlannedAccount, decision: Decision, covered: int
+) -> tuple[ProtectionState, str]:
+    """Judge an account above its trigger by whether a rescue would be possible."""
+    unwinds = any(
+        source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
+        for source in account.sources
+    )
+    notes = list(decision.unusable)
+    if decision.shortage is Shortage.LIMIT:
+        limit = account.settings.daily_limit
+        left = dollars(max(limit - account.usage.spent, 0))
+        notes.insert(0, f"{left} of the daily limit of {dollars(limit)} is left")
+    if decision.available < USD and not unwinds:
+        reason = (
+            f"the guard has nothing to rescue it with; a fall of {percent(covered)} liquidates it"
+        )
+        return ProtectionState.UNPROTECTED, "; ".join((reason, *notes))
+    reason = f"the funds cover a price fall of {percent(covered)}"
+    if unwinds:
+        reason += ", and collateral can be sold after that"
+    elif decision.available < decision.full_rescue:
+        needed, usable = dollars(decision.full_rescue), dollars(decision.available)
+        notes.insert(0, f"a full rescue needs {needed}, and {usable} is usable")
+    state = ProtectionState.DEGRADED if notes else ProtectionState.PROTECTED
+    return state, "; ".join((reason, *notes))

@@ -1,0 +1,191 @@
+"""Cached checks of bridge routes and unwind orders.
+
+The planner uses the cached results, so a rescue does not wait for them. They are renewed rarely
+while all accounts are far from their triggers, and often when one is near.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+
+from keeper.bridges.known import chain_name
+from keeper.bridges.port import Bridge, Crossing
+from keeper.bridges.quotes import GasFunds, RouteQuote, check_routes
+from keeper.bridges.services import Fetch
+from keeper.common.units import symbol_text
+from keeper.guard.balances import NEVER, Balances
+from keeper.guard.market import LendingMarket
+from keeper.guard.position import Position
+from keeper.guard.unwind_order import SignedOrder
+from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
+
+ROUTE_IDLE_S, ROUTE_URGENT_S, ROUTE_RETRY_S = 1_800, 60, 10
+ROUTE_FAULTY_S = 900
+ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S, ORDER_RETRY_S = 3_600, 600, 60, 4
+
+
+@dataclass(eq=False, slots=True)
+class Route:
+    """One direction of one bridge for one token, and its last check.
+
+    `wanted` means that it delivers a token which a guarded account owes.
+    """
+
+    bridge: Bridge
+    crossing: Crossing
+    id: str
+    name: str
+    wanted: bool = False
+    quote: RouteQuote | None = None
+    checked_at: float = NEVER
+    inputs: tuple[int, ...] = ()
+
+
+class RouteQuotes:
+    """The routes between the chains that have endpoints."""
+
+    def __init__(
+        self,
+        bridges: Sequence[Bridge],
+        balances: Balances,
+        clock: Callable[[], float],
+        fetch: Fetch,
+    ) -> None:
+        self._balances, self._clock, self._fetch = balances, clock, fetch
+        self.routes = [
+            Route(
+                bridge, crossing, route_id(bridge.address(crossing), crossing),
+                f"{symbol_text(crossing.asset)} from {chain_name(crossing.origin)}"
+                f" over {bridge.name}",
+            )
+            for bridge in bridges
+            for crossing in bridge.crossings()
+            if {crossing.origin, crossing.destination} <= set(balances.chains)
+        ]  # fmt: skip
+        self.by_id = {route.id: route for route in self.routes}
+
+    def want(self, route: Route) -> bool:
+        """Keep a route checked from now on; return whether that is new."""
+        new, route.wanted = not route.wanted, True
+        self._balances.track(route.crossing.origin, route.bridge.tokens(route.crossing)[0])
+        return new
+
+    async def refresh(self) -> None:
+        """Check all wanted routes if one is due; one batch costs no more than one route."""
+        wanted = [route for route in self.routes if route.wanted]
+        funds = self._balances.funds
+        ready = [route for route in wanted if funds[route.crossing.origin].read_at > NEVER]
+        if any(map(self._is_due, ready)):
+            await self.check([(route, 0) for route in ready])
+
+    def _is_due(self, route: Route) -> bool:
+        age = self._clock() - route.checked_at
+        if route.quote is None:
+            return True
+        if route.quote.reason and self._inputs(route) != route.inputs:
+            return age >= ROUTE_RETRY_S  # for example, the owner has sent the missing gas
+        faulty = bool(route.quote.reason and route.quote.balance)
+        if self._balances.urgent:
+            return age >= (ROUTE_RETRY_S if faulty else ROUTE_URGENT_S)
+        return age >= (ROUTE_FAULTY_S if faulty else ROUTE_IDLE_S)
+
+    def _inputs(self, route: Route) -> tuple[int, ...]:
+        ends = [
+            self._balances.funds[c] for c in (route.crossing.origin, route.crossing.destination)
+        ]
+        return (
+            *ends[0].tokens.values(),
+            *(value for end in ends for value in (end.native, bool(end.error))),
+        )
+
+    async def check(self, amounts: Sequence[tuple[Route, int]]) -> None:
+        """Check routes now, each for an amount in token units; 0 stands for the whole balance."""
+        balances = self._balances
+        gas = {
+            chain: GasFunds(funds.native, balances.gas_price(chain))
+            for chain, funds in balances.funds.items()
+            if funds.number
+        }
+        asked = [(route.bridge, route.crossing, amount) for route, amount in amounts]
+        quotes = await check_routes(
+            balances.chains, asked, balances.account, gas=gas, fetch=self._fetch
+        )
+        for (route, _), quote in zip(amounts, quotes, strict=True):
+            route.quote, route.checked_at, route.inputs = quote, self._clock(), self._inputs(route)
+
+
+def route_id(bridge_address: bytes, crossing: Crossing) -> str:
+    """Return the id of the funding source that uses a route."""
+    asset = symbol_text(crossing.asset)
+    return f"bring {asset} {crossing.origin} {crossing.destination} {bridge_address.hex()}"
+
+
+@dataclass(slots=True)
+class _Order:
+    signed: SignedOrder
+    market: LendingMarket
+    position: Position
+    quote: UnwindQuote | None = None
+    quoted_debt: int = 0
+    checked_at: float = NEVER
+    used: bool = False
+
+
+class OrderQuotes:
+    """The unwind orders of the guarded accounts, by account key."""
+
+    def __init__(
+        self,
+        sender: bytes,
+        clock: Callable[[], float],
+        quote: Callable[..., Awaitable[UnwindQuote]] = quote_unwind,
+    ) -> None:
+        self._sender, self._clock, self._quote = sender, clock, quote
+        self._orders: dict[bytes, _Order] = {}
+
+    def keep_only(self, keys: Sequence[bytes]) -> None:
+        """Forget the orders of all other accounts."""
+        self._orders = {key: self._orders[key] for key in keys if key in self._orders}
+
+    def get(
+        self, key: bytes, signed: SignedOrder, market: LendingMarket, position: Position
+    ) -> UnwindQuote | None:
+        """Note an account's current order and position, and return its last quote."""
+        order = self._orders.get(key)
+        if order is None or order.signed != signed:
+            order = self._orders[key] = _Order(signed, market, position)
+        if position.first_out != order.position.first_out:
+            order.quote = None
+        order.position = position
+        return order.quote
+
+    def use(self, key: bytes) -> UnwindQuote | None:
+        """Return the quote for an unwind, and renew it soon: the sale changes pool and permit."""
+        order = self._orders.get(key)
+        if order is None:
+            return None
+        order.used, order.checked_at = True, self._clock()
+        return order.quote
+
+    async def refresh(self) -> None:
+        """Quote the orders that are due, the lowest health factor first."""
+        due = [order for order in self._orders.values() if self._is_due(order)]
+        for order in sorted(due, key=lambda one: one.position.health_ppm):
+            market, position = order.market, order.position
+            order.used = False
+            order.quote = await self._quote(
+                market.chain, order.signed, position, market.dex, self._sender
+            )
+            order.checked_at, order.quoted_debt = self._clock(), position.debt
+
+    def _is_due(self, order: _Order) -> bool:
+        position, age = order.position, self._clock() - order.checked_at
+        if order.quote is None:
+            return True
+        rule, faulty = position.rule, bool(order.quote.reason)
+        if order.used or abs(position.debt - order.quoted_debt) * 20 > order.quoted_debt:
+            return age >= ORDER_RETRY_S
+        if position.health_ppm < rule.unwind_below_ppm and faulty:
+            return age >= 2 * ORDER_RETRY_S
+        if position.health_ppm < rule.unwind_to_ppm:
+            return age >= ORDER_NEAR_S
+        return age >= (ORDER_FAULTY_S if faulty else ORDER_IDLE_S)

@@ -1,0 +1,133 @@
+"""The status of a guarded account, as /status and the metrics show it."""
+
+import secrets
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from keeper.common.errors import RemoteFault
+from keeper.common.metrics import Metrics
+from keeper.common.units import PPM
+from keeper.guard.formatting import ratio
+from keeper.guard.planner import Action, Decision, PlannedAccount, describe
+from keeper.guard.protection import Protection, ProtectionState
+from keeper.guard.rescue import GuardedAccount, Rescue
+
+FALLS_PPM = (100_000, 200_000, 300_000)
+"""The price falls that `explain` and the dashboard show."""
+
+
+@dataclass(frozen=True, slots=True)
+class AccountStatus:
+    """What is known about one account. `planned` and `decision` are None before its first reading.
+
+    `error` is why the account cannot be read now, and `fault` is the network failure behind it.
+    """
+
+    account: GuardedAccount
+    protection: Protection
+    planned: PlannedAccount | None = None
+    decision: Decision | None = None
+    error: str = ""
+    fault: RemoteFault | None = None
+
+
+def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
+    """Return the record of an action, without the steps that its venue adds."""
+    assert status.planned is not None
+    assert status.decision is not None
+    state, source = status.planned.state, action.source
+    why = (
+        f"the health factor is {ratio(state.health_ppm)}, below"
+        f" {ratio(status.decision.trigger_ppm)}: {describe(state, action)}"
+    )
+    return Rescue(
+        secrets.token_bytes(32), status.account.key, source.method, action.amount,
+        state.health_ppm, why, now_s, source.seconds, source=source.id,
+        cost=source.cost(action.amount), below_ppm=status.decision.trigger_ppm,
+    )  # fmt: skip
+
+
+def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> dict[str, Any]:
+    """Return one account as JSON; `pending` describes its open rescues."""
+    planned, decision, protection = status.planned, status.decision, status.protection
+    state = planned.state if planned else None
+    left = max(planned.settings.daily_limit - planned.usage.spent, 0) if planned else None
+    return {
+        "account": status.account.owner,
+        "venue": status.account.venue,
+        "health": ratio(state.health_ppm) if state else None,
+        "begins_at": ratio(decision.trigger_ppm if decision else 0),
+        "holds_s": state.rule.holds_s(state.health_ppm) if state else None,
+        "says": decision.why if decision else protection.reason,
+        "advice": state.advice if state else "",
+        "open": list(pending),
+        "trouble": status.error,
+        "protection": protection.state.value,
+        "reason": protection.reason,
+        "covered_fall_ppm": protection.covered_fall_ppm,
+        "limit_left_uusd": left,
+        "deadline": protection.deadline_s or None,
+    }
+
+
+def not_ready(statuses: Iterable[AccountStatus]) -> list[tuple[str, str]]:
+    """Return the reasons for /readyz: accounts that are unreadable, overdue or liquidatable."""
+    return [
+        ("guard", f"0x{status.account.owner.hex()}: {status.protection.reason}")
+        for status in statuses
+        if status.protection.liquidatable
+        or status.protection.state in (ProtectionState.UNKNOWN, ProtectionState.OVERDUE)
+    ]
+
+
+class GuardMetrics:
+    """The guard's Prometheus instruments."""
+
+    def __init__(self, metrics: Metrics) -> None:
+        labels = "account", "venue"
+        self._health = metrics.gauge(
+            "keeper_guard_health", "Health factor of a guarded account.", labels
+        )
+        self._covered = metrics.gauge(
+            "keeper_guard_covered_fall",
+            "Price fall that a guarded account survives with the usable funds, from 0 to 1.",
+            labels,
+        )
+        self._state = metrics.gauge(
+            "keeper_guard_protection",
+            "1 for the protection state of a guarded account.",
+            (*labels, "state"),
+        )
+        self.rescues = metrics.counter(
+            "keeper_guard_rescues_total", "Rescues by method and by outcome.", ("way", "end")
+        )
+        self._shown: dict[bytes, ProtectionState] = {}
+
+    def update(self, statuses: Iterable[AccountStatus]) -> None:
+        """Set the gauges of some accounts."""
+        for status in statuses:
+            labels, state = _labels(status.account), status.protection.state
+            if status.planned is not None:
+                self._health.labels(*labels).set(status.planned.state.health_ppm / PPM)
+            self._covered.labels(*labels).set(status.protection.covered_fall_ppm / PPM)
+            previous = self._shown.get(status.account.key)
+            if previous is not state:
+                if previous is not None:
+                    self._state.remove(*labels, previous.value)
+                self._state.labels(*labels, state.value).set(1)
+                self._shown[status.account.key] = state
+
+    def remove(self, account: GuardedAccount) -> None:
+        """Drop the gauges of an account that is no longer guarded."""
+        labels, state = _labels(account), self._shown.pop(account.key, None)
+        if state is not None:
+            self._state.remove(*labels, state.value)
+            self._covered.remove(*labels)
+            with suppress(KeyError):
+                self._health.remove(*labels)
+
+
+def _labels(account: GuardedAccount) -> tuple[str, str]:
+    return "0x" + account.owner.hex(), account.venue

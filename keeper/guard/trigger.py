@@ -1,0 +1,65 @@
+"""The health factors at which the guard acts. Pure.
+
+A level is 1.01 / (1 − J), rounded up to a hundredth. J is the worst price fall within the time that
+the funds need, and within no less than a minute. docs/explanation/guard.md gives the data.
+"""
+
+from dataclasses import dataclass
+
+from keeper.common.units import PPM, ceil_div
+from keeper.guard.rescue import AUTO, GuardSettings
+
+WORST_FALLS = ((60, 93_000), (180, 128_000), (1_200, 190_000))
+"""(seconds, J in ppm) of ETH and BTC in one-minute candles, from October 2023 to December 2024."""
+MARGIN_PPM = 10_000
+"""Health that should remain above 1 when the funds take effect."""
+
+
+@dataclass(frozen=True, slots=True)
+class TriggerRule:
+    """The levels for one kind of account; all values are health factors in ppm.
+
+    Args:
+        levels: (seconds, level), ascending. Funds that need up to that time start below the level.
+            Slower funds use the last level.
+        step_ppm: how far above the level a rescue restores the health factor.
+        unwind_below_ppm, unwind_to_ppm: where selling collateral starts, and what it restores.
+    """
+
+    levels: tuple[tuple[int, int], ...]
+    step_ppm: int
+    unwind_below_ppm: int
+    unwind_to_ppm: int
+
+    def level(self, seconds: int) -> int:
+        """Return the automatic trigger for funds that need `seconds`."""
+        return next((ppm for limit, ppm in self.levels if seconds <= limit), self.levels[-1][1])
+
+    def bounds(self, settings: GuardSettings, seconds: int) -> tuple[int, int]:
+        """Return (trigger, target) for an account whose slowest needed funds take `seconds`.
+
+        The owner's floor and target can raise both values and never lower them.
+        """
+        automatic = self.level(seconds)
+        trigger = max(settings.floor_ppm, automatic)
+        if settings.target_ppm == AUTO:
+            return trigger, trigger + self.step_ppm
+        lowest = max(automatic + self.step_ppm, trigger + self.step_ppm // 2)
+        return trigger, max(settings.target_ppm, lowest)
+
+    def holds_s(self, health_ppm: int) -> int:
+        """Return the longest time of `levels` over which the worst fall leaves an account alive."""
+        return max((seconds for seconds, ppm in self.levels if health_ppm >= ppm), default=0)
+
+
+def _levels(divisor: int) -> tuple[tuple[int, int], ...]:
+    return tuple(
+        (seconds, ceil_div((PPM + MARGIN_PPM) * 100, PPM - fall // divisor) * 10_000)
+        for seconds, fall in WORST_FALLS
+    )
+
+
+VOLATILE = TriggerRule(_levels(1), 100_000, 1_100_000, 1_150_000)
+"""Starts at 1.12, 1.16 or 1.25."""
+CORRELATED = TriggerRule(_levels(10), 20_000, 1_015_000, 1_030_000)
+"""For collateral that tracks its debt. It assumes a tenth of each fall, because pegs can break."""

@@ -1,0 +1,123 @@
+"""The lending markets of all chains, as a `VenueDirectory`, with the background work they share."""
+
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+
+import structlog
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.bridges.port import Bridge
+from keeper.bridges.services import Fetch, fetch_json
+from keeper.chain.port import Chain
+from keeper.common.errors import RemoteFault
+from keeper.common.units import ChainId
+from keeper.guard.balances import Balances
+from keeper.guard.execution import RescueTracker
+from keeper.guard.lending import LendingChain, LendingServices
+from keeper.guard.market import LendingMarket
+from keeper.guard.quotes import OrderQuotes, RouteQuotes
+from keeper.guard.rescue import GuardedAccount, Rescue
+from keeper.guard.store import GuardStore
+from keeper.guard.unwind_order import SignedOrder
+from keeper.transactions.executor import Executor
+
+log = structlog.get_logger(__name__)
+
+TICK_S = 2.0
+"""How often each background job checks whether it is due. The check makes no request."""
+ERROR_PAUSE_S = 10.0
+
+
+class LendingVenues:
+    """One `LendingChain` per chain.
+
+    Args:
+        chains: those that have endpoints.
+        market_of: returns the same market for the same venue name, or raises `ValueError`.
+        bridges: over which funds can move.
+        executor: sends transactions.
+        account: the address that holds the guard's funds on every chain.
+        store: has the unwind orders.
+        clock: returns unix seconds.
+        fetch: queries the bridges' services.
+    """
+
+    def __init__(
+        self,
+        chains: Mapping[ChainId, Chain],
+        market_of: Callable[[str], LendingMarket],
+        bridges: Sequence[Bridge],
+        executor: Executor,
+        account: bytes,
+        store: GuardStore,
+        *,
+        clock: Callable[[], float] = time.time,
+        fetch: Fetch = fetch_json,
+    ) -> None:
+        self._market_of, self._store = market_of, store
+        self.funding_address: str = to_checksum_address(account)
+        self.balances = Balances(chains, account, clock)
+        self.routes = RouteQuotes(bridges, self.balances, clock, fetch)
+        self._order_quotes = OrderQuotes(account, clock)
+        self._orders: dict[bytes, SignedOrder] = {}
+        self._version: tuple[int, int] | None = None
+        services = LendingServices(
+            self.balances, self.routes, self._order_quotes,
+            RescueTracker(executor, self.balances, self.routes, clock, fetch),
+            market_of, self._current_orders, self.refresh, clock,
+        )  # fmt: skip
+        self.chains = {chain: LendingChain(chain, services) for chain in chains}
+
+    def _current_orders(self) -> Mapping[bytes, SignedOrder]:
+        if (version := self._store.version()) != self._version:
+            self._orders, self._version = self._store.orders(), version
+            self._order_quotes.keep_only(list(self._orders))
+        return self._orders
+
+    def for_account(self, account: GuardedAccount) -> LendingChain:
+        """Return the chain of an account's market.
+
+        Raises:
+            ValueError: the market is not configured.
+        """
+        return self.chains[self._market_of(account.venue).chain.id]
+
+    def for_rescue(self, rescue: Rescue) -> LendingChain | None:
+        """Return the chain on which a rescue takes effect."""
+        if rescue.crossing is not None:
+            return self.chains.get(rescue.crossing.destination)
+        return self.chains.get(rescue.sends[-1].chain) if rescue.sends else None
+
+    async def refresh(self) -> None:
+        """Update the balances, and then the quotes that depend on them."""
+        async with trio.open_nursery() as nursery:
+            for chain in self.balances.in_use:
+                nursery.start_soon(self.balances.refresh, chain)
+        await self.routes.refresh()
+        await self._order_quotes.refresh()
+
+    async def run(self) -> None:
+        """Run each background job in its own task, so that a slow chain delays no other job."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_repeat, self.routes.refresh)
+            nursery.start_soon(_repeat, self._order_quotes.refresh)
+            for chain in self.chains.values():
+                nursery.start_soon(_repeat, partial(self._maintain, chain))
+
+    async def _maintain(self, chain: LendingChain) -> None:
+        await self.balances.refresh(chain.chain)
+        await chain.find_liquidations()
+
+
+async def _repeat(job: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        await trio.sleep(TICK_S)
+        try:
+            await job()
+        except Exception as error:
+            log.warning(
+                "guard_waits", error=str(error), exc_info=not isinstance(error, RemoteFault)
+            )
+            await trio.sleep(ERROR_PAUSE_S)

@@ -1,0 +1,88 @@
+"""Turn the protection of guarded accounts into alerts. Pure: time is an argument."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from keeper.guard.formatting import USD
+from keeper.guard.planner import Shortage
+from keeper.guard.protection import STALE_S, ProtectionState
+from keeper.guard.status import AccountStatus
+from keeper.node.dashboard.formatting import short
+from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
+
+MAX_TEXT = 400
+_UNSETTLED = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
+
+
+def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Remedy:
+    """Return what the owner of an account that is not protected can do."""
+    protection, account = status.protection, status.account
+    owner = "0x" + account.owner.hex()
+    if protection.state is ProtectionState.UNKNOWN:
+        return Remedy("Check the endpoints:", "keeper doctor")
+    if protection.state is ProtectionState.OVERDUE:
+        return Remedy("Repay some debt yourself if you can. For details:", "keeper guard history")
+    if not live:
+        return Remedy("Let the keeper send transactions:", "keeper mode live")
+    if protection.shortage is Shortage.LIMIT:
+        command = f"keeper guard add {owner} --venue {account.venue} --max DOLLARS"
+        return Remedy("Raise the daily limit:", command)
+    if protection.shortage is Shortage.FUNDS:
+        return Remedy("Send the token that it owes to", funding_address)
+    return Remedy("See all funding sources:", f"keeper guard explain {owner}")
+
+
+def _kind(status: AccountStatus, *, live: bool) -> str:
+    protection, planned = status.protection, status.planned
+    state = protection.state
+    if state in _UNSETTLED:
+        return {ProtectionState.UNKNOWN: "unread"}.get(state, state.value)
+    assert planned is not None
+    used_up = planned.settings.daily_limit - planned.usage.spent < USD
+    if live and protection.shortage is Shortage.LIMIT and (used_up or protection.endangered):
+        return "limit"
+    if protection.endangered:
+        return "funds" if live and protection.shortage is Shortage.FUNDS else "floor"
+    return state.value
+
+
+class GuardAlerts:
+    """The alerts of all guarded accounts.
+
+    An urgent alert stays until its account is above the trigger with nothing pending. Otherwise
+    the start of a rescue would be announced as the end of the danger.
+    """
+
+    def __init__(self) -> None:
+        self._started: float | None = None
+        self._urgent: dict[bytes, dict[str, tuple[Alert, float]]] = {}
+
+    def step(
+        self, now: float, statuses: Sequence[AccountStatus], funding_address: str, *, live: bool
+    ) -> Iterator[Alert]:
+        """Yield the alerts that apply now."""
+        self._started = now if self._started is None else self._started
+        previous, self._urgent = self._urgent, {}
+        for status in statuses:
+            protection, name = status.protection, short(status.account.owner)
+            if protection.state is ProtectionState.PROTECTED:
+                continue
+            why = f"for {name}, {protection.reason}"[:MAX_TEXT]
+            kind = _kind(status, live=live)
+            if status.planned is None and not status.error and now - self._started < STALE_S:
+                yield Alert("starting", "guard", "the guarded accounts have not been read yet")
+                continue
+            steps = () if kind == "rescuing" else (remedy_of(status, funding_address, live=live),)
+            alert, held = Alert(kind, name, why, steps), previous.get(status.account.key, {})
+            kept = {
+                other: (replace(old, why=why, todo=steps or old.todo), since)
+                for other, (old, since) in held.items()
+                if (protection.endangered or protection.state in _UNSETTLED)
+                and other not in (kind, "unread")
+                and now - since > old.means.settle_s
+            }
+            yield alert
+            yield from (old for old, _ in kept.values())
+            if alert.means.state is Urgency.ACT:
+                kept[kind] = alert, held.get(kind, (alert, now))[1]
+            self._urgent[status.account.key] = kept

@@ -1,0 +1,16 @@
+"""A slice of the seeded guard simulation; `scripts/bench guard` plays 10,000 runs."""
+
+import pytest
+
+from tests.support.guard_simulation import FORMER_FAULTS, first_detection, play
+
+
+def test_the_invariants_hold_under_faults():
+    runs = [play(seed) for seed in range(120)]
+    assert not {seed: run.violations for seed, run in enumerate(runs) if run.violations}
+    assert sum(bool(run.world.executor.tasks) for run in runs) > 80
+
+
+@pytest.mark.parametrize("name", FORMER_FAULTS)
+def test_the_simulation_detects_a_former_fault(name):
+    assert first_detection(name, range(120)) is not None

@@ -1,0 +1,256 @@
+"""The whole guard service on chains in memory: single situations, and seeded runs with faults."""
+
+import pytest
+import trio
+
+from keeper.guard.formatting import USD
+from keeper.guard.rescue import GuardSettings, RescueMethod, RescueState
+from keeper.node.monitoring.alerts import Urgency
+from keeper.transactions.request import Mode
+from tests.support.guard_memory import GWEI, SETTINGS, World, now
+
+FALL, NEED = 1_750, 2_921
+"""At this price the health factor is 1.21, and so many dollars restore 1.6."""
+
+
+def dollars(units):
+    return units // USD
+
+
+def state(world):
+    return world.guard.statuses()[0].protection.state.value
+
+
+def kinds(world):
+    return {key.split()[0] for key in world.raised()}
+
+
+async def until(condition):
+    with trio.fail_after(120):
+        while not condition():  # noqa: ASYNC110 mock clock
+            await trio.sleep(0.5)
+
+
+@pytest.mark.parametrize(("here", "there"), [(5_000, 0), (0, 5_000), (1_000, 5_000)])
+@pytest.mark.parametrize("helper", [False, True])
+async def test_one_danger_is_paid_once(autojump_clock, here, there, helper):
+    async with World(here, there, helper=helper).run() as world:
+        world.price = FALL
+        await trio.sleep(60)
+        assert dollars(world.repaid()) == NEED or (here and there and world.health() > 1_250_000)
+        assert {one.state for one in world.rescues()} == {RescueState.DONE}
+        assert len(world.messages) == len(world.rescues(RescueMethod.REPAY))
+        assert "was rescued: $" in world.messages[0][0]
+        assert not kinds(world) & {"funds", "floor", "overdue"}
+
+
+async def test_with_the_helper_a_second_repayment_is_one_transaction(autojump_clock):
+    async with World(20_000, helper=True).run() as world:
+        for world.price in (FALL, 1_300):
+            await trio.sleep(20)
+        assert [len(one.sends) for one in world.rescues()] == [2, 1]
+
+
+async def test_a_conditional_repayment_yields_to_the_owners_own(autojump_clock):
+    async with World(5_000, helper=True).run() as world:
+        world.price = FALL
+        await until(lambda: world.home.mempool)
+        world.home.state["debt", world.accounts[0].owner] = 9_000 * USD
+        await trio.sleep(40)
+        assert (world.repaid(), world.messages, state(world)) == (0, [], "protected")
+
+
+@pytest.mark.parametrize("kill_at", range(1, 40))
+async def test_a_kill_at_any_step_leaves_one_transfer_and_one_repayment(autojump_clock, kill_at):
+    async with World(0, 20_000).run() as world:
+        world.price, world.kill_at = FALL, world.steps + kill_at
+        await trio.sleep(40)
+        assert (len(world.burns()), dollars(world.repaid()), len(world.messages)) == (1, NEED, 1)
+
+
+async def test_a_reorg_that_the_ledger_has_not_seen_is_not_paid_again(autojump_clock):
+    async with World(20_000).run() as world:
+        world.price = FALL
+        await until(world.repaid)
+        await trio.sleep(2)
+        world.home.reorg(4)
+        world.ledger_blind_until = now() + 12
+        await trio.sleep(8)
+        assert state(world) != "protected"
+        await trio.sleep(40)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(autojump_clock):
+    async with World(5_000).run() as world:
+        world.home.congested, world.price = True, FALL
+        await trio.sleep(10)
+        assert (state(world), world.verdict, kinds(world)) == ("rescuing", Urgency.SOON, set())
+        await trio.sleep(20)
+        assert (state(world), kinds(world)) == ("overdue", {"overdue"})
+        world.home.congested = False
+        await trio.sleep(25)
+        assert "overdue" not in kinds(world)
+
+
+async def test_a_stuck_bridge_gets_no_more_and_its_answer_is_shown(autojump_clock):
+    async with World(0, 20_000).run() as world:
+        world.service_status, world.price = 403, FALL
+        await trio.sleep(200)
+        assert len(world.burns()) == 1
+        assert any("HTTP 403" in why for why in world.raised().values())
+        assert "funds" not in kinds(world)
+        world.service_status = 200
+        await trio.sleep(30)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_nothing_is_burnt_without_gas_at_the_destination(autojump_clock):
+    world = World(0, 20_000)
+    world.home.native = 0
+    async with world.run():
+        world.price = FALL
+        await trio.sleep(40)
+        assert not world.burns()
+        assert {"gas", "floor"} <= kinds(world)
+        world.home.native = 10**18
+        await trio.sleep(40)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_a_bridge_whose_delivery_brings_nothing_is_stopped(autojump_clock):
+    async with World(0, 20_000).run() as world:
+        await trio.sleep(5)
+        world.mints_nothing, world.price = True, FALL
+        await trio.sleep(200)
+        assert sum(world.burns().values()) < 3_000 * USD
+        assert any("did not raise" in why for why in world.raised().values())
+
+
+async def test_a_refunded_transfer_blocks_its_route_and_frees_the_limit(autojump_clock):
+    limited = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)
+    async with World(0, 20_000, [limited]).run() as world:
+        world.refunds, world.price = True, FALL
+        await trio.sleep(100)
+        assert [one.state for one in world.rescues()] == [RescueState.FAILED]
+        world.home.state["funds"] = 5_000 * USD
+        await trio.sleep(20)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_an_expired_attestation_is_renewed(autojump_clock):
+    async with World(0, 5_000).run() as world:
+        world.expired_proofs, world.price = True, FALL
+        await trio.sleep(40)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_a_used_up_limit_is_named_before_it_matters_and_can_be_raised(autojump_clock):
+    limited = GuardSettings(1_250_000, 1_600_000, 1_000 * USD)
+    async with World(20_000, 0, [limited]).run() as world:
+        world.price = FALL
+        await trio.sleep(30)
+        assert world.health() > 1_250_000
+        assert (dollars(world.repaid()), kinds(world)) == (1_000, {"limit"})
+        world.price = 1_500
+        await trio.sleep(30)
+        assert (dollars(world.repaid()), kinds(world)) == (1_000, {"limit"})
+        world.store.guard(type(world.accounts[0])(world.accounts[0].owner, "market", SETTINGS))
+        await trio.sleep(20)
+        assert world.health() // 1_000 == 1_600
+
+
+async def test_the_start_of_a_rescue_is_no_all_clear(autojump_clock):
+    async with World().run() as world:
+        world.price = FALL
+        await trio.sleep(20)
+        assert "funds" in kinds(world)
+        world.service_status, world.away.state["funds"] = 404, 5_000 * USD
+        await trio.sleep(40)
+        assert world.burns()
+        assert "funds" in kinds(world)
+
+
+async def test_two_accounts_share_short_funds(autojump_clock):
+    async with World(3_200, 0, [SETTINGS] * 2).run() as world:
+        world.price = FALL
+        await trio.sleep(30)
+        assert [round(world.repaid(one.owner) / USD) for one in world.accounts] == [1_600, 1_600]
+
+
+async def test_the_fee_cap_follows_from_what_is_at_stake(autojump_clock):
+    async with World(5_000).run() as world:
+        world.home.gas_price, world.price = 900 * GWEI, FALL  # $360 of gas against $600 at stake
+        await trio.sleep(30)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_a_full_disk_does_not_prevent_a_rescue(autojump_clock):
+    async with World(5_000).run() as world:
+        world.disk_full, world.price = True, FALL
+        await trio.sleep(30)
+        assert dollars(world.repaid()) == NEED
+        assert "unwritten" in kinds(world)
+        world.disk_full = False
+        await trio.sleep(10)
+        assert len(world.rescues()) == 1
+
+
+async def test_a_silent_funds_chain_does_not_delay_local_funds(autojump_clock):
+    async with World(5_000, 5_000).run() as world:
+        world.away.down, world.price = True, FALL
+        await trio.sleep(10)
+        assert dollars(world.repaid()) == NEED
+
+
+async def test_shadow_mode_records_each_danger_once_and_sends_nothing(autojump_clock):
+    async with World(5_000, mode=Mode.SHADOW).run() as world:
+        for world.price in (FALL, 1_700, 2_000, FALL):
+            await trio.sleep(12)
+        assert [one.state for one in world.rescues()] == [RescueState.TOLD] * 2
+        assert not world.executor.tasks
+        assert "floor" in kinds(world)
+
+
+async def test_a_transfer_is_completed_after_its_account_is_removed(autojump_clock):
+    async with World(0, 5_000).run() as world:
+        world.price = FALL
+        await until(lambda: world.away.mempool)
+        world.store.leave(world.accounts[0])
+        await trio.sleep(60)
+        assert [one.state for one in world.rescues()] == [RescueState.DONE]
+        assert b"keeper_guard_health{" not in world.metrics.exposition()
+
+
+async def test_a_liquidation_is_announced_once(autojump_clock):
+    async with World().run() as world:
+        owner = world.accounts[0].owner
+        world.home.state["debt", owner] //= 2
+        world.coins[owner] //= 2
+        world.liquidated.append(owner)
+        await trio.sleep(30)
+        assert [title.split(" ", 1)[1] for title, _ in world.messages] == ["was liquidated"]
+
+
+@pytest.mark.parametrize("accounts", [1, 20])
+async def test_an_idle_guard_stays_within_its_request_budget(autojump_clock, accounts):
+    async with World(5_000, 5_000, [SETTINGS] * accounts).run() as world:
+        await trio.sleep(60)
+        world.home.requests = world.away.requests = 0
+        await trio.sleep(1_800)
+        assert 17_280 <= world.home.requests * 48 <= 19_000
+        assert world.away.requests * 48 <= 800
+
+
+async def test_the_dashboard_shows_price_limit_reserves_bridges_and_costs(autojump_clock):
+    async with World(0, 20_000).run() as world:
+        world.price = FALL
+        await trio.sleep(60)
+        (row,) = map(world.dashboard.row, world.dashboard.find(""))
+        assert row["address"] == "0x" + world.accounts[0].owner.hex()
+        assert row["facts"].startswith("Liquidation price: WETH at $1,093.75. $7,07")
+        assert (row["standing"], row["where"]) == ("protected", "Memory on chain 1001")
+        part = world.dashboard.parts(now())["guard"]
+        assert [dollars(one["uusd"]) for one in part["reserves"]] == [0, 17_077]
+        assert [one["standing"] for one in part["bridges"]] == ["usable"]
+        assert all(one["uusd"] > one["cost_uusd"] > 0 for one in part["rescues"])

@@ -1,0 +1,263 @@
+"""Seeded runs of the whole guard service under faults, judged by what the chains show.
+
+Each run draws loans, funds, a falling price and some faults. The faults then end, and the run goes
+on until everything has settled. `FORMER_FAULTS` puts known defects back, to show that the
+invariants detect them.
+"""
+
+import random
+import sys
+from collections import Counter
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+import structlog
+import trio
+import trio.testing
+
+from keeper.common.units import PPM
+from keeper.guard import history, service
+from keeper.guard.formatting import USD
+from keeper.guard.lending import LendingChain
+from keeper.guard.protection import Protection, ProtectionState, assess
+from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod, RescueState
+from keeper.node.dashboard.formatting import short
+from keeper.node.monitoring.alerts import KINDS, Urgency
+from keeper.transactions.request import Intent, TaskState
+from tests.support.guard_memory import GWEI, KeptStore, World, now
+
+FAULTY_S, MAX_SETTLE_S, ALERT_S = 50, 400, 30
+FAULTS = (
+    "reorg", "lost", "superseded", "stuck", "outage", "frozen", "bridge", "spike", "restart",
+    "owner_repays", "owner_borrows", "withdrawal", "deposit", "recovery",
+)  # fmt: skip
+
+
+class Run:
+    """One run. `violations` names the invariants that it broke."""
+
+    def __init__(self, seed: int) -> None:
+        self._rng = rng = random.Random(seed)
+        settings = [
+            GuardSettings(
+                rng.choice((PPM, 1_250_000)),
+                rng.choice((AUTO, 1_500_000, 1_600_000)),
+                rng.choice((1_500, 4_000, 10_000)) * USD,
+            )
+            for _ in range(rng.choice((1, 1, 2, 3)))
+        ]
+        here, there = rng.choice((0, 1_000, 20_000)), rng.choice((0, 3_000, 20_000, 20_000))
+        self.world = World(here, there, settings, helper=rng.random() < 0.5)
+        self.faults = rng.sample(FAULTS, rng.randint(1, 4))
+        self.injected: Counter[str] = Counter()
+        self.violations: set[str] = set()
+        self._liquidatable_since: dict[bytes, float] = {}
+        self.world.on_repaid, self.world.planned = self._check_repayment, self._check_transfer
+        self.world.each_block = self._check
+
+    async def play(self) -> None:
+        """Inject the faults while the price falls, wait for the end, and check the accounts."""
+        async with self.world.run() as world:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._fall)
+                for fault in self.faults:
+                    nursery.start_soon(self._inject, fault)
+            world.kill_at = -1
+            with trio.move_on_after(MAX_SETTLE_S):
+                await trio.sleep(6)
+                while not world.running or world.guard.journal.open():  # noqa: ASYNC110 mock clock
+                    await trio.sleep(2)
+            self._reconcile()
+
+    async def _fall(self) -> None:
+        for _ in range(3):
+            await trio.sleep(self._rng.uniform(1, FAULTY_S / 3))
+            self.world.price = int(self.world.price * self._rng.uniform(0.8, 0.95))
+
+    async def _inject(self, fault: str) -> None:
+        """Inject a fault, in most runs while a transaction is in flight."""
+        rng, world = self._rng, self.world
+        chain = rng.choice((world.home, world.home, world.away))
+        owner, length = rng.choice(world.accounts).owner, rng.uniform(4, 60)
+        with trio.move_on_after(rng.uniform(1, FAULTY_S) if rng.random() < 0.3 else FAULTY_S):
+            while not (chain.blocks[-1].mined if fault == "reorg" else chain.mempool):  # noqa: ASYNC110 mock clock
+                await trio.sleep(1)
+        self.injected[fault] += 1
+        switches: dict[str, tuple[object, str, object]] = {
+            "stuck": (chain, "congested", True),
+            "outage": (chain, "down", True),
+            "frozen": (chain, "frozen_at", len(chain.blocks) - 1),
+            "bridge": (world, "service_status", 404),
+            "spike": (chain, "gas_price", rng.choice((50, 3_000)) * GWEI),
+        }
+        if fault in switches:
+            with patch.object(*switches[fault]):
+                await trio.sleep(length * (2 if fault == "bridge" else 1))
+        elif fault == "reorg":
+            await trio.sleep(rng.uniform(0, 3))
+            chain.reorg(rng.randint(1, 4))
+            world.ledger_blind_until = now() + rng.uniform(0, 12)
+        elif fault == "lost":
+            chain.mempool, world.ledger_blind_until = [], now() + length / 4
+        elif fault == "superseded":
+            world.executor.supersede(chain)
+        elif fault == "restart":
+            world.kill_at, world.downtime_s = world.steps + rng.randint(1, 12), rng.uniform(0, 20)
+            await trio.sleep(10)
+        elif fault == "recovery":
+            world.price = world.price * 5 // 4
+        elif fault in ("withdrawal", "deposit"):
+            chain.state["funds"] = chain.state["funds"] + 5_000 * USD if fault == "deposit" else 0
+        else:
+            world.home.state["debt", owner] //= 10
+            world.home.state["debt", owner] *= 7 if fault == "owner_repays" else 11
+
+    def _check_repayment(self, owner: bytes, health_after: int) -> None:
+        """A repayment above the highest possible target has paid for a danger twice."""
+        settings = next(one.settings for one in self.world.accounts if one.owner == owner)
+        # These raise the health factor after the decision; the helper only checks the trigger.
+        excused = {"owner_repays", "recovery"} & set(self.injected)
+        excused |= {"owner_borrows"} & set(self.injected) if self.injected["reorg"] else set()
+        if health_after > max(settings.target_ppm, 1_350_000) + 2_000 and not excused:
+            self.violations.add("paid twice")
+
+    def _check_transfer(self, intent: Intent) -> None:
+        """An account gets no second transfer while the bridge still holds its first."""
+        if intent.data[:1] != b"B" or self.injected["reorg"]:
+            return
+        accounts = self._transfer_accounts()
+        for key in self.world.burns():
+            held = ("mint", key) not in self.world.home.state
+            if held and accounts.get(key) == accounts.get(intent.key):
+                self.violations.add("paid twice")
+
+    def _transfer_accounts(self) -> dict[bytes, bytes]:
+        rescues = self.world.guard.journal.rescues.values()
+        return {one.key(len(one.sends) - 1): one.account for one in rescues if one.crossing}
+
+    def _check(self) -> None:
+        world = self.world
+        burns = world.burns()
+        accounts = self._transfer_accounts() if burns else {}
+        for account in world.accounts:
+            own = {key: units for key, units in burns.items() if accounts.get(key) == account.key}
+            held = sum(units for key, units in own.items() if ("mint", key) not in world.home.state)
+            # A reorg can put a delivered transfer back in transit for a moment.
+            spent = world.repaid(account.owner) + (0 if self.injected["reorg"] else held)
+            if max(spent, sum(own.values())) > account.settings.daily_limit + 10:
+                self.violations.add("limit exceeded")
+            if world.health(account.owner) >= PPM:
+                self._liquidatable_since.pop(account.owner, None)
+            else:
+                self._liquidatable_since.setdefault(account.owner, now())
+            if world.running:
+                self._check_alerts(account.owner, account.key)
+
+    def _check_alerts(self, owner: bytes, key: bytes) -> None:
+        world = self.world
+        since, pending = [self._liquidatable_since.get(owner, now())], False
+        for rescue in world.guard.journal.open():
+            name = rescue.key(len(rescue.sends) - 1)
+            task = world.executor.tasks.get(name)
+            if rescue.account != key or task is None or rescue.delivered:
+                continue
+            unmined = task.state is TaskState.SENT and not world.chains[task.intent.chain].find(
+                name
+            )
+            held = name in world.burns() and ("mint", name) not in world.home.state
+            if (unmined or held) and not self.injected["reorg"]:
+                pending |= now() - rescue.began_s > 4
+                since.append(history.due_s(rescue))
+        status = world.guard.status_of(key)
+        assert status is not None
+        if pending and status.protection.state is ProtectionState.PROTECTED:
+            self.violations.add("green in danger")
+        if now() - max(min(since), world.up_since) > ALERT_S:
+            urgent = [
+                name for name in world.raised() if KINDS[name.split()[0]].state is Urgency.ACT
+            ]
+            if not any(name.endswith(short(owner)) for name in urgent):
+                self.violations.add("no alert")
+            if world.verdict is Urgency.FINE:
+                self.violations.add("green in danger")
+
+    def _reconcile(self) -> None:
+        """The stored rescues explain every unit that left the keeper, and none is still open."""
+        world = self.world
+        rescues = world.rescues()
+        done = [one for one in rescues if one.state is RescueState.DONE]
+        repaid = sum(one.amount for one in done if one.method is RescueMethod.REPAY)
+        sent = sum(one.amount + one.fee for one in done if one.method is RescueMethod.BRING)
+        if (
+            any(one.state is RescueState.OPEN for one in rescues)
+            or repaid != sum(world.repaid(account.owner) for account in world.accounts)
+            or sent != sum(world.burns().values())
+            or any(("mint", key) not in world.home.state for key in world.burns())
+        ):
+            self.violations.add("money unaccounted")
+
+
+def play(seed: int) -> Run:
+    """Play one run; the seed also fixes the order in which trio runs its tasks."""
+    scheduler: Any = sys.modules["trio._core._run"]
+
+    async def main() -> Run:
+        run = Run(seed)
+        await run.play()
+        return run
+
+    with (
+        patch.object(scheduler, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
+        structlog.testing.capture_logs(),
+    ):
+        scheduler._r.seed(seed)
+        return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def _trust_the_ledger(self: LendingChain, rescues: Any) -> set[bytes]:
+    return {rescue.id for rescue in rescues}
+
+
+def _forget_spending(*args: Any) -> history.Usage:
+    return replace(history.usage_of(*args), spent=0, unused=0)
+
+
+def _pending_is_fine(*args: Any, **options: Any) -> Protection:
+    found = assess(*args, **options)
+    return Protection(ProtectionState.PROTECTED, "") if found.deadline_s else found
+
+
+FORMER_FAULTS: dict[str, tuple[str, Callable[[], AbstractContextManager[Any]]]] = {
+    "reorg_pays_twice": (
+        "paid twice",
+        partial(patch.object, LendingChain, "confirm", _trust_the_ledger),
+    ),
+    "stuck_bridge_gets_more": (
+        "paid twice",
+        partial(patch.object, service, "route_record", lambda *_: history.RouteRecord({}, {})),
+    ),
+    "limit_ignores_spending": (
+        "limit exceeded",
+        partial(patch.object, service, "usage_of", _forget_spending),
+    ),
+    "pending_hides_danger": (
+        "no alert",
+        partial(patch.object, service, "assess", _pending_is_fine),
+    ),
+    "rescues_not_stored": (
+        "money unaccounted",
+        partial(patch.object, KeptStore, "save", lambda *_: None),
+    ),
+}
+"""By name: the invariant that a defect breaks, and the patch that puts it into the guard."""
+
+
+def first_detection(name: str, seeds: range) -> int | None:
+    """Return the first seed whose run detects a former fault."""
+    invariant, patched = FORMER_FAULTS[name]
+    with patched():
+        return next((seed for seed in seeds if invariant in play(seed).violations), None)

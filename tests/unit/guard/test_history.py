@@ -1,0 +1,83 @@
+"""What counts against the daily limit, which sources are paused, and what `guard.db` keeps."""
+
+import msgspec
+import pytest
+
+from keeper.common.store import Store
+from keeper.guard import journal
+from keeper.guard.history import DAY_S, backoff, route_record, usage_of
+from keeper.guard.port import Phase, Progress
+from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
+from keeper.guard.store import GuardStore
+
+REPAY, BRING, UNWIND = RescueMethod
+NOW = 10 * DAY_S
+
+
+def rescue(method, phase, age_s=1, name=b"id", **fields):
+    made = Rescue(name, b"", method, 100, 0, "", NOW - age_s, 10, source="source", **fields)
+    if phase in (Phase.DONE, Phase.FAILED):
+        return made.ended(RescueState(phase.value), made.began_s, "cause"), {}
+    return made, {name: Progress(made, phase)} if phase else {}
+
+
+@pytest.mark.parametrize(
+    ("made", "acting", "incoming", "spent", "unused"),
+    [
+        (rescue(REPAY, None), True, 0, 100, 0),
+        (rescue(REPAY, Phase.APPLIED), False, 0, 100, 0),
+        (rescue(REPAY, Phase.REVERTED), False, 0, 100, 0),
+        (rescue(REPAY, Phase.FAILED), False, 0, 0, 0),
+        (rescue(REPAY, Phase.DONE, DAY_S), False, 0, 0, 0),
+        (rescue(UNWIND, Phase.SENDING), True, 0, 0, 0),
+        (rescue(BRING, Phase.IN_TRANSIT, fee=1), False, 100, 101, 0),
+        (rescue(BRING, Phase.IN_TRANSIT, 2 * DAY_S), False, 0, 100, 0),
+        (rescue(BRING, Phase.DONE, fee=1), False, 0, 1, 100),
+        (rescue(BRING, Phase.DONE, missing=True), False, 0, 100, 0),
+        (rescue(BRING, Phase.DONE, repays_on_arrival=True), False, 0, 100, 0),
+    ],
+)
+def test_what_left_the_keeper_counts_until_it_is_back(made, acting, incoming, spent, unused):
+    usage = usage_of([made[0]], made[1], NOW)
+    assert (usage.acting, usage.incoming, usage.spent, usage.unused) == (
+        acting,
+        incoming,
+        spent,
+        unused,
+    )
+
+
+@pytest.mark.parametrize("age_s", range(28, 34))
+def test_a_transfer_is_always_either_incoming_or_blocks_its_route(age_s):
+    made, progress = rescue(BRING, Phase.IN_TRANSIT, age_s)
+    blocked = route_record([made], progress, NOW).blocked
+    assert bool(usage_of([made], progress, NOW).incoming) != bool(blocked)
+
+
+def test_a_route_takes_as_long_as_its_transfers_took():
+    made, _ = rescue(BRING, Phase.DONE, 500, arrived_s=NOW - 300)
+    assert route_record([made], {}, NOW).seconds == {"source": 200}
+
+
+def test_the_pause_after_failures_doubles_and_is_bounded():
+    failed, _ = rescue(REPAY, Phase.FAILED, 0)
+    for count, pause in ((1, 2), (3, 8), (20, 64)):
+        assert "cause" in backoff([failed] * count, {}, NOW + pause - 1)["source"]
+        assert not backoff([failed] * count, {}, NOW + pause)
+    assert not backoff([failed, rescue(REPAY, Phase.DONE)[0]], {}, NOW)
+
+
+async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatch):
+    monkeypatch.setattr(journal, "KEPT", 1)
+    store = GuardStore(Store(":memory:"))
+    ages = {b"old": 2 * DAY_S, b"today": 60, b"newest": 1}
+    made = [rescue(REPAY, Phase.DONE, age, name)[0] for name, age in ages.items()]
+    await journal.RescueJournal(store).save(made, NOW)
+    assert [one.id for one in store.rescues()] == [b"today", b"newest"]
+
+
+def test_records_keep_the_field_names_of_the_released_format():
+    account = GuardedAccount(b"o", "aave", GuardSettings(1, 2, 3))
+    assert msgspec.to_builtins(account)["wish"] == {"floor_ppm": 1, "target_ppm": 2, "most": 3}
+    stored = msgspec.to_builtins(rescue(REPAY, Phase.DONE)[0])
+    assert {"ward", "way", "works", "said", "left"} <= stored.keys()

@@ -1,0 +1,190 @@
+"""The planner and the protection states, by example and by property."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from keeper.common.units import PPM, ChainId
+from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.history import Usage
+from keeper.guard.planner import CASH, PlannedAccount, Shortage, plan
+from keeper.guard.port import FundingSource
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.protection import ProtectionState, assess
+from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
+from keeper.guard.trigger import CORRELATED, VOLATILE
+
+REPAY, BRING, UNWIND = RescueMethod
+DEBT = 10_000 * USD
+HERE = FundingSource(REPAY, "here", "local USDC", DEBT, 4, "here", USD)
+FAR = FundingSource(BRING, "far", "bridged USDC", DEBT, 20, "far", 2 * USD, 1_000)
+SLOW = FundingSource(BRING, "slow", "slow USDC", DEBT, 900, "slow", USD)
+SELL = FundingSource(
+    UNWIND, "sell", "WETH", DEBT, 4, "", 2 * USD, 3_500, threshold_ppm=830_000,
+    below_ppm=1_100_000, above_ppm=1_200_000,
+)  # fmt: skip
+RICH = {"here": 50_000 * USD, "far": 50_000 * USD, "slow": 50_000 * USD}
+FLOOR = GuardSettings(1_250_000, 1_600_000, 100_000 * USD)
+AUTOMATIC = GuardSettings(PPM, AUTO, 100_000 * USD)
+PENDING = Rescue(b"id", b"", REPAY, 2_500 * USD, 1_200_000, "", 1_000, 4)
+
+
+def loan(health_ppm, threshold_ppm=830_000):
+    owed = TokenPosition(b"u", "USDC", 6, DEBT, 10**8)
+    held = TokenPosition(b"w", "WETH", 6, DEBT * health_ppm // threshold_ppm, 10**8, threshold_ppm)
+    return Position(b"", ChainId(1), health_ppm, (owed,), (held,))
+
+
+def decide(health_ppm, sources, usage=None, settings=FLOOR, reserves=RICH):
+    account = PlannedAccount(settings, loan(health_ppm), sources, usage or Usage())
+    return plan([account], reserves)[0]
+
+
+def actions(decision):
+    return [(action.source.id, round(action.amount / USD)) for action in decision.actions]
+
+
+@pytest.mark.parametrize(
+    ("health", "sources", "usage", "expected", "why"),
+    [
+        (1_300_000, [HERE, FAR], Usage(), [], "starts below 1.250"),
+        (1_200_000, [FAR, HERE], Usage(), [("here", 2_500)], "repay $2,500 with local USDC"),
+        (1_200_000, [SLOW, FAR], Usage(), [("far", 2_500)], "transfer $2,500"),
+        (1_200_000, [FAR], Usage(incoming=USD), [], "on its way"),
+        (1_200_000, [HERE], Usage(acting=True), [], "pending"),
+        (1_200_000, [HERE], Usage(incoming=DEBT, incoming_repayment=DEBT), [], "on its way"),
+        (1_040_000, [HERE], Usage(incoming=DEBT, incoming_repayment=DEBT), [("here", 3_500)], ""),
+        (1_200_000, [HERE], Usage(spent=100_000 * USD), [], "daily limit of $100,000 is used up"),
+        (1_200_000, [HERE], Usage(spent=99_000 * USD), [("here", 1_000)], ""),
+        (1_200_000, [FAR], Usage(unused=99_000 * USD), [("far", 997)], ""),
+        (1_200_000, [HERE], Usage(unused=100_000 * USD), [("here", 2_500)], ""),
+        (1_200_000, [replace(HERE, fixed_cost=600 * USD)], Usage(), [], "more than a liquidation"),
+        (1_200_000, [replace(FAR, unusable="no gas")], Usage(), [], "cannot be used: no gas"),
+        (1_200_000, [], Usage(), [], "no funds"),
+        (1_120_000, [SELL], Usage(), [], "sold only below 1.100"),
+        (1_090_000, [SELL], Usage(incoming=DEBT), [("sell", 1_892)], ""),
+        (1_090_000, [SELL, HERE], Usage(), [("here", 3_188)], ""),
+        (1_090_000, [SELL, FAR], Usage(), [("sell", 1_892), ("far", 3_188)], ""),
+        (1_090_000, [replace(SELL, whole=True)], Usage(), [("sell", 10_000)], ""),
+        (1_090_000, [replace(SELL, fixed_cost=500 * USD)], Usage(), [], "more than a liquidation"),
+        (800_000, [replace(SELL, capacity=DEBT // 2)], Usage(), [], "would not raise"),
+    ],
+)
+def test_decisions(health, sources, usage, expected, why):
+    decision = decide(health, sources, usage)
+    assert actions(decision) == expected, decision.why
+    assert why in decision.why
+
+
+def test_local_funds_and_a_transfer_share_one_need():
+    decision = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 1_000 * USD})
+    assert actions(decision) == [("here", 1_000), ("far", 1_500)]
+
+
+@pytest.mark.parametrize(
+    ("sources", "here", "levels"),
+    [
+        ([HERE, SLOW], 1_000, (1_120_000, 1_220_000)),
+        ([FAR], 0, (1_120_000, 1_220_000)),
+        ([replace(FAR, seconds=120)], 0, (1_160_000, 1_260_000)),
+        ([HERE, SLOW], 500, (1_250_000, 1_350_000)),
+        ([replace(SLOW, unusable="down")], 0, (1_120_000, 1_220_000)),
+    ],
+)
+def test_the_slowest_needed_source_sets_the_trigger(sources, here, levels):
+    decision = decide(2_000_000, sources, None, AUTOMATIC, RICH | {"here": here * USD})
+    assert (decision.trigger_ppm, decision.target_ppm) == levels
+
+
+def test_a_floor_or_a_target_never_lowers_the_automatic_levels():
+    assert VOLATILE.bounds(GuardSettings(1_050_000, 1_100_000, 0), 0) == (1_120_000, 1_220_000)
+    assert VOLATILE.bounds(GuardSettings(1_300_000, AUTO, 0), 0) == (1_300_000, 1_400_000)
+    assert VOLATILE.bounds(GuardSettings(PPM, 1_500_000, 0), 0) == (1_120_000, 1_500_000)
+
+
+def test_a_correlated_pair_is_left_alone_at_its_usual_health_factor():
+    def at(health):
+        return plan([PlannedAccount(AUTOMATIC, loan(health, 950_000), [HERE])], RICH)[0]
+
+    assert not at(1_040_000).actions
+    assert (at(1_019_000).trigger_ppm, at(1_019_000).target_ppm) == (1_020_000, 1_040_000)
+    assert at(1_019_000).actions
+    looped = loan(1_040_000, 950_000)
+    dust, real = (TokenPosition(b"x", "X", 6, n * USD, 10**8, 600_000) for n in (1, 500))
+    assert replace(looped, collaterals=(*looped.collaterals, dust)).rule is CORRELATED
+    assert replace(looped, collaterals=(*looped.collaterals, real)).rule is VOLATILE
+
+
+def test_short_funds_raise_the_lowest_health_factors_to_one_level():
+    healths = 1_100_000, 1_200_000, 1_260_000, 1_550_000
+    accounts = [PlannedAccount(FLOOR, loan(health), [HERE]) for health in healths]
+    low, middle, held, high = plan(accounts, {"here": 4_000 * USD})
+    after = [
+        account.state.after(CASH, one.actions[0].amount) // 1_000
+        for account, one in zip(accounts, (low, middle), strict=False)
+    ]
+    assert after == [1_369, 1_369], "the third account's share is held back for it"
+    assert not held.actions
+    assert not high.actions
+
+
+def test_no_plan_exceeds_a_reserve_a_limit_or_a_target():
+    rng = random.Random(1)
+    for _ in range(200):
+        reserves = {name: rng.choice((0, 500, 3_000, 50_000)) * USD for name in RICH}
+        accounts = [
+            PlannedAccount(
+                GuardSettings(1_250_000, 1_600_000, rng.choice((800, 9_000)) * USD),
+                loan(rng.randrange(900_000, 1_500_000)),
+                rng.sample([HERE, FAR, SLOW], rng.randint(0, 3)),
+                Usage(spent=rng.choice((0, 700)) * USD),
+            )
+            for _ in range(rng.randint(1, 6))
+        ]
+        for account, decision in zip(accounts, plan(accounts, dict(reserves)), strict=True):
+            total = sum(action.amount for action in decision.actions)
+            assert total <= account.settings.daily_limit - account.usage.spent
+            assert total <= account.state.needs(CASH, decision.target_ppm)
+            for action in decision.actions:
+                reserves[action.source.reserve] -= action.amount
+        assert min(reserves.values()) >= 0
+
+
+def test_the_liquidation_price_is_where_the_health_factor_reaches_one():
+    owed = TokenPosition(b"u", "USDC", 6, 12_000 * USD, 10**8)
+    held = TokenPosition(b"w", "WETH", 18, 10 * 10**18, 2_000 * 10**8, 830_000)
+    position = Position(b"", ChainId(1), 1_383_333, (owed,), (held,))
+    assert position.liquidation_price == "WETH at $1,445.78"
+    assert replace(position, health_ppm=NO_DEBT, debts=()).liquidation_price == ""
+
+
+@pytest.mark.parametrize(
+    ("health", "sources", "usage", "facts", "state", "reason"),
+    [
+        (1_400_000, [HERE], Usage(spent=96_000 * USD), {}, "protected", "fall of 57 %"),
+        (1_400_000, [SELL], Usage(), {}, "protected", "collateral can be sold"),
+        (1_400_000, [HERE], Usage(spent=99_000 * USD), {}, "degraded", "$1,000 of the daily"),
+        (1_400_000, [HERE, replace(FAR, unusable="403")], Usage(), {}, "degraded", "403"),
+        (1_400_000, [], Usage(), {}, "unprotected", "a fall of 28 % liquidates it"),
+        (1_400_000, [HERE], Usage(spent=100_000 * USD), {}, "unprotected", "$0.00 of the daily"),
+        (1_400_000, [HERE], Usage(), {"live": False}, "unprotected", "not in live mode"),
+        (1_400_000, [HERE], Usage(), {"age_s": 16, "error": "503"}, "unknown", "16 s old: 503"),
+        (1_200_000, [HERE], Usage(), {}, "rescuing", "repay $2,500"),
+        (1_400_000, [HERE], Usage(True, pending=PENDING), {}, "rescuing", "pending for 5 s"),
+        (1_200_000, [HERE], Usage(True, pending=PENDING), {"now_s": 1_016}, "overdue", "16 s"),
+        (990_000, [HERE], Usage(True, pending=PENDING), {}, "overdue", "0.990"),
+    ],
+)
+def test_protection(health, sources, usage, facts, state, reason):
+    account = PlannedAccount(FLOOR, loan(health), sources, usage)
+    facts = {"age_s": 0, "now_s": 1_005, "live": True} | facts
+    found = assess(account, plan([account], RICH)[0], {}, **facts)
+    assert found.state is ProtectionState(state), found.reason
+    assert reason in found.reason
+
+
+def test_the_shortage_names_what_the_owner_can_change():
+    assert decide(1_200_000, [HERE], Usage(spent=100_000 * USD)).shortage is Shortage.LIMIT
+    assert decide(1_200_000, [HERE], reserves={"here": 0}).shortage is Shortage.FUNDS
+    assert decide(1_200_000, [replace(FAR, unusable="403")]).shortage is Shortage.SOURCE
