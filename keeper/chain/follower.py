@@ -7,7 +7,7 @@
 The follower polls when the next block is due, judging by the last ones. It reads the final block
 less often the further behind that is, and starts there if the window reaches it.
 
-With `sample=True`, a chain whose final block lies below the window, such as a rollup, is only
+After `allow_sampling`, a chain whose final block lies below the window, such as a rollup, is only
 sampled: the head is read every few seconds, and the blocks between are not fetched. `Advance` then
 has gaps and there is no `Retract`, which suits consumers that act on final blocks only.
 """
@@ -82,7 +82,6 @@ class ChainFollower:
         window: blocks the tracker keeps.
         poll_s: the shortest pause between looks when nothing wakes us.
         stall_s: without a new block for so long, the chain counts as stalled.
-        sample: allow sampling the head instead of fetching every block.
     """
 
     def __init__(
@@ -94,9 +93,8 @@ class ChainFollower:
         window: int = WINDOW,
         poll_s: float = 0.5,
         stall_s: float = 20.0,
-        sample: bool = False,
     ) -> None:
-        self._may_sample = sample and isinstance(finality, Tag)
+        self._may_sample = False
         self.sample_s = 0.0
         """The time between two samples, or 0 while every block is fetched."""
         self.tracker = Tracker(window)
@@ -111,6 +109,10 @@ class ChainFollower:
         self._final_due = 0.0
         self._finals: float | None = None
         """Since when nothing becomes final, while that is so."""
+
+    def allow_sampling(self) -> None:
+        """Sample the head instead of fetching every block, if the chain's finality is slow."""
+        self._may_sample = isinstance(self._finality, Tag)
 
     def poke(self) -> None:
         """Look for a new head now."""

@@ -30,8 +30,8 @@ async def member_calls(block_s: float, final_s: int, step: int, sample: bool) ->
     endpoint = Endpoint(block_s, final_s, step)
     feeds = (Feed(bytes(32), b"\xfe" * 20),)
     spec = ChainSpec(CHAIN, (("Vault", b"\xaa" * 20),), feeds=feeds, start_block=endpoint.final)
-    chain = EvmChain(CHAIN, [endpoint], sample=sample)
-    watcher = Watcher(spec, chain)
+    chain = EvmChain(CHAIN, [endpoint])
+    watcher = Watcher(spec, chain, sample=sample)
     monitor = GasBalanceMonitor({CHAIN: chain}, {"urgent": bytes(20)}, time.time)
 
     async def observe() -> None:

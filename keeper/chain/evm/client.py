@@ -99,7 +99,6 @@ class EvmChain:
             endpoint at all; for chains whose receipts are encoded as Ethereum's.
         send: private relays that receive transactions instead of the endpoints.
         failover: keep working with fewer endpoints than the quorum, as a standalone keeper does.
-        sample: on a chain with slow finality, do not fetch every block (`follower.py`).
     """
 
     def __init__(
@@ -116,7 +115,6 @@ class EvmChain:
         prove_logs: bool = False,
         send: Sequence[str | Rpc] = (),
         failover: bool = False,
-        sample: bool = False,
     ) -> None:
         self._finals: dict[Rpc, object] = {}
         """Endpoint → the final block that came with its head, until it is used."""
@@ -138,7 +136,6 @@ class EvmChain:
             window=window,
             poll_s=poll_s,
             stall_s=stall_s,
-            sample=sample,
         )
 
     @property
@@ -165,6 +162,10 @@ class EvmChain:
                 nursery.cancel_scope.cancel()
         finally:
             await self.aclose()
+
+    def allow_sampling(self) -> None:
+        """Let `run` skip blocks if the chain's finality is slow; see `follower.py`."""
+        self._follower.allow_sampling()
 
     @property
     def is_sampled(self) -> bool:

@@ -71,6 +71,10 @@ class SampledChain(Protocol):
         """Return whether headers are skipped."""
         ...
 
+    def allow_sampling(self) -> None:
+        """Allow headers to be skipped."""
+        ...
+
 
 class Watcher:
     """Keeps the index of one chain and reads its feeds.
@@ -80,6 +84,7 @@ class Watcher:
         chain: the chain's port.
         cut: the block that the newest archived view was cut at, or None.
         kept: the index on disk; in memory by default.
+        sample: skip headers on a chain with slow finality.
     """
 
     def __init__(
@@ -88,7 +93,11 @@ class Watcher:
         chain: Chain,
         cut: SeenHead | None = None,
         kept: IndexStore | None = None,
+        *,
+        sample: bool = True,
     ) -> None:
+        if sample and isinstance(chain, SampledChain):
+            chain.allow_sampling()
         self.spec, self.chain, self._cut = spec, chain, cut
         self._kept = kept or IndexStore(Store(":memory:"), spec)
         self._to_fold, self._due = trio.open_memory_channel[int](1)

@@ -125,7 +125,8 @@ async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
 
 async def test_a_chain_with_slow_finality_is_sampled(autojump_clock):
     counted, events = provider(), []
-    chain = EvmChain(1, [InProcess(counted)], sample=True)
+    chain = EvmChain(1, [InProcess(counted)])
+    chain.allow_sampling()
 
     async def emit(event):
         events.append(event)

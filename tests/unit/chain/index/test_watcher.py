@@ -272,6 +272,7 @@ async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     dense, sparse = Chain(), Chain()
+    sparse.allow_sampling = lambda: None
     sparse.is_sampled = dense.loud = sparse.loud = True
     async with watched(dense) as expected, watched(sparse) as watcher:
         await trio.sleep(1)
