@@ -17,8 +17,8 @@ import trio
 from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.endpoint_url import shown
 from keeper.chain.evm import codec
+from keeper.common.endpoint_url import shown
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
@@ -27,6 +27,7 @@ from keeper.contracts.releases import release_of
 from keeper.guard.wiring import lanes_of
 from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
 from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import AMSTERDAM_FIELD, check_releases
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -315,6 +316,7 @@ async def _prospects(
     found = []
     for work in works:
         name = shown(work.url)
+        found += await check_pinned_call(chain, work.url, ask)
         final = await ask(work.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
             said = f"{name} knows no final block"

@@ -321,6 +321,7 @@ class Endpoint:
             "eth_chainId": hex(A),
             "eth_getBlockByNumber": execution_block(32, bytes(32), 100),
             "eth_getProof": {},
+            "pinned call": "0x",
             "eth_getLogs": [],
             "eth_config": {"next": None},
             "eth_gasPrice": "0xa",
@@ -340,6 +341,8 @@ class Endpoint:
         }
 
     def answer(self, method: str, params: Sequence[Any]) -> Any:
+        if method == "eth_call" and isinstance(params[1], dict):
+            method = "pinned call"
         if method == "eth_call":
             return self.calls[bytes.fromhex(params[0]["data"][2:10])]
         if method == "eth_getCode" and method not in self.answers:
@@ -446,6 +449,7 @@ CHANGES: list[tuple[str, Any, str, Grade]] = [
     ("eth_getBlockByNumber", None, f"chain_{A}", BAD),
     ("eth_getBlockByNumber", {"number": 7}, f"chain_{A}", BAD),
     ("eth_getBlockByNumber", {**BLOCK, "gasUsed": "0x7"}, f"chain_{A}_fork", BAD),
+    ("pinned call", RpcError("x", -32602, "invalid block tag"), f"chain_{A}_calls", BAD),
     ("eth_getProof", RpcError("x", -32602, "proof window"), f"chain_{A}_proofs", ODD),
     ("eth_config", {"next": {"activationTime": 1_800_974_423}}, f"chain_{A}_fork", FINE),
     ("eth_getLogs", RpcError("x", 4444, "pruned history"), f"chain_{A}_history", BAD),

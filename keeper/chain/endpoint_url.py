@@ -1,5 +1,0 @@
-"""Forward to `keeper.common.endpoint_url`."""
-
-from keeper.common.endpoint_url import shown
-
-__all__ = ["shown"]
