@@ -1,22 +1,24 @@
-"""`keeper venue`: other people's markets that a node can work on.
+"""`keeper venue`: the third-party markets that a keeper can liquidate on.
 
-list             kinds, and places where their contracts are known to be
-add              ask the contracts, then write the section into keeper.toml
-new              a package that adds a kind of venue
+list             kinds of venues, and known deployments
+add              check a deployment's contracts, estimate the scan, and write its section
+report           compare real liquidations with this keeper's decisions
+import, export   the list of borrowers
+new              create a package that adds a kind of venue
 deploy-helper    create the contract that liquidates and sells in one transaction
 """
 
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
-import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.port import Call as Read
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import (
     Home,
@@ -27,9 +29,12 @@ from keeper.cli.common.output import (
     print_sent,
     print_table,
 )
-from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.cli.venue_borrowers import export_borrowers, import_borrowers, on_chain
+from keeper.cli.venue_report import report
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.files import read_text
 from keeper.common.units import ChainId
+from keeper.policy_runtime.venue.scan_estimate import ScanEstimate, estimate_scan
 from keeper.settings import config, keys
 from keeper.settings.home import write_settings
 from keeper.settings.template import value_text
@@ -37,13 +42,17 @@ from keeper.transactions.accounts import sender_of_lane
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
+from keeper.venues.close_contract import Helper
 from keeper.venues.kinds import kind_of, names
 from keeper.venues.port import outputs
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 
+SLOW_SCAN_CALLS = 150_000
+"""A scan that costs more than a day of liquidating gets a warning."""
+
 app = typer.Typer(
     no_args_is_help=True,
-    help="Other people's markets that a node can work on.",
+    help="Add lending markets to liquidate on, and see whether it pays.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 
@@ -81,7 +90,7 @@ def add(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Write a known deployment into keeper.toml, once its contracts have answered."""
+    """Write a known deployment into keeper.toml, after checking its contracts."""
     settings = config.load(home.resolve())
     file = settings.home / "keeper.toml"
     changed = deployments.section_of(place) | _changes(setting or ())
@@ -117,14 +126,16 @@ def add(
             where=str(file),
             remedy=f'add [chains.{spec.chain}] with rpc = ["https://…"]',
         )
-    helper = _answers(settings, spec, place)
+    helper, scan = _check(settings, spec, place)
     lines = [f"{key} = {value_text(value)}" for key, value in row.items()]
     text = read_text(file).rstrip()
     write_settings(file, "\n".join((text, "", f"[venues.{name}]", *lines, "")))
     if as_json:
-        print_json({"section": name, "helper": helper, **row})
+        print_json({"section": name, "helper": helper, "scan": scan and asdict(scan), **row})
         return
     print_rows(f"wrote [venues.{name}] into {file}", row.items())
+    if spec.liquidate:
+        console().print(_scan_text(scan), markup=False)
     if not helper and settings.node.mode == "live":
         console().print(close_contract.MISSING)
     console().print(f"next: keeper run --home {home}", markup=False)
@@ -152,15 +163,17 @@ def _changes(texts: Sequence[str]) -> dict[str, Any]:
     return changes
 
 
-def _answers(settings: config.Config, spec: VenueSpec, place: str) -> bool:
-    """Return whether the helper is there too, after the venue's contracts answered as they should.
+def _check(
+    settings: config.Config, spec: VenueSpec, place: str
+) -> tuple[bool, ScanEstimate | None]:
+    """Check the venue's contracts; return whether the helper exists, and the cost of the scan.
 
     Raises:
-        ConfigError: one is something else.
-        UnreachableError: the chain cannot be asked.
+        ConfigError: a contract is something else.
+        UnreachableError: the chain cannot be read.
     """
 
-    async def ask(chain: EvmChain) -> bool:
+    async def check(chain: EvmChain) -> tuple[bool, ScanEstimate | None]:
         found = int(await chain.endpoints.call("eth_chainId", ()), 16)
         if found != spec.chain:
             raise ConfigError(
@@ -169,45 +182,48 @@ def _answers(settings: config.Config, spec: VenueSpec, place: str) -> bool:
                 remedy="correct its rpc",
             )
         try:
-            await open_venue(spec, chain, bytes(20))
+            venue = await open_venue(spec, chain, bytes(20))
         except ValueError as error:
             raise ConfigError(
                 str(error),
                 where=f"{place} on chain {spec.chain}",
                 remedy="look the address up in the venue's own documentation and give it by --set",
             ) from error
-        (version,) = await outputs(chain, [close_contract.helper_read()], (await chain.head()).ref)
-        return bool(version)
+        helper = Helper.of(await outputs(chain, Helper.reads(), (await chain.head()).ref))
+        try:
+            scan = await estimate_scan(chain, venue, spec.first_block) if spec.liquidate else None
+        except RemoteFault:
+            scan = None
+        return bool(helper), scan
 
-    there: bool = _over(settings, spec.chain, ask)
-    return there
+    return on_chain(settings, spec.chain, check)
 
 
-def _over(
-    settings: config.Config, chain: ChainId, ask: Callable[[EvmChain], Awaitable[Any]]
-) -> Any:
-    """Return what a question to one of the home's chains answers.
+def _scan_text(scan: ScanEstimate | None) -> str:
+    other_ways = "use another endpoint for the first run, or `keeper venue import` a list"
+    if scan is None:
+        return f"This endpoint answered no log query, which finding borrowers needs: {other_ways}."
+    minutes = scan.seconds / 60
+    duration = f"{minutes:,.0f} min" if minutes < 120 else f"{minutes / 60:,.0f} hours"
+    text = (
+        f"Finding all borrowers scans {scan.blocks:,} blocks, {scan.blocks_per_call:,} at a time:"
+        f" about {scan.calls:,} RPC calls, and {duration if minutes >= 1 else 'under a minute'}."
+    )
+    return text + (f" That is slow: {other_ways}." if scan.calls > SLOW_SCAN_CALLS else "")
 
-    Raises:
-        UnreachableError: no endpoint answers.
-    """
-    try:
-        return trio.run(over, settings.endpoints[chain], chain, ask)
-    except RemoteFault as fault:
-        raise UnreachableError(
-            f"chain {chain} cannot be asked: {fault}",
-            where=f"[chains.{chain}] of {settings.home / 'keeper.toml'}",
-            remedy="is its rpc right? `keeper doctor` tries every endpoint",
-        ) from fault
+
+app.command()(report)
+app.command(name="import")(import_borrowers)
+app.command(name="export")(export_borrowers)
 
 
 @app.command(name="deploy-helper")
 def deploy_helper(
-    chain: Annotated[int, typer.Option(help="Where; it costs about 0.9 million gas, once.")],
+    chain: Annotated[int, typer.Option(help="The chain id. One deployment serves every keeper.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Create the contract that liquidates and sells in one transaction; it belongs to nobody."""
+    """Create the contract that liquidates and sells in one transaction. It has no owner."""
     settings = config.load(home.resolve())
     where = ChainId(chain)
     if where not in settings.endpoints:
@@ -217,7 +233,7 @@ def deploy_helper(
             remedy=f"one of {', '.join(map(str, settings.endpoints))}",
         )
     address = "0x" + close_contract.helper_address().hex()
-    state = _over(settings, where, _helper_state)
+    state = on_chain(settings, where, _helper_state)
     sent: list[str] = []
     if not state["there"]:
         if not state["deployer"]:
@@ -228,7 +244,7 @@ def deploy_helper(
             )
         payer = sender_of_lane(keys.of(settings), SenderRole.URGENT)
         call = close_contract.deploy(where)
-        order = BatchCall(call.to, call.data, gas=close_contract.DEPLOY_GAS)
+        order = BatchCall(call.to, call.data, gas=on_chain(settings, where, _deploy_gas))
         sent = send(settings, where, payer, [order])
     if as_json:
         print_json({"helper": address, "chain": chain, "transactions": sent})
@@ -239,8 +255,13 @@ def deploy_helper(
         console().print(f"{address} is on chain {chain} already: it serves everybody")
 
 
+async def _deploy_gas(chain: EvmChain) -> int:
+    call = close_contract.deploy(chain.id)
+    return (await chain.simulate(Read(call.to, call.data))).gas * 5 // 4
+
+
 async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
-    """Return whether the helper, and what creates it, are on a chain."""
+    """Return whether the helper and the deployment proxy are on a chain."""
     ask = partial(chain.endpoints.call, "eth_getCode")
     found = {}
     for name, address in (

@@ -24,7 +24,6 @@ DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
 SALT = bytes(32)
 RETURNED_PPM = 200_000
 """`Close` clears each allowance and balance it creates, which earns the full refund (EIP-3529)."""
-DEPLOY_GAS = 3_000_000
 VERSION = 2
 FIRST_ADDRESS = bytes.fromhex("259aae6edb1b288a1c4493138327e0ff99988411")
 """Where version 1 is. It sells along Uniswap paths only and has no pre-liquidations."""

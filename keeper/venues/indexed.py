@@ -75,6 +75,8 @@ class IndexedVenue(ABC):
         self._fees: tuple[Header, int] | None = None
         self._scores = Scores(np.zeros(0), np.zeros(0))
         self._dust = 0
+        self._excluded: tuple[frozenset[bytes], int, list[int]] = frozenset(), 0, []
+        """The guarded addresses, how many rows were searched for them, and the rows found."""
 
     # What a kind of venue provides.
 
@@ -144,9 +146,6 @@ class IndexedVenue(ABC):
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """See `Venue`."""
 
-    def _guarded_keys(self) -> Iterable[bytes]:
-        return self.guarded
-
     def why_skipped(self, key: bytes) -> str:
         """Return why a position is never shown to the policy, or an empty text."""
         return "the account is guarded by this keeper" if key[-20:] in self.guarded else ""
@@ -194,8 +193,13 @@ class IndexedVenue(ABC):
             self._priced = key
 
     def _score(self, values: Mapping[int, UnitValue]) -> Scores:
-        guarded = [self.book.row(key) for key in self._guarded_keys() if key in self.book]
-        return self.book.scores(values, guarded)
+        guarded, (known, searched, rows) = frozenset(self.guarded), self._excluded
+        if guarded != known:
+            searched, rows = 0, []
+        new = enumerate(self.book.keys[searched:], searched) if guarded else ()
+        rows = rows + [row for row, key in new if key[-20:] in guarded]
+        self._excluded = guarded, len(self.book), rows
+        return self.book.scores(values, rows)
 
     def _rescore(self) -> Scores:
         self._scores = self._score(self._unit_values())

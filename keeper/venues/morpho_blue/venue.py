@@ -148,9 +148,6 @@ class MorphoVenue(IndexedVenue):
         """Return the key's hash."""
         return keccak(key)
 
-    def _guarded_keys(self) -> Iterable[bytes]:
-        return [market + user for user in self.guarded for market in self._table.offsets]
-
     def why_skipped(self, key: bytes) -> str:
         """Add the reason why the position's market is skipped."""
         market = self._table.markets.get(key[:-20])

@@ -1,0 +1,68 @@
+"""The tutorial "Your first liquidation", command by command, on unmodified Aave v3."""
+
+import json
+import re
+
+import pytest
+import trio
+
+from keeper.devnet.cluster import KeeperProcess
+from keeper.devnet.contract_harness import MOST
+from tests.support.anvil import anvil_binary
+from tests.support.lending import ETHER, USD
+from tests.support.newcomer import PASSWORD, ROOT, newcomer
+from tests.support.waiting import fail_after
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+PAGE = (ROOT / "docs/tutorials/first-liquidation.md").read_text(encoding="utf-8")
+
+
+async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, monkeypatch):
+    commands = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
+    init, add, run, status, report, export, *go_live, run_again = commands
+    assert run == run_again == "keeper run --home ~/keeper"
+    monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
+    async with newcomer(anvil_binary, tmp_path) as user:
+        made, anvil = user.made, user.made.shop.anvil
+        keeper = KeeperProcess(0, tmp_path / "keeper", user.port, 0)
+
+        async def until(holds):
+            with fail_after(60):
+                while not holds(((await keeper.status() or {}).get("desks") or [{}])[0]):
+                    await anvil.mine()
+                    await trio.sleep(0.1)
+
+        address = re.findall(
+            "0x[0-9a-fA-F]{40}", await user.types(user.init(init) + " --quick-keys")
+        )[0]
+        assert re.search(r"about \d+\s+RPC\s+calls", await user.types(f"{add} --set poll_s=0.1"))
+        try:
+            await keeper.start()
+            await until(lambda venue: venue.get("acts") == {"recorded": 1})
+            assert "1 borrower known" in await user.types(status)
+            await made.usdc.tx("mint", made.shop.me, 10**6 * USD)
+            await made.usdc.tx("approve", made.aave.pool.address, MOST)
+            await anvil.mine(2)
+            pair, first = (made.weth.address, made.usdc.address), made.shop.people[2]
+            await made.aave.pool.tx("liquidationCall", *pair, first, 7_000 * USD, False)
+            await until(lambda venue: venue["scoreboard"]["liquidations"])
+            assert "this keeper: 1 earlier" in " ".join((await user.types(report)).split())
+            await user.types(export)
+            await keeper.stop()
+
+            second = made.shop.people[3]
+            await made.aave.borrow(second, made.weth, 10 * ETHER, made.usdc, 15_000 * USD)
+            with (tmp_path / "borrowers.csv").open("a") as file:
+                file.write(f"{second}\n{made.shop.people[4]}\n")
+            found = json.loads(await user.types(export.replace("export", "import") + " --json"))
+            assert (found["listed"], found["with_debt"], found["without_debt"]) == (3, 2, 1)
+
+            await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
+            await user.types(" && ".join(go_live))
+            await keeper.start()
+            await made.fall(1_790)
+            await until(lambda venue: venue.get("acts", {}).get("succeeded"))
+        finally:
+            await keeper.stop()
+        assert await made.usdc.call("balanceOf", address) > 50 * USD
