@@ -16,6 +16,12 @@ NAMES = sorted(
     if path.stem[0].isupper() and not path.stem.startswith("Dev")
 )
 WAYS = ("is_delegate_call", "selfdestruct", "create_minimal_proxy_to", "create_copy_of", "create_")
+OWN_CODE = (
+    "`create_minimal_proxy_to`",
+    "create_minimal_proxy_to(self, salt=convert(msg.sender, bytes32))",
+    "raw_call(self, action, max_outsize=32, is_delegate_call=True)",
+)
+"""`Close` keeps no funds, and may clone and delegate to its own code only."""
 ONCE = {"Committee": "genesis"} | dict.fromkeys(("Escrow", "Intents", "Perps", "Vault"), "bind")
 """The deployer's only calls; each works once."""
 
@@ -62,7 +68,10 @@ def test_the_deployer_keeps_no_right() -> None:
 
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)
 def test_no_source_delegates_creates_or_destroys(path: Path) -> None:
-    assert [way for way in WAYS if way in path.read_text()] == []
+    source = path.read_text()
+    for use in OWN_CODE if path.stem == "Close" else ():
+        source = source.replace(use, "")
+    assert [way for way in WAYS if way in source] == []
 
 
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)
