@@ -1,0 +1,32 @@
+"""The scan's estimate follows the log range that the endpoint allows."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from keeper.chain.port import BlockRef
+from keeper.policy_runtime.venue.scan_estimate import estimate_scan
+
+VENUE = SimpleNamespace(addresses=(), topics=())
+
+
+def endpoint(width, latency_s):
+    async def head():
+        return SimpleNamespace(ref=BlockRef(1, 40_000_000, b""))
+
+    async def span(addresses, first, last, topics):
+        await trio.sleep(latency_s)
+        return min(first + width - 1, last.number), ()
+
+    return SimpleNamespace(head=head, span=span, blocks_per_log_query=width)
+
+
+@pytest.mark.parametrize(("width", "calls"), [(10, 4_000_000), (10_000, 4_000)])
+async def test_calls_and_time(width, calls, autojump_clock):
+    estimate = await estimate_scan(endpoint(width, 0.05), VENUE, 1)
+    assert (estimate.calls, estimate.seconds) == (calls, calls // 20)
+
+
+async def test_an_endpoint_that_does_not_answer_gives_no_estimate(autojump_clock):
+    assert await estimate_scan(endpoint(10, 60), VENUE, 1) is None
