@@ -1,5 +1,5 @@
-"""Other people's markets, a folder each.
+"""Adapters for third-party markets, one package per protocol.
 
-Our own contracts are in keeper/contracts; the loop that runs a policy on a venue is in
-keeper/policy_runtime.
+The project's own contracts are in keeper/contracts. The loop that runs a policy on a venue is in
+keeper/policy_runtime/venue.
 """

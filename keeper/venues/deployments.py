@@ -1,7 +1,6 @@
-"""Known deployments: `KIND@PLACE` ─▶ the section of `keeper.toml` that works on it.
+"""Known deployments: the `keeper.toml` section of each `KIND@PLACE`.
 
-The table is `places.toml`, with its date and sources. An address there is a claim, not a proof: a
-venue asks its contracts when it is opened.
+The table is `places.toml`, with its date and sources. A venue checks the contracts when it opens.
 """
 
 import tomllib

@@ -22,9 +22,9 @@ class Kind:
         about: one line for `keeper venue list`.
         needed: keys of its section, besides `kind`, `chain` and `first_block`.
         optional: keys it may have.
-        parse: (chain, section) → whatever `open` needs; `ValueError` says what is wrong.
-        open: (that, chain, keeper's address) → the venue; its contracts are asked whether they are
-            what the section says, and `ValueError` says which is not.
+        parse: (chain, section) → the argument of `open`; raises `ValueError` for a wrong value.
+        open: (that, chain, keeper's address) → the venue; raises `ValueError` if a contract does
+            not match the section.
     """
 
     about: str

@@ -1,9 +1,7 @@
-"""Kinds of venues: how a section of `keeper.toml` is read, and how the venue is opened.
+"""The kinds of venues: `aave_v3`, `morpho_blue`, `perp_v2`, and those of installed packages.
 
-    built in: aave_v3, morpho_blue, perp_v2       others: entry points `keeper.venues`, name → Kind
-
-An installed package adds a kind without a change here. It runs inside the node and is trusted as
-the node is; what it may ask for is still checked as every act is.
+A package adds a kind with an entry point in the group `keeper.venues`. It runs inside the node and
+is fully trusted. Its acts are checked like all others.
 """
 
 from importlib.metadata import entry_points

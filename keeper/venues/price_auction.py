@@ -1,10 +1,9 @@
-"""Price updates that are auctioned: Chainlink's SVR feeds on Ethereum, told by MEV-Share's stream.
+"""Decode the Chainlink SVR price updates that MEV-Share announces on Ethereum.
 
-    event ─▶ forward(feed, transmitSecondary(…, report, …)) ─▶ the median of the report's answers
-
-The oracle's transaction is not public yet. Whoever pays the block's maker most stands right behind
-it. An event is a stranger's text: what is no update of a feed that is asked for is passed over, and
-one that lies can at most make a bid that nobody can use.
+An announced transaction calls `forward(feed, transmitSecondary(…, report, …))`, and the new price
+is the median of the report's observations. The highest bidder is placed directly after it. Events
+are untrusted: anything that is not an update of a configured feed is ignored, and a false one can
+only cause a bid that is never mined.
 
 Sources: docs.chain.link/data-feeds/svr-feeds/searcher-onboarding-ethereum,
 docs.flashbots.net/flashbots-mev-share/searchers/event-stream.
@@ -30,7 +29,7 @@ _REPORT = ("uint32", "bytes32", "int192[]", "int192")
 MAX_CALL = 16_384
 """Bytes of a call that is decoded: four times what the 31 answers of the largest feed need."""
 MAX_CALLS = 16
-"""Transactions of one event that are looked at."""
+"""Transactions of one event that are decoded."""
 SHARE_PPM = 900_000
 KEYS = frozenset({"stream", "relay", "feeds", "share_ppm", "key"})
 
@@ -40,10 +39,10 @@ class Auction:
     """Where a venue's prices are auctioned.
 
     Args:
-        stream: tells updates before they are mined.
+        stream: announces updates before they are mined.
         relay: takes bundles.
         feeds: reserve → the SVR feed whose answer is its price.
-        share_ppm: of the expected profit, goes to the block's maker.
+        share_ppm: the share of the expected profit that is paid to the block builder.
         key: file of the key that bids; needed in live mode only.
     """
 
@@ -56,7 +55,7 @@ class Auction:
 
 @dataclass(frozen=True, slots=True)
 class PriceUpdate:
-    """What one event tells: the transaction's hash as the stream has it, and feed → new answer."""
+    """One event: the transaction's hash in the stream, and feed → new price."""
 
     behind: bytes
     answers: Mapping[bytes, int]
@@ -68,7 +67,7 @@ def parse(row: Row) -> Auction:
     Raises:
         ValueError: a value is impossible.
         KeyError: one is missing.
-        ConfigError: an address is no http(s) one.
+        ConfigError: a URL is not http(s).
     """
     unknown = set(row) - KEYS
     if unknown:
@@ -94,7 +93,7 @@ class _Event(msgspec.Struct):
 
 
 def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
-    """Return the new answers of these feeds that an event tells, or None if it tells none."""
+    """Return the new answers of these feeds in an event, or None if it has none."""
     try:
         told = msgspec.json.decode(event, type=_Event)
         behind = bytes.fromhex(told.hash.removeprefix("0x"))
@@ -105,7 +104,7 @@ def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
         try:
             found.update(_answer(sent.data or "", feeds))
         except ValueError:
-            continue  # others forward calls, too
+            continue  # a forwarded call of another kind
     return PriceUpdate(behind, found) if found and len(behind) == 32 else None
 
 

@@ -1,7 +1,7 @@
 """What `keeper venue new` writes: a package that adds a kind of venue, and passes its own test.
 
 NAME/pyproject.toml       entry point in `keeper.venues`
-NAME/NAME.py              a venue that finds people by an event and shows nobody yet
+NAME/NAME.py              a venue that finds borrowers by an event and has no tasks yet
 NAME/test_NAME.py         it is found, its section is read, its view holds on a chain in memory
 NAME/README.md            what to fill in, in which order
 """
@@ -27,9 +27,9 @@ dependencies = ["flowkeeper"]
 py-modules = ["{name}"]
 """
 
-_VENUE = '''"""{title}: a venue as a policy meets it.
+_VENUE = '''"""{title}: a venue for Flowkeeper.
 
-logs ─▶ people ─▶ view: who is near liquidation, with tasks ─▶ policy ─▶ steps ─▶ one call
+events -> borrowers -> a view with tasks -> the policy's steps -> calls
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -46,11 +46,11 @@ from keeper.venues.port import Near, Whole, seed_of
 from policies.api import MarketView
 
 BORROWED = type_hash("Borrow(address,uint256)")
-"""The event that names, as its first indexed argument, who may have to be liquidated."""
+"""The event whose first indexed argument is a borrower."""
 
 
 class {title}:
-    """One market on one chain; `keeper.venues.port.Venue` says what each part is asked for."""
+    """One market on one chain; `keeper.venues.port.Venue` documents each member."""
 
     def __init__(self, chain: Chain, market: bytes, keeper: bytes) -> None:
         self.chain, self._market, self._keeper = chain, market, keeper
@@ -62,7 +62,7 @@ class {title}:
         self.coins: Mapping[Coin, Price] = {{(chain.id, NATIVE): Price(0, 18)}}
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
-        """Return who borrowed."""
+        """Return the borrowers that these events name."""
         return frozenset(log.topics[1][12:] for log in logs if len(log.topics) > 1)
 
     async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
@@ -78,7 +78,7 @@ class {title}:
         raise ValueError(f"step {{step.id!r}} is not known here")
 
     def acted(self, task: bytes) -> None:
-        """Let the next task of that person have another id; `port.OpenTasks` keeps them."""
+        """Give the borrower's next task a new id; `port.OpenTasks` keeps them."""
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
         """Return µUSD earned inside the venue, which no token transfer shows."""
@@ -91,14 +91,14 @@ def parse(chain: ChainId, row: Mapping[str, Any]) -> bytes:
 
 
 async def open_venue(what: bytes, chain: Chain, keeper: bytes) -> {title}:
-    """Return the venue; ask its contracts here whether they are what the section says."""
+    """Return the venue; check here that its contracts match the section."""
     return {title}(chain, what, keeper)
 
 
 KIND = Kind("{title}", frozenset({{"market"}}), frozenset(), parse, open_venue)
 '''
 
-_TEST = '''"""The kind is read from a section, and its venue answers as the desk asks."""
+_TEST = '''"""The kind is read from a section, and its venue returns a view."""
 
 import trio
 
@@ -128,7 +128,7 @@ _README = """# {name}
 A kind of venue for Flowkeeper.
 
     pip install -e . && keeper venue list       it is there
-    pytest                                      it answers as the desk asks
+    pytest                                      it returns a view
 
 In keeper.toml:
 

@@ -1,4 +1,4 @@
-"""What tokens call themselves and how they count, read once."""
+"""Token symbols and decimals, read once."""
 
 from collections.abc import Iterable
 
@@ -8,11 +8,11 @@ from keeper.common.abi import answers, balance_of, calldata
 from keeper.venues.port import outputs
 
 LONGEST = 20
-"""Letters kept of a name: a symbol has 32, and some venues add to it."""
+"""Characters kept of a symbol. A market name has 32 bytes, and some venues add a suffix."""
 
 
 def balance_read(token: bytes, owner: bytes) -> Read:
-    """Return the read of what somebody has of a token."""
+    """Return the read of an account's token balance."""
     return Read(token, balance_of(owner))
 
 
@@ -22,7 +22,7 @@ def name_read(token: bytes) -> Read:
 
 
 def name_of(data: bytes) -> str:
-    """Return a token's symbol in ASCII; old tokens answer 32 bytes, and some nothing."""
+    """Return a token's symbol in ASCII; old tokens return 32 bytes, and some return nothing."""
     try:
         text = answers(("string",), data)[0] if len(data) > 32 else data.rstrip(b"\0").decode()
     except ValueError:
@@ -37,7 +37,7 @@ def price_read(oracle: bytes, token: bytes) -> Read:
 
 
 class Names:
-    """Symbols and decimals of a chain's tokens; two that share a symbol are told apart."""
+    """Symbols and decimals of a chain's tokens; a duplicate symbol gets a suffix."""
 
     def __init__(self, chain: Chain) -> None:
         self._chain = chain
@@ -47,7 +47,7 @@ class Names:
         return token in self._known
 
     async def learn(self, tokens: Iterable[bytes], at: BlockRef) -> None:
-        """Read those not known yet."""
+        """Read the tokens that are not known yet."""
         fresh = sorted(set(tokens).difference(self._known))
         reads = [name_read(token) for token in fresh]
         reads += [Read(token, calldata("decimals()")) for token in fresh]

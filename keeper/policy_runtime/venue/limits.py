@@ -1,10 +1,7 @@
-"""What an act may ask for, checked outside the policy: it has no key, and no free hand either.
+"""Check a policy's acts before they are executed.
 
-    Act ─▶ is it the task's account and market? within funds and size? sold near the price? ─▶ fault
-
-A policy is a stranger's code in a process of its own. Whatever it answers, the worst it can make
-this keeper do is a liquidation that the venue itself offers, sold at no less than `MAX_LOSS_PPM`
-below the view's price.
+A policy is untrusted code in its own process. The worst that it can cause is a liquidation that the
+venue offers, within the available funds, sold at most `MAX_LOSS_PPM` below the view's price.
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,12 +10,12 @@ from keeper.common.units import PPM
 from policies.api import Act, Decision, MarketView, PlanStep, Price, Task
 
 MAX_LOSS_PPM = 50_000
-"""A sale may ask for no less than this below the view's price: above any bonus worth taking."""
+"""The largest loss against the view's price that a sale may accept."""
 MAX_SWAPS = 2
 
 
 def judged(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Act, str]]:
-    """Return every act with what is wrong with it: one a task, together within the funds."""
+    """Return each act with its error, if any. Acts need distinct tasks and share the funds."""
     spent: dict[tuple[int, bytes], int] = {}
     taken: set[bytes] = set()
     found = []
@@ -35,8 +32,8 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
     """Return what is wrong with an act, or an empty text.
 
     Args:
-        view: it was decided on.
-        act: which.
+        view: the view that it was decided on.
+        act: the act.
         spent: (chain, asset) → what acts before it repay; this one is added if it is sound.
     """
     spent = {} if spent is None else spent
@@ -56,11 +53,11 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         return f"a size of {size}"
     if "collateral" not in blobs:
         return "a sale of what nobody seized" if sales else ""
-    purse = (task.chain, task.market)
-    funds = {(holding.chain, holding.asset): holding for holding in view.inventory}.get(purse)
+    balance_key = (task.chain, task.market)
+    funds = {(holding.chain, holding.asset): holding for holding in view.inventory}.get(balance_key)
     lent = task.loan >= size
     if not lent and (
-        funds is None or spent.get(purse, 0) + size > funds.available - funds.reserved
+        funds is None or spent.get(balance_key, 0) + size > funds.available - funds.reserved
     ):
         return f"repays {size}, more than this keeper has"
     prices = {price.market: price for price in view.prices}
@@ -71,7 +68,7 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         if fault:
             return fault
     if not lent:
-        spent[purse] = spent.get(purse, 0) + size
+        spent[balance_key] = spent.get(balance_key, 0) + size
     return ""
 
 

@@ -1,4 +1,1 @@
-"""Aave v3: its calls, and what a policy sees of it.
-
-The loop that runs a policy on it is in keeper/policy_runtime.
-"""
+"""Aave v3 and its forks: contract calls, the position book, and the venue."""

@@ -1,11 +1,7 @@
-"""Aave v3 and its forks, unmodified: reserves and accounts read from a pool, liquidations as calls.
+"""Contract calls of unmodified Aave v3 and its forks, and the decoding of their results.
 
-    reserve_reads ─▶ terms      account_reads ─▶ legs      price_reads ─▶ prices
-    liquidation ─▶ Pool.liquidationCall(collateral, debt, user, amount, receiveAToken)
-    closed(logs) ─▶ what a LiquidationCall really repaid and seized
-
-Interest accrues with every second, so balances are read by call at an agreed block, not from
-events. What a call may take is in `rules.py`.
+Each `*_read` function builds a call, and the matching `*_of` function decodes its output. The
+limits of a liquidation are in `rules.py`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -33,7 +29,7 @@ _STORED = ("uint256",) * 6 + ("uint40", "uint16") + ("address",) * 4 + ("uint128
 ACTIVE, PAUSED, LENDS = 1 << 56, 1 << 60, 1 << 63
 """Bits of a reserve's configuration (ReserveConfiguration.sol)."""
 GRACE = "is in its grace period after a pause"
-"""Why nobody is liquidated, though debts can be repaid."""
+"""A state in which debts can be repaid but not liquidated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +42,11 @@ class AaveReserve:
         decimals: of the token.
         threshold_ppm, bonus_ppm: outside of an eMode.
         fee_ppm: the protocol's share of the bonus.
-        place: its number in the pool.
+        place: its reserve id.
         share: its aToken.
-        shut: why nothing of it can be repaid or seized now, or an empty text.
-        cash: what the pool has of it.
-        lends: whether flash loans are made of it.
+        shut: why it cannot be repaid or seized now, or an empty text.
+        cash: the pool's balance.
+        lends: whether flash loans are enabled.
         category: the eMode it belongs to, where reserves name it.
         backs: whether new debt may be taken on it (its loan to value is not 0).
     """
@@ -72,7 +68,7 @@ class AaveReserve:
 
 @dataclass(frozen=True, slots=True)
 class Category:
-    """An eMode: its terms, and the places of its collateral as bits."""
+    """An eMode: its terms, and a bitmap of its collateral's reserve ids."""
 
     threshold_ppm: int
     bonus_ppm: int
@@ -87,7 +83,7 @@ class AaveDeployment:
         chain: where.
         pool, data, oracle: Pool, AaveProtocolDataProvider and AaveOracle, 20 bytes each.
         reserves: its tokens, sorted by asset.
-        rules: what its version lets a liquidator do.
+        rules: the liquidation rules of its version.
     """
 
     chain: ChainId
@@ -109,7 +105,7 @@ class AaveDeployment:
         raise KeyError(asset)
 
     def within(self, places: int) -> "AaveDeployment":
-        """Return the market with those reserves whose places are set as bits."""
+        """Return the market with only the reserves in a bitmap of reserve ids."""
         return replace(
             self,
             reserves=tuple(reserve for reserve in self.reserves if places >> reserve.place & 1),
@@ -182,7 +178,7 @@ def state_reads(market: AaveDeployment) -> tuple[Read, ...]:
 
 
 def state_of(market: AaveDeployment, outputs: Sequence[bytes], now_s: int) -> AaveDeployment:
-    """Return the market as the answers to `state_reads` describe it; what is unknown is shut."""
+    """Return the market from the outputs of `state_reads`. A silent reserve counts as inactive."""
     found = []
     for place, one in enumerate(market.reserves):
         bits, grace, cash = outputs[STATE_READS * place : STATE_READS * (place + 1)]
@@ -225,7 +221,7 @@ def prices_of(market: AaveDeployment, outputs: Sequence[bytes]) -> dict[bytes, i
 
 
 def premium_read(market: AaveDeployment) -> Read:
-    """Return the read of what a flash loan costs."""
+    """Return the read of the flash loan fee."""
     return Read(market.pool, calldata("FLASHLOAN_PREMIUM_TOTAL()"))
 
 
@@ -244,7 +240,7 @@ def account_data_read(market: AaveDeployment, user: bytes) -> Read:
 
 @dataclass(frozen=True, slots=True)
 class UserStanding:
-    """A user as the pool sees him: values in 10**-8 USD, health in ppm, 2**62 without debt."""
+    """Collateral and debt in 10**-8 USD, and the health factor in ppm (2**62 without debt)."""
 
     held: int
     owed: int
@@ -262,13 +258,8 @@ def health_of(data: bytes) -> int:
     return standing_of(data).health_ppm
 
 
-def owed_of(data: bytes) -> int:
-    """Return what a user owes in the oracle's unit, from an `account_data_read`."""
-    return standing_of(data).owed
-
-
 def use_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
-    """Return the reads of which reserves a user uses, and of his eMode."""
+    """Return the reads of which reserves a user uses, and of the user's eMode."""
     return (
         Read(market.pool, calldata("getUserConfiguration(address)", user)),
         Read(market.pool, calldata("getUserEMode(address)", user)),
@@ -277,14 +268,14 @@ def use_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
 
 @dataclass(frozen=True, slots=True)
 class Used:
-    """The places of the reserves that a user owes and of those he pledged, as bits."""
+    """Bitmaps of the reserves that a user owes and of those enabled as collateral."""
 
     debts: int
     pledged: int
 
     @property
     def places(self) -> int:
-        """Both."""
+        """The union of both."""
         return self.debts | self.pledged
 
 
@@ -335,8 +326,8 @@ def idle_read(market: AaveDeployment, category: int) -> Read:
 def backs(reserve: AaveReserve, category: Category | None, idle: int) -> bool:
     """Return whether a collateral backs new debt, for a user in an eMode or in none.
 
-    While a user pledges one that does not, the pool lets go of no other (ValidationLogic.sol,
-    `validateHFAndLtvzero`).
+    While a user pledges one that does not, the pool releases no other collateral
+    (ValidationLogic.sol, `validateHFAndLtvzero`).
     """
     if category is not None and category.collateral >> reserve.place & 1:
         return not idle >> reserve.place & 1
@@ -382,7 +373,7 @@ def terms_of(
 
 
 def borrowers(logs: Iterable[Log]) -> tuple[bytes, ...]:
-    """Return who ever borrowed, from Borrow events, sorted."""
+    """Return the borrowers of Borrow events, sorted."""
     return tuple(
         sorted(
             {log.topics[2][12:] for log in logs if log.topics[:1] == (BORROW,) and log.topics[2:]}
@@ -419,7 +410,7 @@ def liquidation(
 ) -> Call:
     """Return the call that repays `size` of one asset of a user's debt for one collateral.
 
-    As a share the collateral comes as its aToken, which the pool pays out once it has the money.
+    As a share the collateral comes as its aToken, which can be redeemed once the pool has cash.
     """
     return Call(
         market.chain,

@@ -1,4 +1,4 @@
-"""The reserves of a pool: all that it lists, named as the operator or their contracts name them."""
+"""Read all reserves of a pool, named by the operator or by their own symbols."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -16,13 +16,13 @@ async def read_reserves(
     """Return a market with all its reserves, sorted by asset, and its version's rules.
 
     Args:
-        chain: where it is.
+        chain: the pool's chain.
         market: its contracts.
         tokens: (symbol, address) of those that have a name already.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
-        ValueError: the pool answers something else than a pool, or a named token is not its own.
+        RemoteFault: the chain cannot be read.
+        ValueError: the contract is not a pool, or a named token is not one of its reserves.
     """
     at = (await chain.head()).ref
     (found,) = await outputs(chain, [aave_v3.list_read(market)], at)
@@ -55,6 +55,6 @@ async def read_reserves(
 
 
 def _name(text: str, token: bytes, taken: set[bytes]) -> bytes:
-    """Return a symbol that no other token has: two may call themselves USDC."""
+    """Return a unique symbol. Two tokens can both have the symbol USDC."""
     plain = symbol(text or "?")
     return symbol(f"{text or '?'}-{token.hex()[:6]}") if plain in taken or not text else plain

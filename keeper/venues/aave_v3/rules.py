@@ -1,12 +1,12 @@
-"""What a liquidation may take from a borrower, by the rules of the pool's own version.
+"""How much a liquidation may repay, by the version of the pool.
 
-    3.0  a debt by half, all of it at a health of .95 or less
-    3.1  grace: a reserve that was paused may be liquidated a while later only
-    3.2  an eMode names its collateral itself
-    3.3  half of all debts together; small positions whole; what is left is no dust
+    3.0  half of one debt, or all of it at a health factor of 0.95 or less
+    3.1  a reserve has a grace period after a pause
+    3.2  an eMode lists its own collateral
+    3.3  half of all debts together; small positions completely; no dust may remain
 
-Sources: LiquidationLogic.sol and ValidationLogic.sol of aave-v3-origin 3.6.0; forks keep those
-of the version they began with. Amounts are in the oracle's unit, 10**-8 USD.
+Sources: LiquidationLogic.sol and ValidationLogic.sol of aave-v3-origin 3.6.0. A fork keeps the
+rules of its original version. Amounts are in the oracle's unit, 10**-8 USD.
 """
 
 from dataclasses import dataclass
@@ -16,9 +16,9 @@ from keeper.common.units import PPM
 FULL_CLOSE_HEALTH_PPM = 950_000
 HALF = PPM // 2
 SMALL = 2_000 * 10**8
-"""A debt or a collateral below this may be closed whole at any health below one."""
+"""A debt or a collateral below this may be closed completely at any health factor below 1."""
 LEAST_LEFT = 1_010 * 10**8
-"""The pool wants $1,000 of both left; prices move a little until the call is mined."""
+"""The pool requires $1,000 of both to remain. The margin covers price moves until mining."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ def close_ppm(health_ppm: int) -> int:
 
 
 def most_value(rules: Rules, health_ppm: int, total: int, debt: int, collateral: int) -> int:
-    """Return the most of one debt that may be repaid against one collateral.
+    """Return the maximum value of one debt that may be repaid against one collateral.
 
     Args:
         rules: of the pool.

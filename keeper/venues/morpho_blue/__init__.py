@@ -1,1 +1,1 @@
-"""Morpho Blue: its calls, and what a policy sees of all its markets on a chain."""
+"""Morpho Blue: contract calls, untrusted markets, and the venue."""

@@ -1,11 +1,10 @@
-"""Morpho Blue, unmodified: markets and positions read by call, and what a liquidation pays.
+"""Contract calls of unmodified Morpho Blue, and its arithmetic.
 
-    market_reads ─▶ Pool: totals with interest until now, the oracle's price      position_read
     health = collateral · price · lltv / debt        bonus = min(1.15, 1 / (1 − 0.3 · (1 − lltv)))
 
-A market is (loan token, collateral token, oracle, rate model, lltv), and its id their hash; nobody
-can change it. Interest is added when a market is touched, so what is owed now is the stored sum
-with the rate since then. Source: Morpho.sol, SharesMathLib.sol and MathLib.sol of version 1.0.0.
+A market is an immutable tuple of loan token, collateral token, oracle, rate model and LLTV, and its
+id is their hash. Morpho adds interest only when a market is used, so the current debt is the stored
+total plus the interest since then. Source: Morpho.sol, SharesMathLib.sol and MathLib.sol of 1.0.0.
 """
 
 from collections.abc import Iterable, Sequence
@@ -44,14 +43,14 @@ class MorphoMarketParams:
 
     @property
     def bonus_ppm(self) -> int:
-        """What a liquidator is paid on top."""
+        """The liquidation bonus."""
         factor = WAD * WAD // (WAD - CURSOR * (WAD - self.lltv) // WAD)
         return (min(MOST_BONUS, factor) - WAD) * PPM // WAD
 
 
 @dataclass(frozen=True, slots=True)
 class Pool:
-    """A market's state now: all that is lent out, its shares, and the collateral's price."""
+    """A market's state now: total debt, total debt shares, and the collateral's price."""
 
     borrowed: int
     shares: int
@@ -82,7 +81,7 @@ class MorphoPosition:
 
 
 def borrowers(logs: Iterable[Log]) -> frozenset[bytes]:
-    """Return market id and address, 52 bytes, of whoever borrowed."""
+    """Return market id and address, 52 bytes, of each borrower."""
     return frozenset(
         log.topics[1] + log.topics[2][12:]
         for log in logs
@@ -91,7 +90,7 @@ def borrowers(logs: Iterable[Log]) -> frozenset[bytes]:
 
 
 def params_read(morpho: bytes, market: bytes) -> Read:
-    """Return the read of what a market is."""
+    """Return the read of a market's parameters."""
     return Read(morpho, calldata("idToMarketParams(bytes32)", market))
 
 
@@ -103,7 +102,7 @@ def market_of(market: bytes, data: bytes) -> MorphoMarketParams:
 
 
 def state_reads(morpho: bytes, market: MorphoMarketParams) -> tuple[Read, Read]:
-    """Return the reads of a market's sums and of its collateral's price."""
+    """Return the reads of a market's totals and of its collateral's price."""
     return (
         Read(morpho, calldata("market(bytes32)", market.id)),
         Read(market.oracle, calldata("price()")),
@@ -111,7 +110,7 @@ def state_reads(morpho: bytes, market: MorphoMarketParams) -> tuple[Read, Read]:
 
 
 def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
-    """Return the read of the interest a second, given the answer about the market's sums."""
+    """Return the read of the interest a second, given the answer about the market's totals."""
     return Read(
         market.rates,
         calldata(
@@ -124,7 +123,7 @@ def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
 
 
 def pool_of(outputs: Sequence[bytes], now_s: int) -> Pool:
-    """Return a market's state now, from its sums, its price and its rate."""
+    """Return a market's state now, from its totals, its price and its rate."""
     state, price, rate = outputs
     _, _, borrowed, shares, updated, _ = answers(_STATE, state)
     first = int.from_bytes(rate[:32], "big") * max(0, now_s - updated)

@@ -1,4 +1,1 @@
-"""Perpetual Protocol v2: its calls, and what a policy sees of it.
-
-The loop that runs a policy on it is in keeper/policy_runtime.
-"""
+"""Perpetual Protocol v2: contract calls, and the venue."""

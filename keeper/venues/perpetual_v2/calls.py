@@ -112,7 +112,7 @@ def account_reads(market: PerpMarket, trader: bytes) -> tuple[Read, ...]:
 
 
 def traders(market: PerpMarket, logs: Iterable[Log]) -> frozenset[bytes]:
-    """Return who ever changed a position in this market, from PositionChanged events."""
+    """Return this market's traders from PositionChanged events."""
     return frozenset(
         log.topics[1][12:]
         for log in logs

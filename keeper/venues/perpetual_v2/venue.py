@@ -1,10 +1,10 @@
-"""A Perpetual Protocol v2 market as a policy meets it.
+"""A Perpetual Protocol v2 market as a venue.
 
     account value, requirement, size, notional of everybody ─▶ short? ─▶ liquidatable size, gas
     liquidate step ─▶ ClearingHouse.liquidate ─▶ receipt: the penalty, half of it the liquidator's
 
-A liquidator takes the position over at the mark price. A liquidation that fails when tried at the
-block (this keeper has no free collateral in the vault, say) is no task, and says why.
+A liquidator takes the position over at the mark price. A liquidation that fails in simulation, for
+example without free collateral in the vault, gets no task, and the status shows the reason.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -31,7 +31,7 @@ from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 
 MOST = 64
-"""Traders read whole in one block, the ill with the largest requirement first."""
+"""Traders read in full per block; liquidatable ones with the largest requirement come first."""
 
 
 class PerpVenue:
@@ -64,7 +64,7 @@ class PerpVenue:
 
     @property
     def topics(self) -> tuple[bytes, ...]:
-        """Whoever holds a position has changed it."""
+        """Every position starts with a PositionChanged event."""
         return (perp_v2.POSITION_CHANGED,)
 
     @property
@@ -78,7 +78,7 @@ class PerpVenue:
         return {(self._market.chain, NATIVE): Price(self._coin, 18)}
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
-        """Return who traded in this market."""
+        """Return the traders in this market."""
         return perp_v2.traders(self._market, logs)
 
     async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
@@ -161,7 +161,7 @@ class PerpVenue:
         )
 
     def whole(self, steps: Sequence[Step]) -> Whole | None:
-        """Return nothing: a liquidation here is one call already, and answers no profit."""
+        """Return None: a liquidation here is a single step, and its call returns no profit."""
         return None
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
@@ -176,7 +176,7 @@ class PerpVenue:
         return perp_v2.liquidate(self._market, step, user, self._held[user])
 
     def acted(self, task: bytes) -> None:
-        """Let the next task of that person have another id."""
+        """Give the trader's next task a new id."""
         self._tasks.acted(task)
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
