@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from statistics import median_low
 from typing import Any
 
@@ -29,6 +30,7 @@ from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
 from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import AMSTERDAM_FIELD, check_releases
+from keeper.node.doctor.seats import seat_cost
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -422,6 +424,8 @@ async def _contents(
             (levels[action],) = await _read(call, at, "Breaker", "level", EVERYWHERE, int(action))
         (paused,) = await _read(call, at, "Breaker", "paused", EVERYWHERE)
         found.append(breakers(chain.id, levels, paused))
+    if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
+        found += await seat_cost(spec, partial(_read, call))
     if mine is None:
         return found
     price = int(await call("eth_gasPrice"), 16)

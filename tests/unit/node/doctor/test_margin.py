@@ -336,6 +336,8 @@ class Endpoint:
             encode_call("Vault", "successor"): word(0, 0, 0),
             encode_call("Bonds", "stake", mine.address)[:4]: word(10**19, 0, 0, 0, 1),
             encode_call("Bonds", "parameters")[:4]: word(10**18, 1, 1, 1, 1),
+            encode_call("Committee", "current"): word(1),
+            encode_call("Committee", "members", 1)[:4]: word(32, 4, 1, 2, 3, 4),
             encode_call("Breaker", "level", bytes(32), 0)[:4]: word(0),
             encode_call("Breaker", "paused", bytes(32))[:4]: word(0),
         }
@@ -385,6 +387,12 @@ def with_vault(spec):
     (chain,) = spec.chains
     more = (("Committee", b"\x71" * 20), ("Vault", b"\x72" * 20))
     return replace(spec, chains=(replace(chain, contracts=(*chain.contracts, *more)),))
+
+
+async def test_the_cost_of_a_third_of_the_seats_is_reported(folder, with_vault):
+    found = await examined(folder, replace(with_vault, rule_set=2), lambda _: None)
+    assert found["seats"].grade is FINE
+    assert "costs an outsider 10 in bonds" in found["seats"].says
 
 
 @pytest.mark.parametrize("version", [1, 2])
