@@ -166,11 +166,11 @@ class IndexedVenue(ABC):
         self._dust = selection.dust
         new = [self.book.keys[row] for row in selection.new]
         was_unconfirmed, self.unconfirmed = self.unconfirmed, False
-        if new and self._sales and self.helper and not (users or self.shadow or was_unconfirmed):
-            depth = self._sales.cached(self._needed_sales(new)[0], head.timestamp)
-            if depth is not None:
+        if new and self.helper and not (users or self.shadow or was_unconfirmed):
+            quoted, depth = self._already_quoted(new, head.timestamp)
+            if quoted:
                 self.unconfirmed = True
-                return self._build(new, head, depth)
+                return self._build(quoted, head, depth)
         wanted = users or [self.book.keys[row] for row in selection.rows]
         keys = [key for key in dict.fromkeys(wanted) if key in self.book]
         keys = [key for key in keys if key[-20:] not in self.guarded]
@@ -185,6 +185,19 @@ class IndexedVenue(ABC):
         await self._price(reader)
         self._rescore()
         return self._build(keys, head, await self._depth(keys, reader))
+
+    def _already_quoted(
+        self, keys: list[bytes], now_s: int
+    ) -> tuple[list[bytes], tuple[api.Depth, ...]]:
+        """Return those positions whose sales have recent quotes, and the quotes."""
+
+        def curves(some: list[bytes]) -> tuple[api.Depth, ...] | None:
+            return self._sales.cached(self._needed_sales(some)[0], now_s) if self._sales else None
+
+        if (depth := curves(keys)) is not None:
+            return keys, depth
+        quoted = [key for key in keys if curves([key]) is not None]
+        return quoted, curves(quoted) or ()
 
     async def _price(self, reader: BlockReader) -> None:
         key = reader.head.ref, len(self.book.columns)

@@ -9,6 +9,7 @@ from keeper.devnet.contract_harness import MOST
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.policy_runtime.venue.scoreboard import ScoreStore
 from keeper.transactions.request import Mode
+from policies.liquidation import Liquidation
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
 from tests.support.private_relay import PrivateRelay
@@ -92,3 +93,29 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
         assert (early.repaid, summary["ahead_uusd"]) == (7_000 * USD, desk.predicted)
         assert "guarded" in declined.reason
         assert "auction" in late.reason
+
+
+async def test_a_new_candidate_takes_one_read_and_is_confirmed_afterwards(anvil_binary):
+    async with keeper_at(anvil_binary) as keeper:
+        made, chain, venue = keeper.made, keeper.chain, await keeper.venue()
+        taken, open_ = await borrowers(keeper, 15_900, 15_800)
+        head = await chain.head()
+        await venue.view([bytes.fromhex(user[2:]) for user in (taken, open_)], head)
+        await venue.maintain(head)
+        await made.fall(1_890)
+        await made.aave.pool.tx(*rival(made, taken))  # the book has not seen this yet
+        head, calls, requests = await chain.head(), chain.calls, []
+
+        async def counted(reads, at):
+            requests.append(reads)
+            return await calls(reads, at)
+
+        chain.calls = counted
+        view = await venue.view((), head)
+        assert (len(requests), len(view.tasks), venue.unconfirmed) == (1, 2, True)
+        acts, _ = Liquidation().decide(view, b"")
+        results = [await keeper.tried(venue, view, act) for act in acts]
+        assert results.count("ok") == 1, "the simulation rejects the outdated position"
+        view = await venue.view((), head)
+        assert (len(requests), venue.unconfirmed) == (2, False)
+        assert [task.account[12:].hex() for task in view.tasks] == [open_[2:].lower()]

@@ -18,6 +18,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import Wei
 from keeper.policy_runtime.venue.execution import (
+    WHOLE,
     ActResult,
     ActStore,
     StartedAct,
@@ -125,7 +126,10 @@ class ActDispatcher:
         funded = [
             b for b in self._unfinished.values() if can_spend and b.act.task not in self._running
         ]
-        self._running |= {b.act.task: _Running(b"", trio.current_time()) for b in funded}
+        for begun in funded:  # a call that may be pending blocks its account; a late sale does not
+            is_single = self._store.built(begun.act.task, WHOLE) is not None
+            account = dict(begun.act.steps[0].blobs).get("account", b"") if is_single else b""
+            self._running[begun.act.task] = _Running(account, trio.current_time())
         for act, fault in sorted(judged(view, decisions), key=lambda each: -each[0].profit):
             if fault:
                 self._refuse(act, fault)
