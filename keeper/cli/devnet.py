@@ -116,7 +116,9 @@ def up(
     value: dict[str, Any] = {}
     with _folder(directory) as folder, Progress(as_json=as_json) as progress:
         if scenario == "guard":
-            play = partial(guard.run, folder, CACHE, progress.say, skies)
+            script = guard.replay_of(prices) if prices else None
+            kept = partial(_keep_running, progress, value, report) if keep else None
+            play = partial(guard.run, folder, CACHE, progress.say, skies, script, kept)
             outcome = trio.run(_alone, play, progress, value, report)
         elif scenario == "founding":
             play = partial(founding.run, folder, CACHE, progress.say)
@@ -242,6 +244,18 @@ async def _alone(
         progress.say("stopped")
         return 130
     return 0 if value.get("ok") else 1
+
+
+async def _keep_running(
+    progress: Progress, value: dict[str, Any], report: Path | None, result: dict[str, Any]
+) -> None:
+    """Take the result of a standalone scenario, and leave its devnet running until Ctrl-C."""
+    value |= result
+    if report is not None:
+        await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
+    outcome = "every assertion holds" if value["ok"] else "failed: " + "; ".join(value["failed"])
+    progress.say(f"{outcome}; the devnet runs until Ctrl-C")
+    await trio.sleep_forever()
 
 
 async def _prices_now(cluster: Cluster) -> dict[str, int]:

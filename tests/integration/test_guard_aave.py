@@ -13,9 +13,13 @@ from keeper.bridges.port import LaneTiming
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import ContractHarness
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.funding import approvals
+from keeper.guard.rehearsal import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import permit_call
+from keeper.venues.aave_v3.calls import AaveDeployment
 from tests.support.across_contracts import fill, make, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import (
@@ -52,7 +56,15 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
         nursery.start_soon(mine, anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
-        await inspected(guard)
+        debt = (await inspected(guard)).state.debts[0]
+        chain, sender = chains[anvil.chain], bytes.fromhex(keeper[2:])
+        repay = AaveMarket(
+            chain, AaveDeployment(chain.id, world.aave.pool.raw, b"", b""), (), b""
+        ).repay(ward.owner, debt, USD, None)
+        assert await simulate_in_order(chain, sender, [repay]), "it fails without an approval"
+        assert not await simulate_in_order(
+            chain, sender, [*approvals(repay, debt.token, 0, USD), repay]
+        )
         assert not book.rescues()
         (row,) = guard.status()
         assert row["health"] == "1.383", row
@@ -126,6 +138,8 @@ async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_sp
             call = signed.order.row(), signed.signature, amount, (swap.address, b"")
             said = await refusal(unwind, "unwind", *call, sender=stranger)
             assert bool(said) == refused, "a part is refused, all of it is not"
+        await closed(chains)
+        guard, executor, chains = guard_of(world, {}, (), book, store)
         nursery.start_soon(mine, anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)

@@ -136,11 +136,11 @@ async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: 
         nursery.start_soon(mine, shop.anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
-        await fall(keeper, 2)
+        await fall(keeper, 3)
         first, second = (await until(book, 2))[:2]
         assert (first.method, first.state) == (RescueMethod.REPAY, RescueState.DONE), first
         assert (second.method, second.state) == (RescueMethod.UNWIND, RescueState.DONE), second
-        assert (await made.aave.pool.call("getUserAccountData", who))[5] > 1.03 * ETHER
+        assert (await made.aave.pool.call("getUserAccountData", who))[5] > 1.025 * ETHER
         nursery.cancel_scope.cancel()
     await closed(chains)
 

@@ -1,15 +1,16 @@
-"""One keeper, alone, on two chains with today's Aave v3: it saves an account, and earns on others.
+"""A standalone keeper on two chains with Aave v3 saves one account and liquidates others.
 
-    prices fall in steps ─┬▶ guarded: funds come from the other chain; once they are spent, unwound
+    prices fall in steps ─┬▶ guarded account: rescued with funds from the other chain
                           ├▶ its twin, the same position without a guard: liquidated
                           └▶ more borrowers on both chains: liquidated by the keeper, at a profit
 
-The keeper is the very process an operator runs, its home made and its guard set by the same
-commands. Every figure of the report is read from the chains.
+The built-in fall exceeds the funds, so the account is also unwound. With the prices of a real day,
+the guard runs with its default trigger and has enough funds, and the owner withdraws the rest. The
+keeper is the real process, set up by the real commands. The report is read from the chains.
 """
 
 import json
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,6 +33,7 @@ from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import provided
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import run_warden
+from keeper.devnet.scenarios.guard_replay import steps_of
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
@@ -56,7 +58,39 @@ OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
 ATTESTER = 7
 READY_S = 60.0
 
+REPLAY_PAUSE_S = 2.0
+WALLET = "0x" + "12" * 20
+"""Where the owner withdraws the guard's funds to."""
+
 Say = Callable[[str], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Script:
+    """What is played; amounts are whole dollars.
+
+    Args:
+        steps: the prices of ether.
+        debt: of the guarded account and of its twin, each against ten ether.
+        funds: the guard's, on the other chain.
+        is_replay: the prices are those of a real day.
+    """
+
+    steps: Sequence[int] = STEPS
+    debt: int = DEBT
+    funds: int = FUNDS
+    is_replay: bool = False
+
+
+def replay_of(prices: Path) -> Script:
+    """Return the script for a price file. The twin reaches a health factor of 0.95 at the low.
+
+    Raises:
+        ConfigError: the file does not suit this scenario.
+    """
+    steps = steps_of(prices, START)
+    debt = 10 * min(steps) * 83 // 95
+    return Script(steps, debt, debt * 3 // 4, is_replay=True)
 
 
 @dataclass
@@ -99,7 +133,7 @@ sales = "all"
 """
 
 
-async def town_of(anvil: Anvil, domain: int, cache: Path) -> GuardStage:
+async def town_of(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
     """Return a chain with a lending market whose borrowers stand at the first price."""
     shop = ContractHarness(anvil)
     async with mining_at_once(anvil):
@@ -113,7 +147,7 @@ async def town_of(anvil: Anvil, domain: int, cache: Path) -> GuardStage:
         dex = await deploy_uniswap(shop, weth.address, cache)
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
         cctp = await shop.own("DevCctp", domain, usdc.address, shop.people[ATTESTER])
-        people = [*OTHERS, *([(GUARDED, DEBT), (TWIN, DEBT)] if domain == 0 else [])]
+        people = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
         for who, owed in people:
             user = shop.people[who]
             await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
@@ -184,7 +218,12 @@ async def _order(home: Path, town: GuardStage) -> None:
 
 @asynccontextmanager
 async def _keeper(
-    folder: Path, towns: Sequence[GuardStage], urls: Sequence[str], port: int, guard: Any
+    folder: Path,
+    towns: Sequence[GuardStage],
+    urls: Sequence[str],
+    port: int,
+    guard: Any,
+    script: Script,
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
     """Run one keeper, alone, with its funds on the second chain."""
     home, (here, there) = folder / "keeper-0", towns
@@ -206,14 +245,17 @@ async def _keeper(
     for town in towns:
         for who in (account, purse):
             await town.anvil.rpc.call("anvil_setBalance", [who, hex(COIN_WEI)])
-    await there.usdc.tx("mint", purse, FUNDS * USD)
+    await there.usdc.tx("mint", purse, script.funds * USD)
     for town in towns:
         await command(home, "venue", "deploy-helper", "--chain", str(town.anvil.chain))
-    await command(
-        home, "guard", "add", here.shop.people[GUARDED], "--venue", "aave0", "--floor", "1.25",
-        "--target", "1.6", "--from", f"{there.anvil.chain}:USDC",
-    )  # fmt: skip
-    await _order(home, here)
+    add = "guard", "add", here.shop.people[GUARDED], "--venue", "aave0"
+    if script.is_replay:
+        await command(home, *add)
+        await command(home, "guard", "deploy-helper", "--venue", "aave0")
+    else:
+        source = f"{there.anvil.chain}:USDC"
+        await command(home, *add, "--floor", "1.25", "--target", "1.6", "--from", source)
+        await _order(home, here)
     try:
         await one.start()
         yield one, made
@@ -223,7 +265,12 @@ async def _keeper(
 
 
 async def run(
-    folder: Path, cache: Path, say: Say, weather: Sequence[Profile] = ()
+    folder: Path,
+    cache: Path,
+    say: Say,
+    weather: Sequence[Profile] = (),
+    script: Script | None = None,
+    keep: Callable[[dict[str, Any]], Awaitable[None]] | None = None,
 ) -> dict[str, Any]:
     """Play the scenario and return its report.
 
@@ -232,7 +279,10 @@ async def run(
         cache: where programs and contracts are kept.
         say: told what happens now.
         weather: what stands between the keeper and each chain; nothing by default.
+        script: what is played; the built-in fall by default.
+        keep: gets the report while the chains and the keeper still run.
     """
+    script = script or Script()
     say("starting two chains")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
@@ -244,7 +294,9 @@ async def run(
             for at, block_s in enumerate([sky.mined_s for sky in weather] or (1, 1))
         ]
         say("deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)")
-        towns = [await town_of(anvil, at, cache / "npm") for at, anvil in enumerate(anvils)]
+        towns = [
+            await town_of(anvil, at, cache / "npm", script.debt) for at, anvil in enumerate(anvils)
+        ]
         await _join(towns)
         urls = [anvil.url for anvil in anvils]
         for at, sky in enumerate(weather):
@@ -253,28 +305,60 @@ async def run(
         async with trio.open_nursery() as nursery:
             port = free_port()
             nursery.start_soon(issuer.run, port)
-            say("making one keeper that works alone, and putting an account under its guard")
-            async with _keeper(folder, towns, urls, port, guard) as (one, keys):
-                report = await _play(towns, one, keys, say)
+            say("setting up a standalone keeper, and adding an account to its guard")
+            async with _keeper(folder, towns, urls, port, guard, script) as (one, keys):
+                report = await _play(towns, one, keys, say, script)
+                if script.is_replay:
+                    say("the owner withdraws the guard's remaining USDC")
+                    report |= await _withdraw(towns, one.home, keys, report["failed"])
+                if keep is not None:
+                    say(f"dashboard: http://127.0.0.1:{one.http_port}/ home: {one.home}")
+                    await keep(report)
             nursery.cancel_scope.cancel()
     return report
 
 
 async def _play(
-    towns: Sequence[GuardStage], one: KeeperProcess, keys: Keys, say: Say
+    towns: Sequence[GuardStage], one: KeeperProcess, keys: Keys, say: Say, script: Script
 ) -> dict[str, Any]:
     await _ready(one)
-    for dollars in STEPS:
-        say(f"ether falls to {dollars} dollars")
+    lowest_health = 100 * ETHER
+    for dollars in script.steps:
+        say(f"ether is at {dollars} dollars")
         async with trio.open_nursery() as nursery:
             for town in towns:
                 nursery.start_soon(town.price, dollars)
-        await trio.sleep(patient(PAUSE_S))
-    await trio.sleep(patient(PAUSE_S))
+            if script.is_replay:
+                await trio.sleep(patient(REPLAY_PAUSE_S))
+        health = await towns[0].aave.health(towns[0].shop.people[GUARDED])
+        lowest_health = min(lowest_health, health)
+        if not script.is_replay:
+            await trio.sleep(patient(PAUSE_S))
+        if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
+            await trio.sleep(patient(2 * PAUSE_S))
     status = await one.status() or {}
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
     say("reading the chains")
-    return await _report(towns, keys, predicted)
+    return await _report(towns, keys, predicted, script, lowest_health)
+
+
+async def _withdraw(
+    towns: Sequence[GuardStage], home: Path, keys: Keys, failed: list[str]
+) -> dict[str, Any]:
+    """Withdraw the guard's USDC on both chains, and return the report's entries for that."""
+
+    async def held(account: str) -> int:
+        return sum([await town.usdc.call("balanceOf", account) for town in towns])
+
+    guard = to_checksum_address(lane_address(keys.operator, SenderRole.SETTLEMENT))
+    left = await held(guard)
+    await command(
+        home, "wallet", "withdraw", WALLET, "--account", "guard", "--token", "USDC", "--yes"
+    )
+    received = await held(WALLET)
+    if not left or received != left or await held(guard):
+        failed = [*failed, "the owner withdraws what is left"]
+    return {"withdrawn": round(received / USD, 2), "ok": not failed, "failed": failed}
 
 
 async def _ready(one: KeeperProcess) -> None:
@@ -298,7 +382,9 @@ async def _time(town: GuardStage, log: dict[str, Any]) -> int:
     return int(block["timestamp"], 16)
 
 
-async def _report(towns: Sequence[GuardStage], keys: Keys, predicted: int) -> dict[str, Any]:
+async def _report(
+    towns: Sequence[GuardStage], keys: Keys, predicted: int, script: Script, lowest_health: int
+) -> dict[str, Any]:
     """Return what the chains show."""
     here = towns[0]
     guarded = here.shop.people[GUARDED].lower()
@@ -306,7 +392,7 @@ async def _report(towns: Sequence[GuardStage], keys: Keys, predicted: int) -> di
     for town in towns:
         logs = await _logs(town.aave.pool, LIQUIDATION_CALL)
         closed += [(town.domain, "0x" + log["topics"][3][-40:]) for log in logs]
-        earned += await _earned(town, to_checksum_address(keys.address))
+        earned += await _earned(town, to_checksum_address(keys.address), script.steps[-1])
     lost = {who for who in closed if who == (0, guarded)}
     left = [await _time(town, log) for town in towns for log in await _logs(town.cctp, SENT)]
     came = [await _time(town, log) for town in towns for log in await _logs(town.cctp, RECEIVED)]
@@ -314,6 +400,7 @@ async def _report(towns: Sequence[GuardStage], keys: Keys, predicted: int) -> di
     health = await here.aave.health(here.shop.people[GUARDED])
     value = {
         "guarded_saved": int(not lost and health > ETHER),
+        "lowest_health": round(lowest_health / ETHER, 3),
         "guarded_liquidated": len(lost),
         "unguarded_liquidated": len(set(closed) - lost),
         "profit_predicted": round(predicted / PPM, 2),
@@ -331,7 +418,8 @@ async def _report(towns: Sequence[GuardStage], keys: Keys, predicted: int) -> di
                 (0, here.shop.people[TWIN].lower()) in closed,
             ),
             ("funds came from the other chain", value["transfers"] > 0),
-            ("it was unwound once they were spent", value["unwound"] > 0),
+            ("it was unwound once they were spent", script.is_replay or value["unwound"] > 0),
+            ("it was never liquidatable", not script.is_replay or lowest_health >= ETHER),
             ("liquidations earned money", earned > 0),
         )
         if not holds
@@ -347,9 +435,9 @@ async def _unwound(town: GuardStage) -> list[dict[str, Any]]:
     return await _logs(helper, topic("Unwind", "Unwound"))
 
 
-async def _earned(town: GuardStage, account: str) -> int:
+async def _earned(town: GuardStage, account: str, price: int) -> int:
     """Return µUSD that liquidations brought on a chain: what is held now against the start."""
     held = await town.usdc.call("balanceOf", account)
     coin = int(await town.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
     ether = await town.weth.call("balanceOf", account) + coin
-    return int(held) + int(ether) * STEPS[-1] * USD // ETHER
+    return int(held) + int(ether) * price * USD // ETHER

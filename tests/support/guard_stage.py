@@ -1,0 +1,120 @@
+"""Local chains with the IDs and the public contract addresses of Base and Arbitrum.
+
+A user's real commands work against them, with two changes to `keeper.toml` that `localize` makes.
+"""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.bridges import known
+from keeper.common.abi import calldata
+from keeper.common.units import ChainId
+from keeper.devnet.aave import Aave, deploy_aave
+from keeper.devnet.cctp_attester import CctpAttester
+from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
+from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
+from keeper.settings.home import write_settings
+from keeper.venues.deployments import section_of
+from tests.support.lending import CACHE, E8, ETHER, USD
+
+BASE, ARBITRUM, ATTESTER = ChainId(8453), ChainId(42161), 7
+MESSENGER, TRANSMITTER = (known.table()["cctp"][name] for name in ("messenger", "transmitter"))
+
+
+@dataclass
+class Stage:
+    """Aave v3 on Base, and USDC with a stand-in for CCTP on both chains."""
+
+    shops: dict[ChainId, ContractHarness]
+    usdc: dict[ChainId, Contract]
+    weth: Contract
+    feed: Contract
+    aave: Aave
+    service: str
+
+    def localize(self, home: Path) -> None:
+        """Point a new home's bridge at the local attester and at the stand-in contract."""
+        path = home / "keeper.toml"
+        lines = [
+            f'service = "{self.service}"' if line.startswith("service =") else line
+            for line in path.read_text().replace(TRANSMITTER, MESSENGER).splitlines()
+        ]
+        assert f'service = "{self.service}"' in lines
+        write_settings(path, "\n".join(lines) + "\n")
+
+    async def fund(self, account: str, base_usd: int, arbitrum_usd: int) -> None:
+        """Give an account gas and USDC on both chains."""
+        for chain, dollars in ((BASE, base_usd), (ARBITRUM, arbitrum_usd)):
+            await self.shops[chain].anvil.rpc.call("anvil_setBalance", [account, hex(ETHER)])
+            await self.usdc[chain].tx("mint", account, dollars * USD)
+
+    async def open_loans(self, count: int) -> list[str]:
+        """Open loans of $12,000 against 10 ether, a health factor of 1.383; return the owners."""
+        shop, pool = self.shops[BASE], self.aave.pool
+        rpc = shop.anvil.rpc
+        owners = [str(to_checksum_address(f"0x{0xB0 << 152 | at:040x}")) for at in range(count)]
+        await self.weth.tx("mint", shop.me, count * 10 * ETHER)
+        await self.weth.tx("approve", pool.address, count * 10 * ETHER)
+        await rpc.call("anvil_autoImpersonateAccount", [True])
+
+        async def send_all(calls: Sequence[tuple[str, bytes]]) -> None:
+            for sender, data in calls:
+                request = {"from": sender, "to": pool.address, "data": "0x" + data.hex()}
+                await rpc.call("eth_sendTransaction", [request | {"gas": hex(450_000)}])
+            while int((await rpc.call("txpool_status"))["pending"], 16):
+                await shop.anvil.mine()
+
+        supply = "supply(address,uint256,address,uint16)"
+        borrow = "borrow(address,uint256,uint256,uint16,address)"
+        raw = {owner: bytes.fromhex(owner[2:]) for owner in owners}
+        for owner in owners:
+            await rpc.call("anvil_setBalance", [owner, hex(ETHER)])
+        await send_all(
+            [(shop.me, calldata(supply, self.weth.raw, 10 * ETHER, raw[one], 0)) for one in owners]
+        )
+        usdc = self.usdc[BASE].raw
+        await send_all(
+            [(one, calldata(borrow, usdc, 12_000 * USD, 2, 0, raw[one])) for one in owners]
+        )
+        return owners
+
+    async def price(self, dollars: int) -> None:
+        """Set the oracle's price of ether."""
+        await self.feed.tx("set_answer", dollars * E8)
+
+
+@asynccontextmanager
+async def staged(anvil_binary: Path, block_s: int = 1) -> AsyncIterator[Stage]:
+    """Run both chains and the attester."""
+    async with AsyncExitStack() as stack:
+        shops, usdc, messengers, row = {}, {}, {}, section_of("aave_v3@base")
+        for chain, remote in ((BASE, ARBITRUM), (ARBITRUM, BASE)):
+            spec = AnvilSpec(chain, block_time_s=block_s)
+            anvil = await stack.enter_async_context(run_anvil(anvil_binary, spec))
+            shop = shops[chain] = ContractHarness(anvil)
+            async with mining_at_once(anvil):
+                token, domain = "0x" + known.tokens(chain)["USDC"].hex(), known.cctp_domain(chain)
+                assert domain is not None
+                usdc[chain] = await shop.copied(await shop.token("USDC", 6), token)
+                made = await shop.own("DevCctp", domain, token, shop.people[ATTESTER])
+                cctp = messengers[domain] = await shop.copied(made, MESSENGER)
+                await cctp.tx(
+                    "addRemoteTokenMessenger", known.cctp_domain(remote), bytes(12) + cctp.raw
+                )
+        shop = shops[BASE]
+        async with mining_at_once(shop.anvil):
+            weth = await shop.copied(await shop.token("WETH", 18), row["tokens"]["WETH"], 12)
+            aave, feed = await deploy_aave(shop, CACHE, row), await shop.feed(2_000 * E8)
+            await aave.list_reserve(weth, feed, (8000, 8300, 10500))
+            await aave.list_reserve(usdc[BASE], await shop.feed(E8), (7500, 7800, 10450))
+            await aave.lend(usdc[BASE], 200_000_000 * USD)
+        async with trio.open_nursery() as nursery:
+            port = free_port()
+            await nursery.start(CctpAttester(shop.anvil.key(ATTESTER), messengers).run, port)
+            yield Stage(shops, usdc, weth, feed, aave, f"http://127.0.0.1:{port}")
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,11 @@
+"""The owner signs exactly the limits that the order has."""
+
+from keeper.common.units import ChainId
+from keeper.guard.unwind_order import UnwindOrder, order_data
+
+
+def test_the_signed_message_has_the_orders_limits():
+    order = UnwindOrder(bytes(20), bytes(20), bytes(20), 1_100_000, 1_200_000, 75, 99)
+    message = order_data(order, bytes(20), ChainId(1))["message"]
+    limits = [message[name] for name in ("below", "above", "slip", "until")]
+    assert limits == [11 * 10**17, 12 * 10**17, 75, 99]

@@ -1,0 +1,55 @@
+"""No other component of a standalone keeper keeps its guard from running."""
+
+from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from keeper.common.errors import ConfigError, StoreBlockedError
+from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.wiring import open_store
+from keeper.node.standalone import RESTART_S, StandaloneNode
+from keeper.settings import config
+from keeper.settings import home as home_folder
+from p2p.frost.keyfile import QUICK
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    """Return the settings of a home with a venue whose plug-in is missing, and its keys."""
+    monkeypatch.setattr("keeper.policy_runtime.recorder.RecordFolder", Mock())
+    keys = home_folder.make(
+        tmp_path / "home", None, {1: ("http://127.0.0.1:1",)}, "secret", mode="shadow",
+        p2p_port=None, http_port=9640, work=QUICK,
+    )  # fmt: skip
+    venues = {"broken": {"kind": "missing_plug_in", "chain": 1}}
+    return replace(config.load(tmp_path / "home"), venues=venues), keys
+
+
+async def test_a_broken_venue_stops_only_a_keeper_without_guarded_accounts(home):
+    with pytest.raises(ConfigError):
+        StandaloneNode(*home)
+    with closing(open_store(home[0])) as store:
+        store.guard(GuardedAccount(bytes(20), "aave", GuardSettings(1, 2, 3)))
+    node = StandaloneNode(*home)
+    with closing(node.store), closing(node.guard):
+        assert any("missing_plug_in" in text for _, text in node.health().reasons)
+
+
+async def test_a_component_is_restarted_unless_the_disk_is_full(home, autojump_clock):
+    node = StandaloneNode(replace(home[0], venues={}), home[1])
+    errors = [StoreBlockedError("full"), KeyError("bug")]
+
+    async def component():
+        raise errors.pop()
+
+    with (
+        closing(node.store),
+        closing(node.guard),
+        pytest.raises((StoreBlockedError, ExceptionGroup)) as caught,
+    ):
+        await node._isolated("part", component)
+    assert "full" in repr(caught.value)
+    assert trio.current_time() == RESTART_S
