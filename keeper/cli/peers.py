@@ -39,7 +39,7 @@ def peer_rows(peers: Sequence[Mapping[str, Any]]) -> list[tuple[str, ...]]:
 def _link(peer: Mapping[str, Any]) -> str:
     if peer["standing"] != "good":
         return str(peer["standing"])
-    return "up" if peer["connected"] else "down"
+    return "up" if peer["connected"] else "relayed" if peer.get("relayed") else "down"
 
 
 def _milliseconds(value: float | None) -> str:
