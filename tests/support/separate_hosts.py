@@ -111,7 +111,7 @@ class Lab:
 
 def main(folder: Path, cache: Path) -> None:
     """Print the scenario's report."""
-    links = json.loads(subprocess.check_output(["ip", "-json", "link", "show", "up"]))
+    links = subprocess.check_output(["ip", "-oneline", "link", "show", "up"])
     assert not links, "run this in a new network namespace"
     with ExitStack() as stack:
         lab = Lab(stack)
