@@ -218,7 +218,6 @@ class EpochManager:
             "epoch": committee.epoch,
             "group_key": "0x" + share.group.x_only.hex(),
             "config": "0x" + committee.config.hex(),
-            "record": str(Files(self._config.keys, committee.epoch).record),
             "members": ["0x" + member.address.hex() for member in committee.members],
         }
 
