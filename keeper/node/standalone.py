@@ -7,6 +7,7 @@ It has no committee, no peers and no public port. It uses the same components an
 network node, so it can join a network later. No failure of another component ends the guard.
 """
 
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
@@ -237,10 +238,11 @@ class StandaloneNode:
 
     def _followed(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""
-        pulse = self.followed[chain]
+        pulse, timestamp = self.followed[chain], self.chains[chain].latest.timestamp
         return {
             "head": pulse.head,
             "final": pulse.final.number if pulse.final else None,
+            "age_s": max(int(time.time()) - timestamp, 0) if timestamp else None,
             "trouble": self._trouble(chain),
             "warnings": pulse.chain.endpoints.warnings(),
             "calls_a_day": pulse.chain.calls_a_day,

@@ -152,7 +152,7 @@ class Disk:
 
 
 def _home(
-    home: Path, anvils: list[Anvil], town: GuardStage, receiver: Receiver
+    home: Path, anvils: list[Anvil], towns: list[GuardStage], receiver: Receiver
 ) -> tuple[int, Keys]:
     """Make a home; return its port and keys."""
     password, port = home.parent / "password", free_port()
@@ -163,7 +163,7 @@ def _home(
         p2p_port=None, http_port=port, password_file=password, work=QUICK,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
-        file.write(town.sections() + _notify(receiver))
+        file.write("".join(town.sections() for town in towns) + _notify(receiver))
     return port, made
 
 
@@ -183,10 +183,12 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
             )
             for at in range(3)
         ]
-        town = await town_of(anvils[0], 0, CACHE / "npm")
+        # A chain without a venue is hardly read, so each chain that gets a fault has one.
+        towns = [await town_of(anvil, at, CACHE / "npm") for at, anvil in enumerate(anvils)]
+        town = towns[0]
         mounted = await stack.enter_async_context(disk.mounted())
         home = disk.folder / "home"
-        port, keys = _home(home, anvils, town, receiver)
+        port, keys = _home(home, anvils, towns, receiver)
         urgent, purse = (
             to_checksum_address(lane_address(keys.operator, lane))
             for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
@@ -195,7 +197,8 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
             for who in (urgent, purse):
                 await anvil.rpc.call("anvil_setBalance", [who, hex(100 * ETHER)])
         borrower = town.shop.people[GUARDED]
-        await command(home, "venue", "deploy-helper", "--chain", str(town.anvil.chain))
+        for anvil in anvils:
+            await command(home, "venue", "deploy-helper", "--chain", str(anvil.chain))
         words = ("--venue", "aave0", "--floor", "1.25", "--target", "1.3")
         await command(home, "guard", "add", borrower, *words)
         one = KeeperProcess(0, home, port, 0, guard=guard)

@@ -129,10 +129,10 @@ class StandaloneDashboard:
                     "state": Urgency.ACT if said["trouble"] else Urgency.FINE,
                     "standing": "silent" if said["trouble"] else "read",
                     "final": said["final"] or said["head"],
-                    "age_s": None,
+                    "age_s": said.get("age_s"),
                 }
             )
-        say = "This keeper works without a network. `keeper join` joins one."
+        say = "This keeper works without a network. To join one, run: keeper join"
         network = {"title": "Chains", "say": say, "members": [], "chains": rows}
         network |= {"venues": venue_rows(self._desks())}
         return {"network": network, "money": self._money.part()}
