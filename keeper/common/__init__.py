@@ -1,4 +1,4 @@
-"""Words and tools of every folder: units, errors, reasons, legs, plans, hashes, the database.
+"""Shared types and utilities: units, errors, reason codes, legs, plans, hashes and the database.
 
-Nothing here imports another folder, and nothing that only one folder uses belongs here.
+This package imports no other package. Code that only one package uses does not belong here.
 """

@@ -1,4 +1,4 @@
-"""Calls and answers of contracts, by their signatures."""
+"""Encode contract calls from their signatures, and decode return data."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -23,7 +23,7 @@ def calldata(signature: str, *values: Any) -> bytes:
 
 
 def balance_of(owner: bytes) -> bytes:
-    """Return the call that asks a token what somebody holds."""
+    """Return the calldata of ERC-20 `balanceOf(owner)`."""
     return calldata("balanceOf(address)", owner)
 
 
@@ -44,10 +44,10 @@ def _types(text: str) -> list[str]:
 
 
 def answers(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
-    """Return a call's decoded answer.
+    """Decode the return data of a call.
 
     Raises:
-        ValueError: the data is not of these types.
+        ValueError: the data does not decode to these types.
     """
     try:
         values: tuple[Any, ...] = decode(types, data)

@@ -1,18 +1,18 @@
-"""Sleeps that end together: what ticks alike wakes a keeper once.
+"""Align sleeps to a common interval, so that periodic tasks wake the process together.
 
     0.0       0.5       1.0       1.5
-    ├─────────┼─────────┼─────────┤      one rests a second, another half of one: three wake-ups,
-    ●         ●         ●         ●      wherever in time they began
+    ├─────────┼─────────┼─────────┤      tasks with periods of 1 s and 0.5 s cause three wake-ups,
+    ●         ●         ●         ●      regardless of when each started
 
-To wake costs an idle process more than the little that there is to do then.
+In an idle process, waking up costs more CPU time than the periodic work itself.
 """
 
 import trio
 
-BEAT_S = 0.5
+ALIGNMENT_S = 0.5
 
 
 async def rest(seconds: float) -> None:
-    """Sleep for so long, up to half a beat more or less, until a beat."""
-    beats = round((trio.current_time() + seconds) / BEAT_S)
-    await trio.sleep_until(beats * BEAT_S)
+    """Sleep for about `seconds`, until the nearest multiple of `ALIGNMENT_S`."""
+    intervals = round((trio.current_time() + seconds) / ALIGNMENT_S)
+    await trio.sleep_until(intervals * ALIGNMENT_S)

@@ -1,21 +1,21 @@
-"""Agreed state as bytes: its fields are declared once, by their types.
+"""Serialize consensus state to canonical msgpack, driven by its type annotations.
 
-    a type ──▶ Codec ─┬▶ encode: msgpack, the same bytes at every keeper
-                      └▶ decode: the value of exactly such bytes, or ValueError
+    a type ──▶ Codec ─┬▶ encode: msgpack, identical on every keeper
+                      └▶ decode: the value, or ValueError if the bytes are not canonical
 
-    int, bytes, str, bool, enum    as it is           Wide       an int of any size, as text
+    int, bytes, str, bool, enum    unchanged          Wide       an int of any size, as text
     dataclass, tuple[A, B]         a list             Word       an int, as 32 bytes
-    tuple[T, ...]                  a list             Spread[T]  its items, in the list around it
-    Mapping[K, V]                  rows [K, V] by K   Named[V]   has its key in it: a row is V
-    dataclass | None               a list, or none in it
+    tuple[T, ...]                  a list             Spread[T]  inlined in the enclosing list
+    Mapping[K, V]                  rows [K, V] by K   Named[V]   V contains its key: a row is V
+    dataclass | None               a list, which is empty for None
 
-What is read grows no larger than its bytes. A field that a format got later is `Later`: while it is
-at its default it is left out, so older bytes open and stay the same. Neighbours that are `Together`
-under one name share a list. What is large and mostly stays the very same object is `Kept`: it is
-packed once.
+A decoded value is no larger than its encoding. Mark a field that is added to an existing format as
+`Later`: it is omitted while it has its default, so older data still decodes and encodes to the same
+bytes. Adjacent fields marked `Together` with the same name share a nested list. Mark a large value
+that is usually the same object as `Kept`: its encoding is cached.
 
-Every view packs all state, so a codec is compiled as dataclasses are: into the expression that one
-would have written by hand. Only names of types and fields are in it.
+Every view encodes the whole state. For speed, a codec is therefore compiled to a Python expression,
+as `dataclasses` does for its methods. The expression contains only names of types and fields.
 """
 
 import dataclasses
@@ -46,7 +46,7 @@ T = TypeVar("T")
 _Function = Callable[[Any], Any]
 
 
-class _Way(Enum):
+class _Marker(Enum):
     TEXT, WORD, SPREAD, NAMED, LATER, KEPT = range(6)
 
 
@@ -56,23 +56,23 @@ class Together(NamedTuple):
     name: str
 
 
-Wide = Annotated[int, _Way.TEXT]
-Word = Annotated[int, _Way.WORD]
-Spread = Annotated[T, _Way.SPREAD]
-Named = Annotated[T, _Way.NAMED]
-Later = Annotated[T, _Way.LATER]
-Kept = Annotated[T, _Way.KEPT]
+Wide = Annotated[int, _Marker.TEXT]
+Word = Annotated[int, _Marker.WORD]
+Spread = Annotated[T, _Marker.SPREAD]
+Named = Annotated[T, _Marker.NAMED]
+Later = Annotated[T, _Marker.LATER]
+Kept = Annotated[T, _Marker.KEPT]
 
 
 class Codec(Generic[T]):
-    """The canonical bytes of one type."""
+    """Encodes and decodes the canonical bytes of one type."""
 
     def __init__(self, kind: Any, *, blank: T | None = None) -> None:
-        """Make the codec of a type.
+        """Compile the codec of a type.
 
         Args:
             kind: the type.
-            blank: the value whose bytes are none.
+            blank: the value that is encoded as zero bytes.
         """
         self._name, self._blank = getattr(kind, "__name__", str(kind)), blank
         self._pack, self._read, shape = _Compiler().functions(kind)
@@ -83,10 +83,10 @@ class Codec(Generic[T]):
         return b"" if value == self._blank else msgspec.msgpack.encode(self._pack(value))
 
     def decode(self, raw: bytes) -> T:
-        """Return the value of canonical bytes.
+        """Decode canonical bytes.
 
         Raises:
-            ValueError: `encode` never wrote these bytes.
+            ValueError: `encode` cannot have produced these bytes.
         """
         if not raw and self._blank is not None:
             return self._blank
@@ -101,12 +101,12 @@ class Codec(Generic[T]):
 
 
 class _Form(NamedTuple):
-    """How values of a type travel.
+    """The wire representation of a type.
 
     Args:
-        shape: type of what msgpack holds.
-        pack: expression of a value → that of what is packed of it.
-        read: the way back.
+        shape: the type of the msgpack value.
+        pack: maps the expression of a value to the expression of its msgpack value.
+        read: the inverse of `pack`.
     """
 
     shape: Any
@@ -115,18 +115,18 @@ class _Form(NamedTuple):
 
     @property
     def is_plain(self) -> bool:
-        """Whether the value itself is packed."""
+        """Whether the value is packed without conversion."""
         return self.pack("v") == "v"
 
 
-def _ways(kind: Any) -> tuple[Any, tuple[Any, ...]]:
-    """Return a type without the notes on it, and the notes."""
-    kind, *ways = get_args(kind) if get_origin(kind) is Annotated else (kind,)
-    return getattr(kind, "__supertype__", kind), tuple(ways)
+def _split_markers(kind: Any) -> tuple[Any, tuple[Any, ...]]:
+    """Split a type into its base type and its `Annotated` markers."""
+    kind, *markers = get_args(kind) if get_origin(kind) is Annotated else (kind,)
+    return getattr(kind, "__supertype__", kind), tuple(markers)
 
 
 class _Item(NamedTuple):
-    """An item of a dataclass or a tuple: how a value gives it, its type, what it is at first."""
+    """A field of a dataclass or tuple: its accessor expression, type and default."""
 
     part: str
     kind: Any
@@ -151,7 +151,7 @@ def _items(kind: Any) -> list[_Item]:
 
 
 class _Leaf(NamedTuple):
-    """An item of a list: how a value gives it, and the name of the list that it shares."""
+    """An item of an encoded list: its accessor path, and the name of its `Together` group."""
 
     path: str
     form: _Form
@@ -167,13 +167,13 @@ def _raw(pack: _Function) -> _Function:
 
 
 class _Compiler:
-    """Writes expressions, and keeps what they name."""
+    """Generates expressions and holds the objects that they refer to."""
 
     def __init__(self) -> None:
         self._named: dict[str, Any] = {}
 
     def functions(self, kind: Any) -> tuple[_Function, _Function, Any]:
-        """Return how a value is packed and read, and the type of what msgpack holds."""
+        """Return the pack function, the read function and the type of the msgpack value."""
         form = self._form(kind)
         return self._function(form.pack("v")), self._function(form.read("v")), form.shape
 
@@ -187,28 +187,28 @@ class _Compiler:
         return name
 
     def _form(self, kind: Any) -> _Form:
-        kind, ways = _ways(kind)
-        if _Way.KEPT in ways:
+        kind, markers = _split_markers(kind)
+        if _Marker.KEPT in markers:
             form = self._form(kind)
-            # the parent's, this view's, and those of rivals
+            # Cache the values of the parent view, this view and competing proposals.
             name = self._name(once(_raw(self._function(form.pack("v"))), most=4))
             return form._replace(pack=(name + "({})").format)
-        if _Way.TEXT in ways:
+        if _Marker.TEXT in markers:
             return _Form(str, "str({})".format, "int({})".format)
-        if _Way.WORD in ways:
+        if _Marker.WORD in markers:
             return _Form(bytes, "{}.to_bytes(32, 'big')".format, "int.from_bytes({}, 'big')".format)
         origin, inner = get_origin(kind), get_args(kind)
         if origin is tuple and inner[-1] is Ellipsis:
-            return self._many(self._form(inner[0]))
+            return self._sequence(self._form(inner[0]))
         if origin is Mapping:
             return self._mapping(*inner)
         if origin in (Union, UnionType):
-            return self._perhaps(inner[0]) if inner[1:] == (NoneType,) else self._either(inner)
+            return self._optional(inner[0]) if inner[1:] == (NoneType,) else self._union(inner)
         if origin is tuple or dataclasses.is_dataclass(kind):
             return self._row(kind)
         return _Form(kind)
 
-    def _many(self, item: _Form) -> _Form:
+    def _sequence(self, item: _Form) -> _Form:
         shape, one = GenericAlias(tuple, (item.shape, ...)), self._name()
         if item.is_plain:
             return _Form(shape)
@@ -220,7 +220,7 @@ class _Compiler:
 
     def _mapping(self, key: Any, value: Any) -> _Form:
         one = self._name()
-        if _Way.NAMED in _ways(value)[1]:
+        if _Marker.NAMED in _split_markers(value)[1]:
             item = self._form(value)
             packed, read = item.pack(f"{one}[1]"), f"({one}[0], {item.read(one)})"
         else:
@@ -232,33 +232,34 @@ class _Compiler:
             lambda v: f"dict([{read} for {one} in {v}])",
         )
 
-    def _perhaps(self, kind: Any) -> _Form:
-        """Return the form of a list that is empty for None."""
+    def _optional(self, kind: Any) -> _Form:
+        """Return the form of an optional value, which is an empty list for None."""
         form = self._form(kind)
         whole = self._function(form.read("v"))
 
-        def read(held: Any) -> Any:
-            return None if held == [] else whole(msgspec.convert(held, form.shape))
+        def read(packed_value: Any) -> Any:
+            return None if packed_value == [] else whole(msgspec.convert(packed_value, form.shape))
 
         name = self._name(read)
         return _Form(
             Any, lambda v: f"([] if {v} is None else {form.pack(v)})", (name + "({})").format
         )
 
-    def _either(self, kinds: Sequence[Any]) -> _Form:
-        """Return the form of a value of one of several types, which also differ packed."""
-        ways = [
-            (get_origin(_ways(kind)[0]) or _ways(kind)[0], *self.functions(kind)) for kind in kinds
+    def _union(self, kinds: Sequence[Any]) -> _Form:
+        """Return the form of a union whose members have distinguishable encodings."""
+        markers = [
+            (get_origin(_split_markers(kind)[0]) or _split_markers(kind)[0], *self.functions(kind))
+            for kind in kinds
         ]
 
         def pack(value: Any) -> Any:
-            return next(pack(value) for kind, pack, _, _ in ways if isinstance(value, kind))
+            return next(pack(value) for kind, pack, _, _ in markers if isinstance(value, kind))
 
-        def read(held: Any) -> Any:
-            for _, _, read, shape in ways:
+        def read(packed_value: Any) -> Any:
+            for _, _, read, shape in markers:
                 with suppress(msgspec.ValidationError):
-                    return read(msgspec.convert(held, shape))
-            raise ValueError(f"{type(held).__name__} not expected")
+                    return read(msgspec.convert(packed_value, shape))
+            raise ValueError(f"{type(packed_value).__name__} not expected")
 
         return _Form(Any, (self._name(pack) + "({})").format, (self._name(read) + "({})").format)
 
@@ -279,49 +280,49 @@ class _Compiler:
                 for place, _ in enumerate(cell)
             ]
             read = [leaf.form.read(place) for leaf, place in zip(leaves, places, strict=True)]
-            return self._made(kind, iter(read))
+            return self._construct(kind, iter(read))
 
         shapes = [[leaf.form.shape for leaf in cell] for cell in cells]
         joined = [
             GenericAlias(tuple, tuple(shape)) if len(shape) > 1 else shape[0] for shape in shapes
         ]
         form = _Form(GenericAlias(tuple, tuple(joined)), pack, read)
-        later = [item for item in _items(kind) if _Way.LATER in _ways(item.kind)[1]]
-        return self._short(form, later, len(cells) - len(later)) if later else form
+        later = [item for item in _items(kind) if _Marker.LATER in _split_markers(item.kind)[1]]
+        return self._truncated(form, later, len(cells) - len(later)) if later else form
 
     def _leaves(self, kind: Any, path: str = "") -> list[_Leaf]:
-        """Return the items of a list, with those of spread ones in their place."""
+        """Return the items of an encoded list, with `Spread` fields inlined."""
         found: list[_Leaf] = []
         for part, one, _ in _items(kind):
-            inner, ways = _ways(one)
-            if _Way.SPREAD in ways:
+            inner, markers = _split_markers(one)
+            if _Marker.SPREAD in markers:
                 found += self._leaves(inner, path + part)
             else:
-                joined = (way.name for way in ways if isinstance(way, Together))
+                joined = (marker.name for marker in markers if isinstance(marker, Together))
                 found.append(_Leaf(path + part, self._form(one), next(joined, path + part)))
         return found
 
-    def _made(self, kind: Any, read: Iterator[str]) -> str:
-        """Return the expression of a dataclass or a tuple from those of its leaves."""
+    def _construct(self, kind: Any, read: Iterator[str]) -> str:
+        """Return the expression that constructs a dataclass or tuple from its leaves."""
         made = [
-            self._made(inner, read) if _Way.SPREAD in ways else next(read)
-            for inner, ways in (_ways(item.kind) for item in _items(kind))
+            self._construct(inner, read) if _Marker.SPREAD in markers else next(read)
+            for inner, markers in (_split_markers(item.kind) for item in _items(kind))
         ]
         name = self._name(kind) if dataclasses.is_dataclass(kind) else ""
         return f"{name}({', '.join(made)}{'' if name else ','})"
 
-    def _short(self, form: _Form, later: Sequence[_Item], least: int) -> _Form:
+    def _truncated(self, form: _Form, later: Sequence[_Item], required: int) -> _Form:
         """Return the form of a list whose last items may be left out."""
-        first = [self.functions(item.kind)[0](item.default) for item in later]
+        defaults = [self.functions(item.kind)[0](item.default) for item in later]
         whole = self._function(form.read("v"))
 
         def pack(row: list[Any]) -> list[Any]:
-            while len(row) > least and row[-1] == first[len(row) - least - 1]:
+            while len(row) > required and row[-1] == defaults[len(row) - required - 1]:
                 row.pop()
             return row
 
         def read(row: list[Any]) -> Any:
-            return whole(msgspec.convert([*row, *first[len(row) - least :]], form.shape))
+            return whole(msgspec.convert([*row, *defaults[len(row) - required :]], form.shape))
 
         name = self._name(pack)
         return _Form(

@@ -1,10 +1,10 @@
-"""ECDSA over secp256k1 as the EVM recovers it: who signed a digest.
+"""ECDSA signing and signer recovery over secp256k1, compatible with the EVM.
 
     secret, digest ─▶ sign ─▶ r ‖ s ‖ v        v is 27 or 28, s at most half of the order
     digest, r ‖ s ‖ v ─▶ signer_of ─▶ address, or None
 
-A signature whose s is above half of the order is the other form of the same one; contracts that
-know each message once refuse it, and so does this.
+A signature with s above half of the order is the malleable twin of a low-s signature. Contracts
+that accept each message only once reject it, and so does this module.
 """
 
 from coincurve import PrivateKey, PublicKey
@@ -12,7 +12,7 @@ from coincurve import PrivateKey, PublicKey
 from keeper.common.hashing import keccak
 
 ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
-"""Of secp256k1."""
+"""The order of the secp256k1 group."""
 
 
 def sign(secret: bytes, digest: bytes) -> bytes:

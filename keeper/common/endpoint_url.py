@@ -60,7 +60,7 @@ class EndpointUrl:
 
 
 def cleaned(url: str) -> str:
-    """Return an address without the blanks and quotes that come along when it is copied."""
+    """Strip the whitespace and quotes that often surround a pasted URL."""
     return url.strip().strip("\"'").strip()
 
 
@@ -138,7 +138,7 @@ def _header(pair: str, url: str) -> tuple[str, str]:
     name, _, value = (unquote(part).strip() for part in pair.partition("="))
     if not _HEADER.fullmatch(name) or not value or not value.isascii() or not value.isprintable():
         raise ConfigError(
-            "what follows # must be headers",
+            "the text after # must be NAME=VALUE headers",
             where=shown(url),
             remedy="for instance #Authorization=Bearer KEY",
         )

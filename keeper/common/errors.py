@@ -1,31 +1,31 @@
-"""Exceptions by whose fault it is.
+"""The exception hierarchy, which separates local errors from faults of remote parties.
 
     FlowkeeperError
-    ├── LocalError           our bug, or the operator's mistake: stop and say what to do
-    │   ├── ConfigError      a file, a flag or the environment
-    │   ├── KeyFileError     a key cannot be read, opened or trusted
-    │   ├── StoreError       the database is damaged or of another version
-    │   │   └── StoreBlockedError    it cannot be written now: no room, or another program holds it
-    │   └── UnreachableError something this node depends on does not answer
-    └── RemoteFault          a peer, a chain or a plug-in broke the rules; names the culprit
+    ├── LocalError           a bug or an operator's mistake: stop and report a remedy
+    │   ├── ConfigError      a file, a flag or the environment is invalid
+    │   ├── KeyFileError     a key cannot be read, decrypted or trusted
+    │   ├── StoreError       the database is corrupt or has an unsupported version
+    │   │   └── StoreBlockedError    the disk is full, or another program has locked the database
+    │   └── UnreachableError a service that this node depends on does not respond
+    └── RemoteFault          a peer, a chain or a plug-in violated the protocol
 
-Expected outcomes are values (a verdict, a reason), never exceptions.
+Expected outcomes, such as verdicts and reason codes, are return values and not exceptions.
 """
 
 from keeper.common.reasons import Reason
 
 
 class FlowkeeperError(Exception):
-    """Anything Flowkeeper raises on purpose."""
+    """The base class of all exceptions that Flowkeeper raises deliberately."""
 
 
 class LocalError(FlowkeeperError):
-    """Our bug or the operator's mistake: what failed, where, and what to do about it.
+    """A bug or an operator's mistake, with its location and remedy.
 
     Args:
-        what: what failed, with the values, in lower case.
-        where: the file, flag, address or process it failed at.
-        remedy: what to do next.
+        what: a description of the failure with its values, in lower case.
+        where: the file, flag, address or process concerned.
+        remedy: the action that the operator should take.
     """
 
     def __init__(self, what: str, *, where: str = "", remedy: str = "") -> None:
@@ -42,32 +42,32 @@ class LocalError(FlowkeeperError):
 
 
 class ConfigError(LocalError):
-    """A file, a flag or the environment says something impossible."""
+    """A file, a flag or an environment variable has an invalid value."""
 
 
 class KeyFileError(LocalError):
-    """A key cannot be read, opened or trusted."""
+    """A key cannot be read, decrypted or trusted."""
 
 
 class StoreError(LocalError):
-    """The database is damaged or of another version."""
+    """The database is corrupt or has an unsupported version."""
 
 
 class StoreBlockedError(StoreError):
-    """The database cannot be written now: there is no room, or another program holds it."""
+    """The database is temporarily unwritable: the disk is full, or another program locked it."""
 
 
 class UnreachableError(LocalError):
-    """Something this node depends on does not answer."""
+    """A service that this node depends on does not respond."""
 
 
 class RemoteFault(FlowkeeperError):
-    """A peer, a chain or a plug-in broke the rules.
+    """A peer, a chain or a plug-in violated the protocol.
 
     Args:
-        culprit: who, as text fit for a log line (a peer id, a member, an endpoint).
-        reason: the closed code.
-        detail: the values that show it.
+        culprit: the peer ID, member or endpoint at fault, as text that is safe to log.
+        reason: the reason code.
+        detail: the values that show the fault.
     """
 
     def __init__(self, culprit: str, reason: Reason, detail: str = "") -> None:

@@ -95,7 +95,7 @@ def text_of(raw: bytes) -> str:
         name = encoding[:6].rstrip("-").upper()
         raise ValueError(f"line {line} is not {name} text; save the file as UTF-8") from None
     if "\0" in text:
-        raise ValueError("no text, but some other kind of file")
+        raise ValueError("not a text file")
     return text
 
 
@@ -169,12 +169,12 @@ def _explain(error: json.JSONDecodeError) -> str:
     """Describe a JSON syntax error without quoting the content, which may be secret."""
     there, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
     if there.startswith(("//", "/*", "#")):
-        return f"line {error.lineno} has a comment, which JSON does not know"
+        return f"line {error.lineno} has a comment, which JSON does not allow"
     if there.startswith("```"):
-        return f"line {error.lineno} is a fence of the page it was copied from"
+        return f"line {error.lineno} is a Markdown code fence; remove it"
     ends = there.removeprefix(",").lstrip()[:1] in ("]", "}")  # Python 3.13 points at the comma
     if ends and (there.startswith(",") or before.endswith(",")):
-        return f"line {before.count(chr(10)) + 1} ends with a comma behind the last value"
+        return f"line {before.count(chr(10)) + 1} has a trailing comma after the last value"
     return str(error)
 
 
@@ -184,7 +184,7 @@ def _check_depth(text: str) -> None:
         return
     depths = accumulate(_STEPS[bracket] for bracket in _NOT_BRACKETS.sub("", text))
     if any(depth > MAX_DEPTH for depth in depths):
-        raise ValueError(f"more than {MAX_DEPTH} lists and objects in each other")
+        raise ValueError(f"more than {MAX_DEPTH} levels of nested lists and objects")
 
 
 def any_figure(text: str) -> int | float:
@@ -196,9 +196,9 @@ def any_figure(text: str) -> int | float:
     with suppress(ValueError):
         return int(text)
     if not isfinite(value := float(text)):
-        raise ValueError(f"{text[:80]} is no number")
+        raise ValueError(f"{text[:80]} is not a finite number")
     return value
 
 
 def _fraction(text: str) -> int:
-    raise ValueError(f"{text[:80]} is no whole number")
+    raise ValueError(f"{text[:80]} is not an integer")

@@ -1,9 +1,9 @@
-"""Keccak-256 by the fastest backend that is installed, chosen once at import.
+"""Keccak-256, using the fastest installed backend, which is selected at import.
 
     tiny-keccak   ~0.36 µs for 64 bytes      safe-pysha3  ~0.86 µs      pycryptodome  ~5.2 µs
 
-`BACKEND` names the choice; `keeper doctor` shows it. The choice is checked against a known answer,
-so a broken wheel cannot pass as keccak.
+`BACKEND` is the name of the selected backend, and `keeper doctor` shows it. A backend must pass a
+known-answer test, so a broken wheel is never used.
 """
 
 from collections.abc import Callable, Sequence
@@ -60,9 +60,9 @@ _BOUNDS |= {f"int{bits}": 1 << bits - 1 for bits in _SIZES}
 
 
 def _words(types: Sequence[str], values: Sequence[object]) -> bytes | None:
-    """Return the encoding of plain values of a word each, in a sixth of the library's time.
+    """ABI-encode simple one-word values, about six times faster than eth-abi.
 
-    None where anything is out of the ordinary: then the library encodes it, or says why not.
+    Return None for anything else. The caller then uses eth-abi, which also reports invalid values.
     """
     words = []
     for kind, value in zip(types, values, strict=False):

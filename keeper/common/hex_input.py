@@ -1,17 +1,17 @@
-"""Hex as people type or paste it.
+"""Parse hex strings and addresses that users type or paste.
 
-A mistyped address would take money to where nobody can fetch it, so capital letters are held
-against the digits, as ERC-55 has it; an address in small letters says nothing to check.
+Funds sent to a mistyped address are lost, so a mixed-case address must have a valid ERC-55
+checksum. A lower-case address has no checksum to verify.
 """
 
 from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
 
 def read_bytes(text: object, size: int) -> bytes:
-    """Return so many bytes of hex, with or without 0x and blanks around it.
+    """Parse exactly `size` bytes of hex. A 0x prefix and surrounding whitespace are optional.
 
     Raises:
-        ValueError: the text is something else.
+        ValueError: the text is not hex of that length.
     """
     plain = str(text).strip()
     try:
@@ -27,26 +27,26 @@ def read_address(text: object) -> bytes:
     """Return the 20 bytes of an address.
 
     Raises:
-        ValueError: it is none, or the zero address, or a letter of it was mistyped.
+        ValueError: the address is malformed, is zero, or has a wrong checksum.
     """
     raw = read_any_address(text)
     if not any(raw):
-        raise ValueError("the zero address is nobody's")
+        raise ValueError("the zero address is not allowed")
     return raw
 
 
 def read_any_address(text: object) -> bytes:
-    """Return the 20 bytes of an address, which may be zero where that means "none".
+    """Return the 20 bytes of an address. The zero address is allowed, to mean "none".
 
     Raises:
-        ValueError: it is none, or a letter of it was mistyped.
+        ValueError: the address is malformed or has a wrong checksum.
     """
     plain = str(text).strip()
     try:
         raw = read_bytes(plain, 20)
     except ValueError:
         raise ValueError(f"{str(text)[:80]!r} is no address: 0x and 40 hex digits") from None
-    said = "0x" + plain[-40:]
-    if is_checksum_formatted_address(said) and not is_checksum_address(said):
-        raise ValueError(f"{plain} has a typo: its capital letters do not fit its digits")
+    prefixed = "0x" + plain[-40:]
+    if is_checksum_formatted_address(prefixed) and not is_checksum_address(prefixed):
+        raise ValueError(f"{plain} has a typo: its ERC-55 checksum is wrong")
     return raw

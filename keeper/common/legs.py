@@ -1,4 +1,4 @@
-"""What an account holds where: one leg per (chain, venue, market, kind).
+"""The positions of an account: one leg per (chain, venue, market, kind).
 
 A leg's packed form is fixed width and big endian, so a contract can recompute the hash:
 
@@ -16,7 +16,7 @@ LEG_BYTES = 8 + 20 + 32 + 1 + 3 * 16
 
 
 class LegKind(IntEnum):
-    """What a leg is; the order is the sort order inside one market."""
+    """The type of a leg. The values define the sort order within one market."""
 
     COLLATERAL = 0
     DEBT = 1
@@ -28,7 +28,7 @@ class Leg:
     """One holding of one account.
 
     Args:
-        chain: where it is.
+        chain: the chain of the position.
         venue: the contract that holds it, 20 bytes.
         market: the market (perp) or asset (collateral, debt), 32-byte symbol.
         kind: collateral and debt have `size` ≥ 0; a perp's size is signed.
@@ -47,11 +47,11 @@ class Leg:
 
     @property
     def key(self) -> tuple[int, bytes, bytes, int]:
-        """Sort and identity: at most one leg of an account has a given key."""
+        """The sort key, which is unique among the legs of an account."""
         return (self.chain, self.venue, self.market, int(self.kind))
 
     def pack(self) -> bytes:
-        """Return the 109 bytes of the drawing above.
+        """Return the 109-byte packed form shown in the module docstring.
 
         Raises:
             OverflowError: a number does not fit its field.

@@ -1,7 +1,7 @@
-"""What follows from an object is made once for that very object, however large it is.
+"""Memoize a function by the identity of its argument.
 
-Looking it up costs the same for any size: objects are told apart by what they are, not by what they
-say. So they must not change.
+A lookup takes constant time for an argument of any size, because its value is never hashed or
+compared. Arguments must therefore be immutable.
 """
 
 from collections.abc import Callable
@@ -9,11 +9,11 @@ from functools import lru_cache
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
-Made = TypeVar("Made")
+Result = TypeVar("Result")
 
 
-class _Same(Generic[T]):
-    """An object that equals itself only."""
+class _ByIdentity(Generic[T]):
+    """A wrapper that is hashed and compared by the identity of its value."""
 
     __slots__ = ("value",)
 
@@ -24,14 +24,14 @@ class _Same(Generic[T]):
         return id(self.value)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Same) and self.value is other.value
+        return isinstance(other, _ByIdentity) and self.value is other.value
 
 
-def once(make: Callable[[T], Made], most: int) -> Callable[[T], Made]:
-    """Return the same function, which remembers what it made of the last objects, so many."""
+def once(make: Callable[[T], Result], most: int) -> Callable[[T], Result]:
+    """Wrap `make` in an LRU cache, keyed by identity, that holds up to `most` results."""
 
     @lru_cache(maxsize=most)
-    def made(held: _Same[T]) -> Made:
-        return make(held.value)
+    def cached(key: _ByIdentity[T]) -> Result:
+        return make(key.value)
 
-    return lambda value: made(_Same(value))
+    return lambda value: cached(_ByIdentity(value))

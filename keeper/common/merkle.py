@@ -31,18 +31,18 @@ def _tree(leaves: Sequence[bytes]) -> list[bytes]:
 
 
 class KeptTree:
-    """The tree of a list of leaves of which some change: only their paths are hashed again."""
+    """A Merkle tree that supports updates by rehashing only the paths of changed leaves."""
 
     def __init__(self, leaves: Sequence[bytes]) -> None:
         self._nodes = _tree(leaves) if leaves else [EMPTY_ROOT]
 
     @property
     def root(self) -> bytes:
-        """What `merkle_root` says of the leaves."""
+        """The root, equal to `merkle_root` of the leaves."""
         return self._nodes[0]
 
     def changed(self, leaves: Mapping[int, bytes]) -> "KeptTree":
-        """Return the tree with other leaves at some indices; this one stays as it is."""
+        """Return a copy of the tree with the leaves at the given indices replaced."""
         after = KeptTree(())
         after._nodes = nodes = list(self._nodes)
         waiting = [index + 1 - len(nodes) for index in leaves]  # the last nodes first
@@ -92,24 +92,24 @@ def verify_proof(root: bytes, leaf: bytes, proof: Sequence[bytes]) -> bool:
 
 
 def joint_proof(leaves: Sequence[bytes], indices: Collection[int]) -> tuple[bytes, ...]:
-    """Return the nodes that lead from several leaves to the root together, each of them once."""
+    """Return a multiproof: the nodes needed to verify several leaves, without duplicates."""
     nodes, needed = _tree(leaves), []
     known = {len(nodes) - 1 - index for index in indices}
     for at in range(len(nodes) - 1, 0, -1):
         if at in known:
-            if _beside(at) in known:
-                known.remove(_beside(at))
+            if _sibling(at) in known:
+                known.remove(_sibling(at))
             else:
-                needed.append(nodes[_beside(at)])
+                needed.append(nodes[_sibling(at)])
             known.add((at - 1) // 2)
     return tuple(needed)
 
 
 def joint_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[bytes]) -> bytes:
-    """Return the root that some of `count` leaves, by index, lead to with their joint proof.
+    """Compute the root of `count` leaves from some of them, by index, and their multiproof.
 
     Raises:
-        ValueError: an index is outside the tree, or there are too few nodes or too many.
+        ValueError: an index is outside the tree, or the proof has too few or too many nodes.
     """
     if not leaves or not all(0 <= index < count for index in leaves):
         raise ValueError("a leaf is outside the tree")
@@ -117,7 +117,7 @@ def joint_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[bytes]) 
     missing = iter(proof)
     for at in range(2 * count - 2, 0, -1):
         if at in known:
-            other = known.pop(_beside(at), None) or next(missing, None)
+            other = known.pop(_sibling(at), None) or next(missing, None)
             if other is None:
                 raise ValueError("the joint proof lacks a node")
             known[(at - 1) // 2] = hash_pair(known[at], other)
@@ -126,6 +126,6 @@ def joint_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[bytes]) 
     return known[0]
 
 
-def _beside(at: int) -> int:
-    """Return the other child of a node's parent."""
+def _sibling(at: int) -> int:
+    """Return the index of a node's sibling."""
     return at + 1 if at % 2 else at - 1

@@ -1,8 +1,8 @@
-"""Prometheus instruments behind one registry per node, so tests and clusters never share a counter.
+"""Prometheus metrics with one registry per node, so nodes in one process never share a counter.
 
-A room asks for its instruments by name once; asking twice returns the same one. Names start with
-`keeper_`, end with their unit, and carry a help text that docs/reference/metrics.md is generated
-from.
+A component requests each metric by name, and a repeated request returns the same object. Names
+start with `keeper_` and end with their unit. docs/reference/metrics.md is generated from the help
+texts.
 """
 
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, gene
 
 
 class Metrics:
-    """The instruments of one node."""
+    """The metrics of one node."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()

@@ -1,6 +1,6 @@
-"""What a policy asks for: a plan is a small graph of steps, never a transaction.
+"""Plans, the output of a policy. A plan is a small graph of steps and not a transaction.
 
-    Step a ──▶ Step b ──▶ Step d        a step runs when all it `needs` are done;
+    Step a ──▶ Step b ──▶ Step d        a step runs when all steps in its `needs` are done;
        └─────▶ Step c ─────▲            `rollback` names the step that undoes it
 
 A plan holds no gas, nonce, key or endpoint: those belong to keeper/transactions.
@@ -16,7 +16,7 @@ MAX_STEPS = 32
 
 
 class StepKind(StrEnum):
-    """What a venue or bridge adapter turns into calls."""
+    """The action of a step, which a venue or bridge adapter translates into calls."""
 
     LIQUIDATE = "liquidate"
     REDUCE = "reduce"
@@ -36,8 +36,8 @@ class Step:
 
     Args:
         id: unique inside the plan.
-        chain: where it happens.
-        kind: which verb of the venue.
+        chain: the chain on which it runs.
+        kind: the action to perform at the venue.
         venue: contract or bridge it goes to, 20 bytes.
         args: named integers and bytes in key order; their meaning belongs to (venue, kind).
         needs: ids of steps that must be final first.
@@ -79,7 +79,7 @@ class Plan:
 
 
 def check_plan(plan: Plan) -> str | None:
-    """Return what is wrong with the plan's shape, or None."""
+    """Return a description of the plan's first structural error, or None."""
     if not 0 < len(plan.steps) <= MAX_STEPS:
         return f"a plan has 1 to {MAX_STEPS} steps, this one has {len(plan.steps)}"
     seen: set[str] = set()

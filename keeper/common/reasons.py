@@ -1,7 +1,7 @@
-"""The closed table of reasons: why something was dropped, refused or stopped.
+"""The fixed set of reason codes, which record why something was dropped, rejected or stopped.
 
-Every drop on the way of a message, an observation or a plan is counted under one code. A code has a
-short text for a table and a long one that tells an operator what it means and what to do.
+Every dropped message, observation or plan is counted under one code. Each code has a short text for
+tables and a long text that explains its meaning and remedy to an operator.
 """
 
 from enum import StrEnum
@@ -58,7 +58,7 @@ class Reason(StrEnum):
     STALLED = "stalled"
     UNTRUSTED_ROOT = "untrusted_root"
     TRUST_EXPIRED = "trust_expired"
-    # a transaction of ours
+    # this keeper's transactions
     MODE_OFF = "mode_off"
     PAST_DEADLINE = "past_deadline"
     OVER_CAP = "over_cap"
@@ -68,9 +68,9 @@ class Reason(StrEnum):
 
 
 TEXTS: dict[Reason, tuple[str, str]] = {
-    Reason.MALFORMED: ("malformed", "The bytes do not decode to the schema of their message."),
-    Reason.OVERSIZE: ("oversize", "The message is larger than its kind may be."),
-    Reason.BAD_SIGNATURE: ("bad signature", "The signature is not the claimed signer's."),
+    Reason.MALFORMED: ("malformed", "The message does not decode according to its schema."),
+    Reason.OVERSIZE: ("oversize", "The message exceeds the size limit for its type."),
+    Reason.BAD_SIGNATURE: ("bad signature", "The signature does not match the claimed signer."),
     Reason.NOT_A_MEMBER: ("not a member", "The signer is not in the committee of this epoch."),
     Reason.WRONG_CONFIG: (
         "wrong config",
@@ -78,74 +78,83 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     ),
     Reason.OTHER_EPOCH: (
         "other epoch",
-        "The sender is in another epoch than this keeper, as some are while committees change.",
+        "The sender is in a different epoch, which is normal during a committee change.",
     ),
-    Reason.WRONG_LEADER: ("wrong leader", "A proposal came from a member that does not lead it."),
+    Reason.WRONG_LEADER: ("wrong leader", "The proposer is not the leader of that view."),
     Reason.BELOW_QUORUM: ("below quorum", "A certificate carries fewer signatures than a quorum."),
     Reason.STALE: ("stale", "The message is about a view or tick that is already decided."),
-    Reason.DUPLICATE: ("duplicate", "The same message was already taken."),
+    Reason.DUPLICATE: ("duplicate", "The same message was already received."),
     Reason.TOO_FAR_AHEAD: ("too far ahead", "The message is about a view beyond the window."),
-    Reason.UNKNOWN_PARENT: ("unknown parent", "The proposal builds on a block not seen here."),
+    Reason.UNKNOWN_PARENT: (
+        "unknown parent",
+        "The proposal builds on a block that this node has not seen.",
+    ),
     Reason.RATE_LIMITED: ("rate limited", "The peer sends faster than its token bucket allows."),
     Reason.QUEUE_FULL: ("queue full", "A bounded queue was full; the oldest entry was dropped."),
     Reason.EQUIVOCATION: (
         "equivocation",
-        "A member signed two statements that exclude each other; the pair is kept as evidence.",
+        "A member signed two conflicting statements; the pair is kept as evidence.",
     ),
     Reason.REFUSED: (
         "refused",
-        "The peer broke the rules before and is muted or refused for a time; see `keeper peers`.",
+        "The peer violated the protocol and is temporarily muted or banned; see `keeper peers`.",
     ),
     Reason.NOT_ADMITTED: (
         "not admitted",
-        "The peer has no bond and every follower place is taken, or its place was revoked.",
+        "The peer has no bond and all follower slots are taken, or its slot was revoked.",
     ),
     Reason.RECONNECTING: (
         "reconnecting",
-        "The peer connects again and again; two keepers with one identity do this to each other.",
+        "The peer keeps reconnecting; this happens when two keepers share one identity key.",
     ),
     Reason.UNREACHABLE: (
         "unreachable",
-        "The peer is not connected, or went away before it answered; no fault is counted.",
+        "The peer is not connected, or disconnected before it responded; no fault is counted.",
     ),
     Reason.BAD_SHARE: (
         "bad share",
-        "A member's signature share does not fit its nonces and verifying share.",
+        "A member's signature share does not match its nonces and verifying share.",
     ),
     Reason.SPENT_NONCE: (
         "spent nonce",
-        "A request names a nonce that was spent, or that a restart destroyed.",
+        "A request names a signing nonce that was already used, or was lost in a restart.",
     ),
     Reason.OTHER_ROOT: (
         "other root",
-        "A coordinator asked to seal another root than that of our final block.",
+        "A coordinator requested a seal of a root that differs from this node's finalized block.",
     ),
     Reason.TOO_MANY_ATTEMPTS: (
         "too many attempts",
-        "A coordinator opened more signing attempts for a view than faulty members can spoil.",
+        "A coordinator opened more signing attempts for a view than faulty members could abort.",
     ),
     Reason.WRONG_CUT: ("wrong cut", "The proposed block references do not follow from the votes."),
     Reason.WRONG_PRICES: ("wrong prices", "The proposed prices are not the agreed medians."),
-    Reason.WRONG_HEADER: ("wrong header", "A header field differs from what we computed."),
+    Reason.WRONG_HEADER: (
+        "wrong header",
+        "A header field differs from the value that this node computed.",
+    ),
     Reason.WRONG_DECISIONS: ("wrong decisions", "The decisions do not follow from the rules."),
     Reason.WRONG_OBSERVATIONS: (
         "wrong observations",
         "The attached observations are too few, repeated, or of another tick.",
     ),
-    Reason.MISSING_BLOCK: ("missing block", "This node's chain view lacks an agreed block yet."),
+    Reason.MISSING_BLOCK: (
+        "missing block",
+        "This node's chain view does not yet include an agreed block.",
+    ),
     Reason.MISSING_PARENT: ("missing parent", "The state of the parent is not known here yet."),
     Reason.MISSING_BODY: ("missing body", "A body named by its hash has not arrived yet."),
-    Reason.ENDPOINT_DOWN: ("endpoint down", "The RPC endpoint does not answer, or too slowly."),
+    Reason.ENDPOINT_DOWN: ("endpoint down", "The RPC endpoint does not respond in time."),
     Reason.ENDPOINT_LIED: (
         "endpoint lied",
-        "An endpoint's answer was outvoted or disproven; take it out of the configuration.",
+        "An endpoint's response was outvoted or disproven; remove it from the configuration.",
     ),
     Reason.RPC_ERROR: ("rpc error", "The RPC endpoint answered with an error."),
     Reason.NO_QUORUM: (
         "no quorum",
-        "Too few RPC endpoints agree on one answer; nothing is done until they do.",
+        "Too few RPC endpoints agree on one answer; the keeper waits until they do.",
     ),
-    Reason.REVERTED: ("reverted", "The transaction or call fails on the chain's state."),
+    Reason.REVERTED: ("reverted", "The transaction or call reverts on the chain's current state."),
     Reason.BAD_PROOF: ("bad proof", "A state proof does not lead to the block's state root."),
     Reason.TX_REFUSED: ("refused", "No endpoint accepts the signed transaction."),
     Reason.LOW_PARTICIPATION: (
@@ -154,31 +163,31 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     ),
     Reason.WRONG_COMMITTEE: (
         "wrong committee",
-        "The source hands out another sync committee than the one that was proven before.",
+        "The source returned a sync committee that differs from the one already proven.",
     ),
     Reason.STALLED: (
         "stalled",
-        "The chain's consensus proved no newer final header for longer than the limit.",
+        "The chain's consensus has not proved a newer finalized header within the time limit.",
     ),
     Reason.UNTRUSTED_ROOT: (
         "untrusted root",
-        "The bootstrap is of another block than the trusted one; compare the root with others.",
+        "The bootstrap does not match the trusted block root; check the root with other sources.",
     ),
     Reason.TRUST_EXPIRED: (
         "trust expired",
         "The newest proven header is older than the trusting period; set a recent trusted root.",
     ),
     Reason.MODE_OFF: ("not live", "The execution mode does not send transactions."),
-    Reason.PAST_DEADLINE: ("past deadline", "The block in which it had to be mined has passed."),
+    Reason.PAST_DEADLINE: ("past deadline", "The transaction was not mined by its deadline block."),
     Reason.OVER_CAP: ("over cap", "The fee needed now is more than the task allows."),
     Reason.NONCE_TAKEN: (
         "nonce taken",
         "Another transaction of the same account used the nonce; two programs share one key.",
     ),
-    Reason.NOT_RESERVED: ("not reserved", "The capital it needs is not free."),
+    Reason.NOT_RESERVED: ("not reserved", "The capital that the task needs is not available."),
     Reason.NOT_SIGNED: (
         "not signed",
-        "The service that keeps the account's key does not sign; `keeper doctor` says why.",
+        "The account's remote signer did not sign; `keeper doctor` shows the cause.",
     ),
 }
 

@@ -1,15 +1,15 @@
 """One SQLite database per node: write-ahead log, one writer, explicit durability.
 
     with store.durable() as rows:  ...     synchronous=FULL: on disk before the block ends
-    with store.cached() as rows:   ...     synchronous=NORMAL: power loss may undo the last
+    with store.cached() as rows:   ...     synchronous=NORMAL: power loss may undo the latest
 
 Votes, the sign lock and the execution ledger use `durable`; everything that can be fetched again
-uses `cached`. Every room creates its own tables through `Store.table`, with a schema version, and
-says how older ones become this one:
+uses `cached`. Each component creates its own tables through `Store.table`, with a schema version
+and the migrations from older versions:
 
     table("agreement", 3, *statements, steps={(1, 2): change, (2, 3): other})
 
-A version that a release has written is never left without a step.
+Every schema version that was ever released must have a migration.
 """
 
 import sqlite3
@@ -26,7 +26,7 @@ from keeper.common.errors import StoreBlockedError, StoreError
 _META = "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
 
 Steps = Mapping[tuple[int, int], Callable[[sqlite3.Connection], object]]
-"""(from, to) → what changes tables of version `from` into version `to`."""
+"""Migrations, keyed by (from version, to version)."""
 _Level = Literal["FULL", "NORMAL"]
 
 
@@ -34,11 +34,11 @@ class Store:
     """A node's database.
 
     Invariants: at most one write transaction at a time, from any thread; a transaction that raises
-    leaves no trace; `durable` blocks return only after an fsync.
+    is rolled back; `durable` blocks return only after an fsync.
 
-    A database is checked whole when it is opened, which takes the longer the more it holds. Who
-    opens it to write leaves that out where the last one closed it in order: a start takes as long
-    after a year as on the first day. SQLite then finds damage where it reads.
+    Opening a database runs an integrity check, whose duration grows with its size. A writer skips
+    the check after a clean shutdown, so that startup time stays constant. SQLite then detects
+    corruption when it reads the affected pages.
     """
 
     def __init__(self, path: Path | str, *, read_only: bool = False) -> None:
@@ -46,11 +46,11 @@ class Store:
 
         Args:
             path: a file, or ":memory:" for tests.
-            read_only: look at another process's database without ever writing to it.
+            read_only: open another process's database without ever writing to it.
 
         Raises:
-            StoreBlockedError: there is no room, or another program writes to it.
-            StoreError: the file is damaged or cannot be read.
+            StoreBlockedError: the disk is full, or another program is writing.
+            StoreError: the file is corrupt or cannot be read.
         """
         self.path = str(path)
         self._lock = threading.RLock()
@@ -58,10 +58,12 @@ class Store:
         self._folder = None if self.path in ("", ":memory:") or read_only else Path(path).parent
         self._make_room()
         self._held = False
-        self._standing: _Level | None = None
-        """Level of the transaction that keeps others out until the next one, while there is one."""
-        in_order = not read_only and not Path(f"{self.path}-wal").exists()  # closing removes it
-        with self._plainly():
+        self._idle_level: _Level | None = None
+        """The level of the idle transaction that holds the write lock, if there is one."""
+        closed_cleanly = (
+            not read_only and not Path(f"{self.path}-wal").exists()
+        )  # closing removes it
+        with self._translate_errors():
             self._rows = sqlite3.connect(
                 f"file:{quote(self.path)}?mode=ro" if read_only else self.path,
                 uri=read_only,
@@ -74,7 +76,7 @@ class Store:
                 self._rows.execute("PRAGMA foreign_keys=ON")
                 self._rows.execute(_META)
             damage = "ok"
-            if not in_order:
+            if not closed_cleanly:
                 (damage,) = self._rows.execute("PRAGMA quick_check(1)").fetchone()
         if damage != "ok":
             raise StoreError(
@@ -88,8 +90,8 @@ class Store:
             disk_reserve.make_room(self._folder)
 
     @contextmanager
-    def _plainly(self) -> Iterator[None]:
-        """Say in one line what the database could not do."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Convert SQLite errors to one-line `StoreError`s, except those caused by our own SQL."""
         try:
             yield
         except sqlite3.DatabaseError as error:
@@ -97,7 +99,7 @@ class Store:
             remedy = _BLOCKED.get(code)
             if remedy is not None:
                 raise StoreBlockedError(str(error), where=self.path, remedy=remedy) from error
-            if code in _OURS:
+            if code in _PROGRAMMING_ERRORS:
                 raise
             raise StoreError(
                 f"cannot use the database: {error}",
@@ -106,24 +108,24 @@ class Store:
             ) from error
 
     def table(self, name: str, version: int, *statements: str, steps: Steps | None = None) -> None:
-        """Create a room's tables once; bring those of an older release up to this version.
+        """Create a component's tables, or migrate those of an older release to this version.
 
-        A file that is only read stays as it is: its older tables are changed in a copy.
+        A read-only file is not modified: its tables are migrated in a temporary copy.
 
         Args:
-            name: the room's.
-            version: of the tables that `statements` make.
-            statements: make the tables where there are none.
-            steps: from every version ever released to a newer one.
+            name: the name of the component's schema.
+            version: the version of the tables that `statements` create.
+            statements: SQL that creates the tables if they do not exist.
+            steps: a migration from every released version to a newer one.
 
         Raises:
-            StoreError: a newer release wrote them, or a file that is only read has none.
+            StoreError: a newer release wrote the tables, or a read-only file does not have them.
         """
         if self._read_only:
-            held = self.read("SELECT version FROM schema WHERE name = ?", (name,))
-            if held == [(version,)]:
+            stored = self.read("SELECT version FROM schema WHERE name = ?", (name,))
+            if stored == [(version,)]:
                 return
-            if not held:
+            if not stored:
                 raise StoreError(f"there are no tables of {name!r} yet", where=self.path)
             self._continue_in_a_copy()
         with self._transaction("FULL") as rows:
@@ -133,42 +135,42 @@ class Store:
                     rows.execute(statement)
                 rows.execute("INSERT INTO schema VALUES (?, ?)", (name, version))
             elif found[0] != version:
-                self._step(rows, name, found[0], version, steps or {})
+                self._migrate(rows, name, found[0], version, steps or {})
 
-    def _step(
-        self, rows: sqlite3.Connection, name: str, held: int, version: int, steps: Steps
+    def _migrate(
+        self, rows: sqlite3.Connection, name: str, stored: int, version: int, steps: Steps
     ) -> None:
-        while held != version:
-            step = next((step for step in sorted(steps) if step[0] == held), None)
+        while stored != version:
+            step = next((step for step in sorted(steps) if step[0] == stored), None)
             if step is None:
                 raise StoreError(
-                    f"tables of {name!r} have version {held}, this program knows {version}",
+                    f"tables of {name!r} have version {stored}, this program knows {version}",
                     where=self.path,
                     remedy="a newer release wrote them: run that one or a later one",
                 )
             steps[step](rows)
-            held = step[1]
+            stored = step[1]
         rows.execute("UPDATE schema SET version = ? WHERE name = ?", (version, name))
 
     def _continue_in_a_copy(self) -> None:
-        with self._lock, self._plainly():
+        with self._lock, self._translate_errors():
             copy = sqlite3.connect("", isolation_level=None, check_same_thread=False)
             self._rows.backup(copy)
             self._rows.close()
             self._rows, self._read_only = copy, False
 
     def hold(self) -> None:
-        """Keep other programs from writing until `close`; they may read.
+        """Hold the write lock until `close`. Other programs can still read.
 
-        The next transaction begins as soon as one ends, so an editor is told that the database is
-        locked, and this node never has to wait for it.
+        A new transaction begins as soon as one ends. An external editor therefore gets a "database
+        is locked" error, and this node never has to wait for it.
 
         Raises:
             StoreBlockedError: another program is writing.
         """
-        with self._lock, self._plainly():
+        with self._lock, self._translate_errors():
             self._begin("FULL")
-            self._standing, self._held = "FULL", True
+            self._idle_level, self._held = "FULL", True
 
     @contextmanager
     def durable(self) -> Iterator[sqlite3.Connection]:
@@ -178,51 +180,53 @@ class Store:
 
     @contextmanager
     def cached(self) -> Iterator[sqlite3.Connection]:
-        """Open a transaction that a power loss may undo, never tear."""
+        """Open an atomic transaction that a power loss may roll back."""
         with self._transaction("NORMAL") as rows:
             yield rows
 
     @contextmanager
     def _transaction(self, level: _Level) -> Iterator[sqlite3.Connection]:
-        with self._lock, self._plainly():
+        with self._lock, self._translate_errors():
             self._make_room()
             self._begin(level)
             try:
                 yield self._rows
                 self._rows.execute("COMMIT")
             except BaseException:
-                if self._rows.in_transaction:  # a full disk has ended it already
+                if self._rows.in_transaction:  # a full disk has already rolled it back
                     self._rows.execute("ROLLBACK")
                 raise
             finally:
                 if self._held:
-                    with suppress(sqlite3.OperationalError):  # the next one tries again, and waits
+                    with suppress(
+                        sqlite3.OperationalError
+                    ):  # the next transaction retries and waits
                         self._begin(level)
-                        self._standing = level
+                        self._idle_level = level
 
     def _begin(self, level: _Level) -> None:
-        standing, self._standing = self._standing, None
-        if standing == level:
+        idle_level, self._idle_level = self._idle_level, None
+        if idle_level == level:
             return
-        if standing is not None:
+        if idle_level is not None:
             self._rows.execute("COMMIT")
         self._rows.execute(f"PRAGMA synchronous={level}")
         self._rows.execute("BEGIN IMMEDIATE")
 
     def read(self, query: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:
         """Return all rows of a query."""
-        with self._lock, self._plainly():
+        with self._lock, self._translate_errors():
             return self._rows.execute(query, arguments).fetchall()
 
     def version(self) -> tuple[int, int]:
-        """Return what is another once anybody has written, this program or another."""
-        with self._lock, self._plainly():
+        """Return a value that changes whenever this program or another one writes."""
+        with self._lock, self._translate_errors():
             (others,) = self._rows.execute("PRAGMA data_version").fetchone()
             return others, self._rows.total_changes
 
     def __del__(self) -> None:
-        """Close what nobody closed: from Python 3.13 on a connection does not close itself."""
-        if rows := getattr(self, "_rows", None):  # none where opening failed
+        """Close the connection, which from Python 3.13 on must be closed explicitly."""
+        if rows := getattr(self, "_rows", None):  # missing if opening failed
             rows.close()
 
     def close(self) -> None:
@@ -233,10 +237,10 @@ class Store:
 
 
 _BLOCKED = {
-    sqlite3.SQLITE_FULL: "make room on the disk",
+    sqlite3.SQLITE_FULL: "free some disk space",
     sqlite3.SQLITE_IOERR: "check the disk, and whether it is full",
     sqlite3.SQLITE_BUSY: "stop the program that writes to it: an editor, or a keeper of this home",
 }
-"""What passes by itself or by the operator's hand, and how."""
-_OURS = {0, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISUSE}
-"""A statement of this program is wrong: nothing an operator could mend."""
+"""Temporary errors, with the remedy for each."""
+_PROGRAMMING_ERRORS = {0, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISUSE}
+"""Errors that indicate a bug in this program's SQL, which an operator cannot fix."""

@@ -1,4 +1,4 @@
-"""Names for bare numbers, and integer arithmetic whose rounding is in its name.
+"""Unit types, and integer arithmetic with explicit rounding.
 
 Money, ratios and digests are Python integers everywhere:
 
@@ -6,8 +6,8 @@ Money, ratios and digests are Python integers everywhere:
     size            10**-decimals of a market   rate     ppm, 10**-6
     funding index   10**-12
 
-What an account owns is floored (towards minus infinity), what it owes is ceiled, so rounding
-never favours the account.
+Assets are rounded down (towards minus infinity) and liabilities up, so rounding never favours the
+account.
 """
 
 from typing import NewType
@@ -18,7 +18,7 @@ ChainId = NewType("ChainId", int)
 """EVM chain id, the `eip155:` reference of CAIP-2."""
 BlockNumber = NewType("BlockNumber", int)
 Timestamp = NewType("Timestamp", int)
-"""Unix seconds, as a chain says."""
+"""A block timestamp in Unix seconds."""
 Instant = NewType("Instant", float)
 """This node's monotonic clock in seconds; never on the wire."""
 Wei = NewType("Wei", int)
@@ -35,26 +35,26 @@ def ceil_div(numerator: int, denominator: int) -> int:
 
 
 def ppm_floor(amount: int, rate_ppm: int) -> int:
-    """Return amount · rate rounded towards minus infinity: what an account owns."""
+    """Return amount · rate rounded towards minus infinity. Use it for an account's assets."""
     return amount * rate_ppm // PPM
 
 
 def ppm_ceil(amount: int, rate_ppm: int) -> int:
-    """Return amount · rate rounded towards plus infinity: what an account owes."""
+    """Return amount · rate rounded towards plus infinity. Use it for an account's liabilities."""
     return -(-amount * rate_ppm // PPM)
 
 
 def symbol(text: str) -> bytes:
     """Return the 32-byte id of a market or an asset: its ASCII symbol padded with zeros.
 
-    Blanks around it are none of it.
+    Surrounding whitespace is ignored.
 
     Raises:
         ValueError: the symbol is empty, not printable ASCII, or longer than 32 bytes.
     """
     plain = text.strip()
     if not (plain.isascii() and plain.isprintable()) or not 0 < len(plain) <= 32:
-        raise ValueError(f"{text[:80]!r} is no symbol: 1 to 32 ASCII characters")
+        raise ValueError(f"{text[:80]!r} is not a symbol: expected 1 to 32 ASCII characters")
     return plain.encode("ascii").ljust(32, b"\0")
 
 

@@ -1,4 +1,4 @@
-"""What is set before a start: keeper.toml, keys, home, the network's addresses.
+"""Configuration that is loaded at startup: keeper.toml, keys, the home and the network descriptor.
 
-How the section of one venue or bridge is read stands with that venue or bridge.
+Each venue and bridge adapter parses its own section.
 """

@@ -49,30 +49,30 @@ def make(
     address: str = "",
     sections: str = "",
 ) -> Keys:
-    """Write configuration, descriptor and sealed keys into an empty or new directory.
+    """Write the configuration, descriptor and encrypted keys into an empty or new directory.
 
     Args:
         home: the directory.
-        network_file: descriptor of the network to join; None for a keeper that works alone.
-        endpoints: RPC addresses by chain.
-        password: seals the keys.
-        mode: what it may do.
-        p2p_port: for other keepers; None where there are none.
-        http_port: of health and status.
-        bootstrap: keepers to start from.
-        password_file: the file that has the password, if one does.
-        work: how hard the key files are to open.
-        operator: an operator key that exists already; None makes a new one.
-        address: where other keepers reach this one; empty for loopback only.
+        network_file: the descriptor of the network to join; None for a standalone keeper.
+        endpoints: RPC URLs by chain.
+        password: encrypts the keys.
+        mode: the execution mode.
+        p2p_port: the port for peer connections; None for a standalone keeper.
+        http_port: the port for health checks and status.
+        bootstrap: the addresses of bootstrap peers.
+        password_file: the file that contains the password, if any.
+        work: the key derivation cost of the key files.
+        operator: an existing operator key; None generates a new one.
+        address: the public address of this keeper; empty for loopback only.
         sections: TOML to append to the configuration.
 
     Raises:
-        ConfigError: the home is not empty, the password is, or a value is impossible.
+        ConfigError: the home is not empty, the password is empty, or a value is invalid.
         KeyFileError: a key file cannot be written.
     """
     home = home.expanduser()
     if not password.strip():
-        raise ConfigError("the password is empty", remedy="choose one: it seals the keys")
+        raise ConfigError("the password is empty", remedy="choose one: it encrypts the keys")
     if home.exists() and (
         not home.is_dir() or any(path.name != "lost+found" for path in home.iterdir())
     ):  # a freshly formatted volume has lost+found
@@ -89,7 +89,9 @@ def make(
     if not endpoints:
         raise ConfigError("no chain is named", where="--rpc", remedy="write CHAIN=URL")
     if p2p_port is not None and not 1 <= p2p_port <= 65_535:
-        raise ConfigError(f"{p2p_port} is no port", where="--p2p-port", remedy="1 to 65535")
+        raise ConfigError(
+            f"{p2p_port} is not a valid port", where="--p2p-port", remedy="1 to 65535"
+        )
     if p2p_port == http_port:
         raise ConfigError(
             f"both ports are {http_port}", where="--http-port", remedy="choose another one"
@@ -113,14 +115,14 @@ def make(
 
 
 def write_settings(path: Path, text: str) -> None:
-    """Put a text in the place of `keeper.toml`, at once and with the permissions it had."""
-    beside = path.with_suffix(".toml.new")
-    beside.unlink(missing_ok=True)
-    beside.touch(mode=0o600)  # it may hold keys of providers
-    beside.write_text(text, encoding="utf-8", newline="")
+    """Atomically replace `keeper.toml`, preserving its permissions."""
+    temporary = path.with_suffix(".toml.new")
+    temporary.unlink(missing_ok=True)
+    temporary.touch(mode=0o600)  # it may contain API keys
+    temporary.write_text(text, encoding="utf-8", newline="")
     if path.exists():
-        shutil.copymode(path, beside)
-    beside.replace(path)
+        shutil.copymode(path, temporary)
+    temporary.replace(path)
 
 
 def _settings(
@@ -137,7 +139,7 @@ def _settings(
     """Return a `keeper.toml` that a node can read.
 
     Raises:
-        ConfigError: a value is impossible.
+        ConfigError: a value is invalid.
     """
     try:
         text = template.render(
@@ -154,7 +156,7 @@ def _settings(
         raise ConfigError(
             config.plain(str(error)),
             where="the command line",
-            remedy="`keeper init --help` says what each option takes",
+            remedy="`keeper init --help` describes each option",
         ) from error
     return text
 
@@ -168,21 +170,21 @@ def enrol(
     bootstrap: tuple[str, ...],
     address: str = "",
 ) -> None:
-    """Let the keeper of a home that worked alone be one of a network, with the same keys.
+    """Convert a standalone keeper into a network keeper with the same keys.
 
-    What is in `keeper.toml` stays; what the network needs besides is written below it. Whoever was
-    stopped in between repeats it.
+    The settings that the network needs are appended to the existing `keeper.toml`. An interrupted
+    call can safely be repeated.
 
     Args:
-        home: of a keeper that works alone.
-        network_file: descriptor of the network.
-        endpoints: of chains that the home does not name yet.
-        p2p_port: for other keepers.
-        bootstrap: keepers to start from.
-        address: where other keepers reach this one; empty for loopback only.
+        home: the home of a standalone keeper.
+        network_file: the descriptor of the network.
+        endpoints: RPC URLs for chains that are not configured yet.
+        p2p_port: the port for peer connections.
+        bootstrap: the addresses of bootstrap peers.
+        address: the public address of this keeper; empty for loopback only.
 
     Raises:
-        ConfigError: the home is in a network already, or a chain has no endpoint.
+        ConfigError: the keeper is already in a network, or a chain has no endpoint.
     """
     settings, path = config.load(home), home / "keeper.toml"
     listens = bool(settings.p2p.listen)
@@ -212,9 +214,9 @@ def enrol(
         config.read(home, tomllib.loads(text))
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(
-            config.plain(str(error)), where=str(path), remedy="mend the file, or an option"
+            config.plain(str(error)), where=str(path), remedy="correct the file or the option"
         ) from error
     write_settings(path, text)
-    beside = home / "network.json.new"
-    shutil.copyfile(network_file, beside)
-    beside.replace(settings.network_file)
+    temporary = home / "network.json.new"
+    shutil.copyfile(network_file, temporary)
+    temporary.replace(settings.network_file)

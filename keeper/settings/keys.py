@@ -1,9 +1,9 @@
-"""A node's own two keys, sealed by its password.
+"""Create and load a node's two private keys, which are encrypted with its password.
 
-keys/operator.key   secp256k1: signs votes, observations, bids and transactions; its address is
-                    the keeper's name on every chain
+keys/operator.key   secp256k1: signs votes, observations, bids and transactions; its address
+                    identifies the keeper on every chain
 keys/identity.key   Ed25519 seed: the libp2p identity
-keys/share-E.key    the FROST share of epoch E, written by the ceremony (p2p.frost.keyfile)
+keys/share-E.key    the FROST share of epoch E, written by key generation (p2p.frost.keyfile)
 """
 
 import secrets
@@ -22,19 +22,19 @@ from keeper.settings.sections import SignerSection
 from p2p.frost.keyfile import SAFE, Work, read_private, seal, unseal, write_new
 from p2p.identity import peer_id_of
 
-MOST_MEMORY = 2**30
-"""Bytes that opening a keystore may take: four times what wallets use."""
+MAX_KDF_MEMORY = 2**30
+"""The memory limit in bytes for decrypting a keystore: four times what wallets use."""
 OPERATOR, IDENTITY = "operator.key", "identity.key"
 
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """Opened keys; secrets never print."""
+    """The decrypted keys. Secrets are excluded from `repr`."""
 
     operator: bytes = field(repr=False)
     identity: bytes = field(repr=False)
     signer: SignerSection = field(default_factory=SignerSection)
-    """Which accounts have their keys elsewhere."""
+    """The accounts whose keys are held by a remote signer."""
 
     @property
     def address(self) -> bytes:
@@ -54,25 +54,25 @@ def address_of(secret: bytes) -> bytes:
 
 
 def read_secret(path: Path, password: Callable[[], str]) -> bytes:
-    """Return the private key of a file: 64 hex digits, or an Ethereum keystore of version 3.
+    """Read a private key from a file with 64 hex digits or a version 3 Ethereum keystore.
 
     Args:
-        path: the file, however an editor or a wallet saved it.
-        password: asked for once, if the file is a keystore.
+        path: the file, in any encoding that `read_text` supports.
+        password: called once, if the file is a keystore.
 
     Raises:
-        KeyFileError: it is neither, or the password does not open it.
+        KeyFileError: the file has neither format, or the password is wrong.
     """
     try:
         text = read_text(path).strip().strip("\"'")
         if text.startswith("{"):
-            return _opened(read_json(path), password())
+            return _decrypt_keystore(read_json(path), password())
         raw = bytes.fromhex(text.removeprefix("0x").removeprefix("0X"))
         if len(raw) != 32:
-            raise ValueError("it has other than 64 digits")
+            raise ValueError("the key does not have 64 hex digits")
         PrivateKey(raw)
     except (OSError, ValueError, KeyError, TypeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is no key that this can open"
+        why = error.strerror if isinstance(error, OSError) else "invalid format or wrong password"
         raise KeyFileError(
             f"cannot read the key: {why}",
             where=str(path),
@@ -81,27 +81,27 @@ def read_secret(path: Path, password: Callable[[], str]) -> bytes:
     return raw
 
 
-def _opened(keystore: Any, password: str) -> bytes:
-    """Return the key of a keystore; ValueError where the password is another one."""
+def _decrypt_keystore(keystore: Any, password: str) -> bytes:
+    """Decrypt a keystore. Raise ValueError if the password is wrong."""
     kdf = keystore["crypto"]["kdfparams"]
-    if int(kdf.get("n", 1)) * int(kdf.get("r", 1)) * 128 > MOST_MEMORY:
-        raise ValueError("it asks for more memory than any wallet does")
-    from eth_account import Account  # half a second, for whoever has a keystore
+    if int(kdf.get("n", 1)) * int(kdf.get("r", 1)) * 128 > MAX_KDF_MEMORY:
+        raise ValueError("the keystore's key derivation needs too much memory")
+    from eth_account import Account  # imported here because it takes half a second
 
     return bytes(Account.decrypt(keystore, password))
 
 
 def create(folder: Path, password: str, work: Work = SAFE, operator: bytes | None = None) -> Keys:
-    """Make both keys and write them sealed; existing files are never replaced.
+    """Generate both keys and write them encrypted. Existing files are never replaced.
 
     Args:
-        folder: where.
-        password: seals them.
-        work: how hard they are to open.
-        operator: an operator key that exists already; None makes a new one.
+        folder: the directory of the key files.
+        password: encrypts the keys.
+        work: the key derivation cost.
+        operator: an existing operator key; None generates a new one.
 
     Raises:
-        KeyFileError: a key file is there already, or the folder cannot be written.
+        KeyFileError: a key file already exists, or the folder cannot be written.
     """
     for name in (OPERATOR, IDENTITY):
         if (folder / name).exists():
@@ -113,13 +113,13 @@ def create(folder: Path, password: str, work: Work = SAFE, operator: bytes | Non
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     keys = Keys(operator or PrivateKey().secret, secrets.token_bytes(32))
     for name, secret in ((OPERATOR, keys.operator), (IDENTITY, keys.identity)):
-        sealed = seal(secret, password.encode(), name.encode(), secrets.token_bytes, work)
-        write_new(folder / name, sealed)
+        encrypted = seal(secret, password.encode(), name.encode(), secrets.token_bytes, work)
+        write_new(folder / name, encrypted)
     return keys
 
 
 def of(settings: Config) -> Keys:
-    """Open the keys of a home.
+    """Decrypt the keys of a home.
 
     Raises:
         ConfigError: there is no password.
@@ -129,12 +129,12 @@ def of(settings: Config) -> Keys:
 
 
 def load(folder: Path, password: str) -> Keys:
-    """Open both keys.
+    """Decrypt both keys.
 
     Raises:
         KeyFileError: a file is missing, damaged, readable by others, or the password is wrong.
     """
-    opened = []
+    decrypted = []
     for name in (OPERATOR, IDENTITY):
         path = folder / name
         plain, tag = unseal(read_private(path), password.encode(), str(path))
@@ -142,6 +142,6 @@ def load(folder: Path, password: str) -> Keys:
             raise KeyFileError(
                 f"this file is not an {name}", where=str(path), remedy="restore it from a backup"
             )
-        opened.append(plain)
-    operator, identity = opened
+        decrypted.append(plain)
+    operator, identity = decrypted
     return Keys(operator, identity)

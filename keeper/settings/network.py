@@ -1,18 +1,18 @@
-"""The network descriptor: which contracts on which chains make up one Flowkeeper network.
+"""The network descriptor, which lists the chains and contracts of one Flowkeeper network.
 
-Every keeper of a network holds the same descriptor; its digest is part of the committee's config,
-so two keepers with different descriptors cannot even exchange a vote. `keeper init` copies it from
-a file that whoever deployed the contracts publishes.
+Every keeper of a network holds the same descriptor. Its digest is part of the committee's config,
+so keepers with different descriptors cannot exchange votes. `keeper init` copies it from a file
+that the deployer of the contracts publishes.
 
     network ─ hub chain (Bonds)
             └ chains ─ contracts: Committee Snapshots Vault [Perps Awards Breaker Escrow Intents]
                      └ tokens: asset symbol, address, decimals
 
-The generation says by which clock the contracts go: blocks of their chain in the first, seconds in
-the second. Everything that is compared with a time on a chain asks `NetworkSpec.clock`.
+Contracts of generation 1 measure time in blocks, and those of generation 2 in seconds. Every
+comparison with an on-chain time must use `NetworkSpec.clock`.
 
-A field that came after the first release is written only where it differs from its default. So
-keepers of two releases have one digest for the same network, and it is upgraded keeper by keeper.
+A field added after the first release is written only if it differs from its default. Keepers of
+different releases therefore compute the same digest, which allows rolling upgrades.
 """
 
 import json
@@ -45,13 +45,13 @@ RULE_SETS = (1, 2)
 BLOCKS, SECONDS = 1, 2
 """Generations of contracts, named after what their expiries, delays and windows are counted in."""
 
-_FIRST = frozenset(
+_ORIGINAL_FIELDS = frozenset(
     {
         *("id", "genesis_time_ms", "tick_ms", "hub", "chains", "parameters", "committee_size"),
         *("contracts", "tokens", "feeds", "start_block", "finality_depth"),
     }
 )
-"""Fields of the network and of a chain that the first release knew: they are always written."""
+"""The network and chain fields of the first release, which are always written."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,12 +65,12 @@ class Token:
 
 @dataclass(frozen=True, slots=True)
 class Feed:
-    """Where a market's price is published.
+    """The price feed of a market.
 
     Args:
         market: 32-byte symbol.
-        address: of the aggregator, 20 bytes.
-        heartbeat_s: it publishes after this time at the latest, though the price stands still.
+        address: the aggregator's 20-byte address.
+        heartbeat_s: the longest time between updates, even if the price does not move.
     """
 
     market: bytes
@@ -89,11 +89,11 @@ class ChainSpec:
         feeds: price feeds keepers read on this chain, sorted by market.
         start_block: block the contracts were deployed in; logs are read from here on.
         finality_depth: blocks below the head that count as final where the chain has no tag.
-        folds: whether what is over is folded into one hash in the account table
-            (`keeper/chain/index/table.py`). Networks of the first release keep it all.
+        folds: whether the account table compacts finished entries into one hash
+            (`keeper/chain/index/table.py`). Networks of the first release keep all entries.
         ledger: name of a ledger of the Bitcoin family (`keeper/chain/bitcoin/networks.py`), or
-            empty for an EVM chain. Its `Vault` and tokens are names that stand for no contract.
-        pin: id of such a ledger's start block, as explorers show it; empty for its first block.
+            empty for an EVM chain. Its `Vault` and tokens are identifiers, not contracts.
+        pin: id of such a ledger's start block, as explorers show it; empty for genesis.
     """
 
     id: ChainId
@@ -108,7 +108,7 @@ class ChainSpec:
 
     def contract(self, name: str) -> bytes | None:
         """Return the address of a contract, or None where this chain has none."""
-        for known, address in self.contracts:  # asked a hundred times a view: no dict is made
+        for known, address in self.contracts:  # called about 100 times per view, so avoid a dict
             if known == name:
                 return address
         return None
@@ -119,7 +119,7 @@ class ChainSpec:
         return self.contract("Vault") or b""
 
     def with_vault(self, vault: bytes) -> "ChainSpec":
-        """Return the chain as if it had begun with this vault."""
+        """Return a copy of the chain with its vault address replaced."""
         contracts = {**dict(self.contracts), "Vault": vault}
         return replace(self, contracts=tuple(sorted(contracts.items())))
 
@@ -134,9 +134,9 @@ class NetworkSpec:
         tick_ms: length of a tick.
         hub: chain that holds the bonds.
         chains: all chains, sorted by id.
-        parameters: canonical bytes of what governance set (keeper.settings.parameters).
+        parameters: the encoded governance parameters (keeper.settings.parameters).
         committee_size: bonded keepers that make up the first committee.
-        rule_set: number of the rules that the first committee decides by.
+        rule_set: the version of the rules that the first committee applies.
         generation: of the contracts, `BLOCKS` or `SECONDS`.
     """
 
@@ -155,7 +155,7 @@ class NetworkSpec:
             raise ValueError(f"contracts of generation {self.generation!r} need a newer release")
 
     def clock(self, number: int, timestamp: int) -> int:
-        """Return what the contracts take for the time in a block of this number and timestamp."""
+        """Return the contracts' time for a block: its number or its timestamp, by generation."""
         return number if self.generation == BLOCKS else timestamp
 
     @property
@@ -164,7 +164,7 @@ class NetworkSpec:
         return any(spec.ledger for spec in self.chains)
 
     def under(self, rule_set: int) -> "NetworkSpec":
-        """Return the descriptor as a committee with this set of rules signs it."""
+        """Return the descriptor that a committee with this rule set signs."""
         return replace(self, rule_set=rule_set)
 
     def chain(self, chain: ChainId) -> ChainSpec:
@@ -209,11 +209,11 @@ class NetworkSpec:
                     "start_block": chain.start_block,
                     "finality_depth": chain.finality_depth,
                     **_heartbeats(chain),
-                    **_later(chain),
+                    **_added_fields(chain),
                 }
                 for chain in self.chains
             ],
-            **_later(self),
+            **_added_fields(self),
         }
 
     def digest(self) -> bytes:
@@ -222,30 +222,34 @@ class NetworkSpec:
 
 
 def _heartbeats(chain: ChainSpec) -> dict[str, dict[str, int]]:
-    """Return those of the feeds that have one: the first release knew none."""
+    """Return the heartbeats of the feeds that have one. The first release had no such field."""
     found = {symbol_text(one.market): one.heartbeat_s for one in chain.feeds if one.heartbeat_s}
     return {"heartbeats": found} if found else {}
 
 
-def _later(part: "ChainSpec | NetworkSpec") -> dict[str, Any]:
-    """Return the later fields that differ from their default; they hold plain JSON values."""
+def _added_fields(part: "ChainSpec | NetworkSpec") -> dict[str, Any]:
+    """Return the fields added after the first release that differ from their JSON default."""
     values = {field.name: (getattr(part, field.name), field.default) for field in fields(part)}
     return {
         name: value
         for name, (value, default) in values.items()
-        if name not in _FIRST and value != default
+        if name not in _ORIGINAL_FIELDS and value != default
     }
 
 
-def _given(kind: type[ChainSpec] | type[NetworkSpec], row: dict[str, Any]) -> dict[str, Any]:
-    """Return the later fields that a descriptor has."""
+def _read_added_fields(
+    kind: type[ChainSpec] | type[NetworkSpec], row: dict[str, Any]
+) -> dict[str, Any]:
+    """Return the fields added after the first release that a JSON descriptor contains."""
     return {
-        field.name: row[field.name] for field in fields(kind) if field.name in row.keys() - _FIRST
+        field.name: row[field.name]
+        for field in fields(kind)
+        if field.name in row.keys() - _ORIGINAL_FIELDS
     }
 
 
 def _milliseconds(value: Any) -> int:
-    if 10**9 <= int(value) < 10**11:  # today is one of the former, and 1973 the latter
+    if 10**9 <= int(value) < 10**11:  # plausible in seconds, but before 1974 in milliseconds
         raise ValueError(f"genesis_time_ms {value} is in seconds")
     return int(value)
 
@@ -280,7 +284,7 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
         ),
         int(row["start_block"]),
         int(row["finality_depth"]),
-        **_given(ChainSpec, row),
+        **_read_added_fields(ChainSpec, row),
     )
 
 
@@ -299,14 +303,14 @@ def from_json(value: dict[str, Any], where: str = "network descriptor") -> Netwo
             tuple(sorted((_chain_from_json(row) for row in value["chains"]), key=lambda c: c.id)),
             bytes.fromhex(value["parameters"].removeprefix("0x")),
             int(value["committee_size"]),
-            **_given(NetworkSpec, value),
+            **_read_added_fields(NetworkSpec, value),
         )
         spec.chain(spec.hub)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise ConfigError(
             f"cannot read the network descriptor: {type(error).__name__} {error}",
             where=where,
-            remedy="copy network.json again from whoever deployed the contracts",
+            remedy="get network.json again from the deployer of the contracts",
         ) from error
     return spec
 
@@ -315,7 +319,7 @@ def load(path: Path) -> NetworkSpec:
     """Read a descriptor file.
 
     Raises:
-        ConfigError: the file is missing, is no JSON, or says something impossible.
+        ConfigError: the file is missing, is not JSON, or has an invalid value.
     """
     try:
         value = json_of(read_text(path), any_figure)
@@ -323,13 +327,13 @@ def load(path: Path) -> NetworkSpec:
         raise ConfigError(
             "there is no network descriptor",
             where=str(path),
-            remedy="whoever deployed the contracts has it; a keeper that works alone joins by"
+            remedy="get it from the deployer of the contracts; a standalone keeper joins with"
             " `keeper join network.json --home HOME`",
         ) from error
     except (OSError, ValueError) as error:
         raise ConfigError(
             f"cannot read the network descriptor: {error}",
             where=str(path),
-            remedy="copy network.json from whoever deployed the contracts",
+            remedy="get network.json from the deployer of the contracts",
         ) from error
     return from_json(value, str(path))

@@ -1,11 +1,11 @@
-"""Every setting of `keeper.toml`, declared once: its type, range, default and what it does.
+"""Declare every setting of `keeper.toml` with its type, range, default and description.
 
-    here ─▶ config.load       what a file may say
+    here ─▶ config.load       validation
          ─▶ template          the commented file that `keeper init` writes
          ─▶ reference         docs/reference/configuration.md
 
 To add a setting, add a field here. The first line of a section's docstring is its comment in the
-template. What a venue, a bridge or a policy lets you set is declared there.
+template. Venues, bridges and policies declare their own settings.
 """
 
 import re
@@ -23,21 +23,21 @@ KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging")
 
 
 def is_url(url: str, schemes: str = "https?") -> bool:
-    """Return whether a text is an address; blanks may stand only in the headers that follow #."""
+    """Return whether a text is a URL. Spaces are allowed only in the headers after #."""
     return bool(re.fullmatch(rf"({schemes})://[^\s\"'`/#]+[^\s\"'`#]*(#[^\"'`\n]+)?", url))
 
 
 class Hex(bytes):
-    """Bytes that a file writes in hex, of a fixed length."""
+    """Fixed-length bytes that are written in hex."""
 
     length = 0
 
     @classmethod
     def parse(cls, text: object) -> Self:
-        """Return the bytes of a text.
+        """Parse hex text.
 
         Raises:
-            ValueError: it is no hex of this length.
+            ValueError: the text is not hex of this length.
         """
         return cls(read_bytes(text, cls.length))
 
@@ -55,22 +55,22 @@ class Version(Hex):
 
 
 class Address(Hex):
-    """An account."""
+    """An EVM address."""
 
     length = 20
 
     @classmethod
     def parse(cls, text: object) -> Self:
-        """Return the address that a text names.
+        """Parse an address.
 
         Raises:
-            ValueError: it is none, or its mixed case betrays a typo (ERC-55).
+            ValueError: the address is malformed or has a wrong ERC-55 checksum.
         """
         from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
         found, plain = super().parse(text), str(text).strip()
         if is_checksum_formatted_address(plain) and not is_checksum_address(plain):
-            raise ValueError(f"{plain} has a typo: its capital letters do not fit its digits")
+            raise ValueError(f"{plain} has a typo: its ERC-55 checksum is wrong")
         return found
 
 
@@ -79,20 +79,20 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NodeSection(Section, frozen=True):
-    """What this node may do, and what opens its keys."""
+    """The node's execution mode and the password of its keys."""
 
     mode: Annotated[
         str,
         msgspec.Meta(
-            description="off (follow only), shadow (decide, tell nobody), dry (bid and simulate, "
+            description="off (follow only), shadow (decide locally), dry (bid and simulate,"
             "send nothing) or live."
         ),
     ]
     password_file: Annotated[
         str,
         msgspec.Meta(
-            description="File whose first line opens the keys; only you may read it. Without one, "
-            "KEEPER_PASSWORD of the environment does, or you are asked at the terminal."
+            description="A private file whose first line is the password of the keys. Without it,"
+            "the keeper uses $KEEPER_PASSWORD or prompts at the terminal."
         ),
     ] = ""
 
@@ -102,63 +102,63 @@ class NodeSection(Section, frozen=True):
 
 
 class P2p(Section, frozen=True):
-    """How this node and other keepers reach each other."""
+    """Peer-to-peer networking."""
 
     listen: Annotated[
         str,
         msgspec.Meta(
-            description="Where other keepers reach this node. On the internet only a public "
-            "address is of use. A keeper without a network has none."
+            description="The multiaddress to listen on. On the internet, peers need a public"
+            "address. Leave it empty for a standalone keeper."
         ),
     ] = ""
     bootstrap: Annotated[
         tuple[str, ...],
-        msgspec.Meta(description="Keepers to start from; one is enough, the rest is learned."),
+        msgspec.Meta(description="Bootstrap peers. One is enough to discover the others."),
     ] = ()
     announce: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Where others reach this node if that is not where it listens: behind a "
+            description="The addresses to advertise if they differ from listen, as behind a"
             'router or in a container, like "/ip4/203.0.113.7/tcp/4001" or "/dns4/NAME/tcp/4001".'
         ),
     ] = ()
 
 
 class Http(Section, frozen=True):
-    """Where the keeper's page is served, and health, metrics and status beside it."""
+    """The HTTP server for the dashboard, health checks, metrics and status."""
 
     port: Annotated[int, msgspec.Meta(ge=1, le=65_535, description="TCP port.")]
     host: Annotated[
-        str, msgspec.Meta(description="Keep it on loopback, unless a proxy stands before it.")
+        str, msgspec.Meta(description="Keep this on loopback unless a reverse proxy protects it.")
     ] = "127.0.0.1"
     names: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Host names by which browsers reach it, behind a proxy for instance. "
-            "Addresses and localhost need none."
+            description="Additional host names to accept, such as that of a reverse proxy."
+            "IP addresses and localhost are always accepted."
         ),
     ] = ()
 
 
 class ChainSection(Section, frozen=True):
-    """How one chain is read and written to."""
+    """The RPC endpoints and native token of one chain."""
 
     rpc: Annotated[
         tuple[str, ...],
         msgspec.Meta(
             min_length=1,
-            description="Endpoints, the preferred one first. Three of different providers let "
-            "two outvote a third that lies.",
+            description="RPC endpoints, the preferred one first. With three different providers,"
+            "two can outvote a faulty one.",
         ),
     ]
     coin: Annotated[
-        str, msgspec.Meta(description="Market whose price is that of the chain's own coin.")
+        str, msgspec.Meta(description="The market that prices the chain's native token.")
     ] = "ETH-USD"
     send: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Where transactions go instead of to rpc: private relays, which keep them "
-            "out of public view until they are mined."
+            description="Private relays that receive transactions instead of rpc and keep them"
+            "out of the public mempool until they are mined."
         ),
     ] = ()
 
@@ -166,31 +166,33 @@ class ChainSection(Section, frozen=True):
         for url in (*self.rpc, *self.send):
             if not is_url(url, "https?|wss?") and not re.fullmatch(r"[^\s\"'`:]+", url):
                 raise ValueError(
-                    f"{shown(url)!r} is no address: write http://, https://, ws:// or wss:// "
-                    "and a host, without blanks or quotes, or the path of a socket"
+                    f"{shown(url)!r} is not a URL: write http://, https://, ws:// or wss:// "
+                    "and a host, without spaces or quotes, or the path of a socket"
                 )
 
 
 class LightClientConfig(Section, frozen=True):
-    """Proves a chain's final blocks by its own consensus instead of asking endpoints."""
+    """A light client that verifies finalized blocks instead of trusting RPC endpoints."""
 
     beacon: Annotated[
-        str, msgspec.Meta(description="Address of a beacon node that serves light clients as SSZ.")
+        str, msgspec.Meta(description="URL of a beacon node that serves light client data as SSZ.")
     ]
     trusted_root: Annotated[
         Root,
-        msgspec.Meta(description="Root of a recent final beacon block, from somebody you trust."),
+        msgspec.Meta(description="Root of a recent finalized beacon block, from a trusted source."),
     ]
     genesis_time: Annotated[int, msgspec.Meta(ge=0, description="Unix seconds of slot 0.")]
-    genesis_validators_root: Annotated[Root, msgspec.Meta(description="Names the beacon chain.")]
+    genesis_validators_root: Annotated[
+        Root, msgspec.Meta(description="Identifies the beacon chain.")
+    ]
     forks: Annotated[
         dict[int, Version],
-        msgspec.Meta(min_length=1, description="Version by first epoch, from Electra on."),
+        msgspec.Meta(min_length=1, description="Fork version by first epoch, from Electra on."),
     ]
-    seconds_per_slot: Annotated[int, msgspec.Meta(ge=1, description="Length of a slot.")] = 12
-    slots_per_epoch: Annotated[int, msgspec.Meta(ge=1, description="Length of an epoch.")] = 32
+    seconds_per_slot: Annotated[int, msgspec.Meta(ge=1, description="Seconds in a slot.")] = 12
+    slots_per_epoch: Annotated[int, msgspec.Meta(ge=1, description="Slots in an epoch.")] = 32
     epochs_per_period: Annotated[
-        int, msgspec.Meta(ge=1, description="How long one sync committee serves.")
+        int, msgspec.Meta(ge=1, description="Epochs in a sync committee period.")
     ] = 256
     gloas_epoch: Annotated[
         int,
@@ -207,18 +209,20 @@ class LightClientConfig(Section, frozen=True):
 
 
 class Notify(Section, frozen=True):
-    """Who is told when something is wrong, and when it is over; try it: keeper notify test."""
+    """Notifications when an alert starts and ends. Test them with `keeper notify test`."""
 
     urls: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Receivers as apprise writes them, like tgram://TOKEN/CHAT, mailto://… or "
-            "json://HOST. Keep this file to yourself: they hold secrets."
+            description="Receivers as Apprise URLs, such as tgram://TOKEN/CHAT, mailto://… or "
+            "json://HOST. They contain secrets, so keep this file private."
         ),
     ] = ()
     least: Annotated[
         str,
-        msgspec.Meta(description="What is worth a message: soon (what needs a look), or only act."),
+        msgspec.Meta(
+            description="Minimum severity to send: soon (warnings too) or act (urgent only)."
+        ),
     ] = "soon"
     heartbeat: Annotated[
         str,
@@ -236,71 +240,70 @@ class Notify(Section, frozen=True):
 
 
 class SignerSection(Section, frozen=True):
-    """Accounts whose keys are elsewhere: with web3signer, and the KMS or vault behind it."""
+    """A remote signer: web3signer, backed by a KMS or a key vault."""
 
     url: Annotated[
         str,
         msgspec.Meta(
-            description="Where web3signer answers in mode eth1. A password may stand in it, or a "
+            description="The URL of web3signer in eth1 mode. It may contain a password or a"
             "header: https://HOST#Authorization=Bearer KEY."
         ),
     ] = ""
     accounts: Annotated[
         dict[str, Address],
         msgspec.Meta(
-            description="Addresses that it signs for, by what they send: urgent, settlement, "
-            'housekeeping, like { settlement = "0x…" }. In a network urgent stays here: that key '
+            description="The addresses that it signs for, by sender role: urgent, settlement or"
+            'housekeeping, like { settlement = "0x…" }. In a network, urgent must be local: it'
             "signs votes too."
         ),
     ] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        strange = set(self.accounts) - set(LANES)
-        if strange:
-            raise ValueError(f"{min(strange)!r} is not one of {', '.join(LANES)}")
+        unknown = set(self.accounts) - set(LANES)
+        if unknown:
+            raise ValueError(f"{min(unknown)!r} is not one of {', '.join(LANES)}")
         if (self.accounts or self.url) and not is_url(self.url):
             raise ValueError(
-                f"{shown(self.url)!r} is no address of a signer: write http:// or https:// and a "
-                "host"
+                f"{shown(self.url)!r} is not a signer URL: write http:// or https:// and a host"
             )
 
 
 class RoutingLimits(Section, frozen=True):
-    """Limits of what a policy of kind routing does with your own funds."""
+    """Limits on the transfers that a routing policy makes with your funds."""
 
     transfer_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Most that one transfer carries.")
+        int, msgspec.Meta(ge=1, description="Maximum value of one transfer.")
     ] = 10_000
     window_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Most that all transfers of a window carry.")
+        int, msgspec.Meta(ge=1, description="Maximum total value of the transfers in one window.")
     ] = 50_000
     window_s: Annotated[
         int, msgspec.Meta(ge=1, le=7 * 86_400, description="Length of that window.")
     ] = 3_600
     exposure_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Most in flight that one verifier could lose.")
+        int, msgspec.Meta(ge=1, description="Maximum value in flight that depends on one verifier.")
     ] = 50_000
     transfers: Annotated[
         int,
         msgspec.Meta(
-            ge=1, le=64, description="Most under way at once: each costs two reads a look."
+            ge=1, le=64, description="Maximum concurrent transfers. Each costs two reads per poll."
         ),
     ] = 4
     deadline_s: Annotated[
-        int, msgspec.Meta(ge=1, description="Slowest lane to use: its 95th percentile.")
+        int, msgspec.Meta(ge=1, description="Maximum 95th-percentile latency of a lane.")
     ] = 3_600
     cost_ppm: Annotated[
         int,
         msgspec.Meta(
             ge=1,
-            description="Most that a transfer costs, in millionths of what it carries: fee, coin "
+            description="Maximum cost of a transfer in ppm of its value: bridge fee, native fee"
             "and gas.",
         ),
     ] = 3_000
     coin_wei: Annotated[
         int,
         msgspec.Meta(
-            ge=0, description="Most native coin that a bridge may ask for a transfer, besides gas."
+            ge=0, description="Maximum native-token fee that a bridge may charge, excluding gas."
         ),
     ] = 10**16
     late_after: Annotated[

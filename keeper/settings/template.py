@@ -1,7 +1,7 @@
-"""Texts made from the declared settings: the file of `keeper init`, and the reference page.
+"""Generate the `keeper.toml` template and the reference page from the declared settings.
 
-A section's first line and each field's description become comments. A setting that has a default is
-written as a comment, so the file shows all that can be set and says only what differs.
+A section's first docstring line and each field's description become comments. A setting at its
+default is commented out, so the file shows every setting but sets only those that differ.
 """
 
 import json
@@ -19,16 +19,18 @@ from p2p.transport.multiaddrs import is_loopback, public_address, wildcard_for
 
 WIDTH = 100
 NEW_HOMES = "closer"
-"""Who liquidates for a new keeper: the built-in policy that earned most on every real day
-(docs/how-to/backtest.md). Homes that were made before keep theirs."""
+"""The liquidation policy of a new home. Existing homes keep theirs.
+
+It is the built-in policy that earned most on every backtested day (docs/how-to/backtest.md).
+"""
 HEAD = """\
 # Flowkeeper node. Every value is checked when the node starts; unknown keys are refused.
-# What begins with a # has its default. docs/reference/configuration.md explains every section.
+# Commented-out settings show their defaults. docs/reference/configuration.md explains them all.
 """
 
 
 def value_text(value: Any) -> str:
-    """Return a value as TOML writes it."""
+    """Format a value as TOML."""
     if isinstance(value, bytes):
         return f'"0x{value.hex()}"'
     if isinstance(value, bool | str):
@@ -43,7 +45,7 @@ def value_text(value: Any) -> str:
 
 
 def section_text(name: str, section: Section, *, comments: bool = True) -> str:
-    """Return a section of `keeper.toml`; what has its default is a comment, or left out."""
+    """Format a section of `keeper.toml`. Defaults are commented out or omitted."""
     lines = [f"[{name}]"]
     if comments:
         lines = [*_comment(_first_line(type(section))), *lines]
@@ -80,10 +82,10 @@ def render(
     endpoints: Mapping[ChainId, tuple[str, ...]],
     address: str = "",
 ) -> str:
-    """Return a commented `keeper.toml` of a new node; without a p2p port it works alone.
+    """Return the commented `keeper.toml` of a new node. Without a p2p port, it is standalone.
 
     Raises:
-        ValueError: a value is impossible.
+        ValueError: a value is invalid.
     """
     return file_text(
         Config(
@@ -108,7 +110,7 @@ def _p2p(port: int, bootstrap: tuple[str, ...], address: str) -> P2p:
 
 
 def p2p_text(port: int, bootstrap: tuple[str, ...], address: str) -> str:
-    """Return the section that makes a keeper one of a network."""
+    """Return the [p2p] section that a keeper needs to join a network."""
     return section_text("p2p", _p2p(port, bootstrap, address))
 
 
@@ -143,9 +145,9 @@ def reference() -> str:
     lines = [
         "# Configuration",
         "",
-        "`HOME/keeper.toml` holds all that one keeper may set; `keeper init` writes it, and the",
-        "node reads it when it starts. What all keepers share is in `network.json`. This page is",
-        "made from the declarations in `keeper/settings/`.",
+        "`HOME/keeper.toml` holds one keeper's settings; `keeper init` writes it, and the",
+        "node reads it when it starts. Network-wide values are in `network.json`. This page is",
+        "generated from the declarations in `keeper/settings/`.",
         "",
     ]
     free = []
@@ -159,23 +161,23 @@ def reference() -> str:
         lines += [f"## [{title}]", "", _first_line(kind), ""]
         lines += ["| key | | default |", "|---|---|---|"]
         for field in msgspec.structs.fields(kind):
-            default = "needed" if field.required else f"`{value_text(_default(field))}`"
+            default = "required" if field.required else f"`{value_text(_default(field))}`"
             lines.append(
                 f"| `{field.name}` | {_description(field.type)}{_range(field.type)} | {default} |"
             )
         lines.append("")
     lines += ["## Other sections", "", "| section | |", "|---|---|", *free, ""]
-    lines += ["The environment has `KEEPER_PASSWORD`, which opens the keys where no file does.", ""]
+    lines += ["Without a password file, the keeper reads the password from `KEEPER_PASSWORD`.", ""]
     return "\n".join(lines)
 
 
 def _default(row: msgspec.structs.FieldInfo) -> Any:
-    """Return what a setting is where nobody sets it."""
+    """Return the default of a setting."""
     return row.default if row.default_factory is msgspec.NODEFAULT else row.default_factory()
 
 
 def _section_in(kind: Any) -> type[Section] | None:
-    """Return the section that a field holds, itself or one a chain."""
+    """Return the section type of a field that holds one section, or one per chain."""
     for candidate in (kind, *get_args(kind)):
         if isinstance(candidate, type) and issubclass(candidate, Section):
             return candidate
@@ -191,14 +193,14 @@ def _description(kind: Any) -> str:
 
 
 def _range(kind: Any) -> str:
-    """Return the least and the most of a number, and the choices of a word."""
+    """Describe the allowed range of a number."""
     if get_origin(kind) is None and not _metas(kind):
         return ""
-    least = next((meta.ge for meta in _metas(kind) if meta.ge is not None), None)
-    most = next((meta.le for meta in _metas(kind) if meta.le is not None), None)
-    if least and most is not None:
-        return f" {least} to {most}."
-    return f" At most {most}." if most is not None else ""
+    minimum = next((meta.ge for meta in _metas(kind) if meta.ge is not None), None)
+    maximum = next((meta.le for meta in _metas(kind) if meta.le is not None), None)
+    if minimum and maximum is not None:
+        return f" {minimum} to {maximum}."
+    return f" At most {maximum}." if maximum is not None else ""
 
 
 def _first_line(kind: type) -> str:

@@ -1,4 +1,4 @@
-"""The HTTP server and client, and the page that a node shows.
+"""The HTTP server and client, and the static files of a node's dashboard.
 
-What the answers say is in keeper/node.
+The route handlers are in keeper/node.
 """

@@ -1,4 +1,7 @@
-"""Files of a page as routes: nothing from outside, no inline script, no text turned into markup."""
+"""Serve the dashboard's static files.
+
+The content security policy forbids external resources, inline scripts and parsing text as HTML.
+"""
 
 from functools import cache
 from importlib import resources

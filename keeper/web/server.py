@@ -1,9 +1,9 @@
-"""A small HTTP/1.1 server for health, metrics, status and the page.
+"""A small HTTP/1.1 server for health checks, metrics, status and the dashboard.
 
-    GET path ─▶ known host? ─▶ route(path) ─┬─▶ Response     one request a connection, bounded
-                                            └─▶ Stream       stays open while its reader keeps up
+    GET path ─▶ known host? ─▶ route(path) ─┬─▶ Response           one request per connection
+                                            └─▶ StreamingResponse  open while the client keeps up
 
-Only GET and HEAD; loopback by default; h11 parses, so no byte of a client is ours to interpret.
+The server supports only GET and HEAD, and listens on loopback by default. h11 does all parsing.
 """
 
 import ipaddress
@@ -19,15 +19,15 @@ import trio
 from keeper.common.errors import ConfigError
 
 REQUEST_S = 5.0
-"""A client that takes longer to say what it wants is cut off."""
+"""The timeout for one request and its response."""
 MAX_CLIENTS = 64
-"""Connections served at once: scrapers and a few browsers."""
+"""The limit on concurrent requests: enough for scrapers and a few browsers."""
 MAX_STREAMS = 16
-"""Connections that stay open: so many browsers, and scrapers keep their places."""
+"""The limit on open streams. It is separate, so that browsers cannot crowd out scrapers."""
 STALL_S = 10.0
-"""A reader of a stream that takes nothing for so long is cut off; browsers come back alone."""
+"""A stream whose client reads nothing for this long is closed. Browsers then reconnect."""
 ANY_HOST = frozenset({"/livez", "/readyz", "/metrics"})
-"""What orchestrators and scrapers ask for by whatever name they know us."""
+"""Paths served for any Host header, because orchestrators and scrapers use their own host names."""
 HEADERS = (
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
@@ -40,7 +40,7 @@ HEADERS = (
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """What a route answers."""
+    """A complete response of a route."""
 
     body: bytes
     status: int = 200
@@ -49,19 +49,19 @@ class Response:
 
 
 Send = Callable[[bytes], Awaitable[None]]
-"""Returns once the reader's machine has taken the bytes."""
+"""Sends bytes, and returns when the connection has accepted them."""
 
 
 @dataclass(frozen=True, slots=True)
 class StreamingResponse:
-    """An answer that goes on: `feed` sends until it is cancelled, when the reader has gone."""
+    """A streamed response. `feed` sends until it is cancelled because the client disconnected."""
 
     feed: Callable[[Send], Awaitable[None]]
     content_type: str = "text/event-stream"
 
 
 Route = Callable[[str], Response | StreamingResponse]
-"""route(query) -> answer; must not block."""
+"""A handler that maps the query string to a response. It must not block."""
 
 
 class Server:
@@ -69,8 +69,8 @@ class Server:
 
     Args:
         host, port: where to listen.
-        routes: what answers each path.
-        names: host names that browsers may come by, besides `host`, localhost and any address.
+        routes: the handler of each path.
+        names: accepted host names, in addition to `host`, localhost and any IP address.
     """
 
     def __init__(
@@ -85,7 +85,7 @@ class Server:
         """Serve until cancelled.
 
         Raises:
-            ConfigError: the address is in use or is not ours.
+            ConfigError: the address is in use or does not belong to this machine.
         """
         try:
             listeners = await trio.open_tcp_listeners(self.port, host=self.host)
@@ -100,22 +100,22 @@ class Server:
         await trio.serve_listeners(self._client, listeners)
 
     async def _client(self, stream: trio.SocketStream) -> None:
-        going = None
+        streaming = None
         try:
             async with self._slots:
                 with trio.move_on_after(REQUEST_S):
-                    going = await self._exchange(stream)
-            if going is not None:
-                await self._go_on(stream, *going)
+                    streaming = await self._exchange(stream)
+            if streaming is not None:
+                await self._serve_stream(stream, *streaming)
         except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
-            return  # the client went away or does not speak HTTP: nothing to tell it
+            return  # the client disconnected or sent invalid HTTP
         finally:
             await trio.aclose_forcefully(stream)
 
     async def _exchange(
         self, stream: trio.SocketStream
     ) -> tuple[h11.Connection, StreamingResponse] | None:
-        """Answer one request; return what goes on after it."""
+        """Serve one request. For a streamed response, return the connection and the stream."""
         connection = h11.Connection(h11.SERVER, max_incomplete_event_size=16 * 1024)
         event: Any = None
         while not isinstance(event, h11.Request):
@@ -124,31 +124,31 @@ class Server:
                 connection.receive_data(await stream.receive_some(16 * 1024))
             elif isinstance(event, h11.ConnectionClosed):
                 return None
-        answer = self._answer(event)
+        response = self._respond(event)
         send = partial(_send, stream, connection)
-        if isinstance(answer, StreamingResponse):
-            headers = [("content-type", answer.content_type), *HEADERS]
+        if isinstance(response, StreamingResponse):
+            headers = [("content-type", response.content_type), *HEADERS]
             await send(h11.Response(status_code=200, headers=headers))
             if event.method != b"HEAD":
-                return connection, answer
+                return connection, response
         else:
             headers = [
-                ("content-type", answer.content_type),
-                ("content-length", str(len(answer.body))),
-                *answer.headers,
+                ("content-type", response.content_type),
+                ("content-length", str(len(response.body))),
+                *response.headers,
                 *HEADERS,
             ]
-            await send(h11.Response(status_code=answer.status, headers=headers))
+            await send(h11.Response(status_code=response.status, headers=headers))
             if event.method != b"HEAD":
-                await send(h11.Data(data=answer.body))
+                await send(h11.Data(data=response.body))
         await send(h11.EndOfMessage())
         await stream.send_eof()
         return None
 
-    async def _go_on(
-        self, stream: trio.SocketStream, connection: h11.Connection, answer: StreamingResponse
+    async def _serve_stream(
+        self, stream: trio.SocketStream, connection: h11.Connection, response: StreamingResponse
     ) -> None:
-        """Feed a stream until its reader has gone or stalls."""
+        """Send a streamed response until the client disconnects or stalls."""
 
         async def send(data: bytes) -> None:
             with trio.fail_after(STALL_S):
@@ -156,7 +156,7 @@ class Server:
 
         async def listen(scope: trio.CancelScope) -> None:
             while await stream.receive_some(1024):
-                pass  # whatever it says now is not for us; the end of it is
+                pass  # ignore further input, and wait for the connection to close
             scope.cancel()
 
         try:
@@ -166,35 +166,36 @@ class Server:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen, nursery.cancel_scope)
-                await answer.feed(send)
+                await response.feed(send)
         except* (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the reader stalls or has gone
+            pass  # the client stalled or disconnected
         finally:
             self._streams.release_on_behalf_of(stream)
 
-    def _answer(self, request: h11.Request) -> Response | StreamingResponse:
+    def _respond(self, request: h11.Request) -> Response | StreamingResponse:
         if request.method not in {b"GET", b"HEAD"}:
             return Response(b'{"error":"only GET"}', 405)
         host = next((value for name, value in request.headers if name == b"host"), b"")
         try:
             parts = urlsplit(request.target.decode("ascii", "replace"))
             ours = not host or self.is_ours(host.decode("ascii", "replace"))
-        except ValueError:  # brackets that hold no address
+        except ValueError:  # brackets that do not contain an IP address
             return Response(b'{"error":"no such address"}', 400)
         route = self.routes.get(parts.path)
         if route is None:
             known = " ".join(sorted(self.routes))
             return Response(f"no such page; there are: {known}\n".encode(), 404, "text/plain")
         if not ours and parts.path not in ANY_HOST:
-            text = "this keeper does not know itself by that name; add it to names in [http]\n"
+            text = "this keeper does not accept that host name; add it to names in [http]\n"
             return Response(text.encode(), 421, "text/plain")
         return route(parts.query)
 
     def is_ours(self, host: str) -> bool:
-        """Return whether a Host header names this server; ValueError where it is malformed.
+        """Return whether a Host header names this server. Raise ValueError if it is malformed.
 
-        A page of a stranger may resolve its own name to our address and then read us as its own
-        site. It cannot do so with an address, nor with a name that we chose.
+        This prevents DNS rebinding, in which a hostile site resolves its own name to this server's
+        address to read it as the same origin. That is impossible with an IP address or a configured
+        name.
         """
         name = urlsplit(f"//{host}").hostname or ""
         try:

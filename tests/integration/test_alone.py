@@ -145,7 +145,7 @@ def test_what_cannot_be_is_refused_before_anything_is_written(tmp_path: Path) ->
     for more, said in (
         ([good, "--mode=lively"], "lively"),
         ([good, "--http-port=70000"], "at most 65535"),
-        (["--rpc=1=htp:/127.0.0.1"], "is no address"),
+        (["--rpc=1=htp:/127.0.0.1"], "is not a URL"),
         (["--rpc=one=http://127.0.0.1"], "is no endpoint"),
         ([good, "--network=network.json"], "one of two ways"),
     ):

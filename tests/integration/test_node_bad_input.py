@@ -119,7 +119,7 @@ def test_a_broken_network_descriptor(tmp_path: Path) -> None:
     (home / "network.json").write_text("{}")
     error = run(home)
     assert "network descriptor" in error
-    assert "copy network.json" in error
+    assert "get network.json" in error
 
 
 def test_a_damaged_database(tmp_path: Path) -> None:

@@ -1,19 +1,20 @@
-"""What governance set for a network: every number that all keepers must share.
+"""A network's governance parameters: every number that all keepers must share.
 
     Parameters ─┬─ margin.py       underlyings, assets, markets, chains, venues, latency, scenarios
                 ├─ liquidation.py  target, close factor, bonus, dust, windows
-                ├─ breakers.py     the limits that stop contagion
-                ├─ clearing.py     lives of decisions, netting
+                ├─ breakers.py     circuit breaker limits
+                ├─ clearing.py     expiry of decisions, netting
                 ├─ competition.py  windows, locks, reserve, split
-                └─ rotation.py     seats, lives of epochs and ceremonies
-    parameter_set.py  canonical bytes, digest      checks.py  what no set may say
-    change_limits.py  how far and how fast a set may move      devnet.py  values for a devnet only
-    json_format.py   JSON to read and edit
+                └─ rotation.py     committee size, durations of epochs and key generation
 
-Keepers compare the digest, never a local file; `config` of the agreement binds it. A volatility is
-part of the signed set and is never computed from a keeper's own ticks. Rates are ppm, money is
-µUSD, times are seconds. Names in `_blocks` are seconds too: the first release, whose contracts
-count blocks, gave them, and for its networks they say blocks.
+    parameter_set.py  canonical bytes, digest          checks.py  validation
+    change_limits.py  size and delay of changes        devnet.py  values for a devnet only
+    json_format.py    the editable JSON form
+
+Keepers compare the digest, which is part of the consensus `config`, and never a local file.
+Volatilities are part of the signed set and are never computed from a keeper's own ticks. Rates are
+in ppm, money in µUSD and times in seconds. Fields that end in `_blocks` are also in seconds, except
+on networks of the first release, whose contracts count blocks.
 """
 
 from keeper.settings.parameters.breakers import BreakerParameters

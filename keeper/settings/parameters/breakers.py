@@ -8,23 +8,26 @@ class BreakerParameters:
     """Limits of the circuit breakers.
 
     Args:
-        oracle_age_s, divergence_ppm, confidence_ppm: price older, further from its 5-minute mean,
-            or less certain than this is not trusted.
-        state_soft_age_s, state_hard_age_s: reduce-only above the first, no initial-margin value
-            above the second.
+        oracle_age_s, divergence_ppm, confidence_ppm: a price is not trusted if it is older, further
+            from its 5-minute mean, or less certain than this.
+        state_soft_age_s, state_hard_age_s: a chain's state that is older than the first is
+            reduce-only; if older than the second, it has no value for initial margin.
         lane_capacity, lane_rate: token bucket per lane and direction, µUSD and µUSD per second.
-        outflow_window_s, outflow_retained_ppm, outflow_begin: net outflow per asset and venue:
-            trips when less than the share is left after the window, above a beginning amount.
+        outflow_window_s, outflow_retained_ppm, outflow_begin: the net outflow breaker of an asset
+            and venue trips if less than this share remains after the window. It applies only above
+            the amount `outflow_begin`.
         negative_gate_blocks: withdrawals stop this long after debts that insurance cannot pay.
-        cascade_ppm, cascade_probe_ppm: alarm slope, and the price moves it is probed up to; the
-            depth that a slope is compared with is that of each underlying.
-        insurance_ppm, insurance_probe_ppm, bad_debt_begin: bad debt at the probe drop over the
-            insurance fund; less than the last, in µUSD, never trips.
-        step_ppm, step_delay_s, step_expiry_s: a parameter's largest step, least delay, life.
-        slow_window_ppm: share of a window's liquidations that goes on while they are slowed.
-        slow_initial_ppm: what a new credit needs on top, of its limit, while increasing is slowed.
-        hold_s: a price, state age, cascade or exposure must be good for so long before its breaker
-            lets go: every change is a transaction on every chain.
+        cascade_ppm, cascade_probe_ppm: the cascade slope that trips, and the largest price move
+            that is simulated. The slope is relative to each underlying's market depth.
+        insurance_ppm, insurance_probe_ppm, bad_debt_begin: the limit on bad debt after a simulated
+            price drop, relative to the insurance fund. Less than `bad_debt_begin` µUSD never trips.
+        step_ppm, step_delay_s, step_expiry_s: the maximum size, minimum delay and expiry of a
+            parameter change.
+        slow_window_ppm: the share of a window's liquidation limit that remains while throttled.
+        slow_initial_ppm: the surcharge on a new credit, as a share of its limit, while position
+            increases are throttled.
+        hold_s: a price, state age, cascade or exposure must be normal for this long before its
+            breaker resets, because every change costs a transaction on every chain.
         grace_s: no liquidation this long after an un-pause.
         class_cap_ppm: largest share of all collateral reachable over each bridge class.
     """

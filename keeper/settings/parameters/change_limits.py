@@ -1,11 +1,12 @@
-"""How far and how fast parameters move: a little, after a delay, and an old proposal expires.
+"""Limit parameter changes: small steps, a timelock, and an expiry for old proposals.
 
     proposed ──── step_delay_s ────▶ may apply ──── step_expiry_s ────▶ expired
-    each number   |new − old| ≤ step_ppm of old, or the least step
-    rows          in their order; new markets, assets, chains at the end; none goes away
-    names         symbols, decimals, groups, chains, classes never change: that is another network
 
-The limits are those of the set in force, so a set cannot loosen its own step.
+    each number   |new − old| ≤ step_ppm of old, or the minimum step
+    rows          keep their order; new markets, assets and chains are appended; none is removed
+    identifiers   symbols, decimals, groups, chains and classes are fixed for the network
+
+The limits come from the set in force, so a proposal cannot loosen the limits that apply to it.
 """
 
 import dataclasses
@@ -15,29 +16,31 @@ from keeper.common.units import PPM
 from keeper.settings.parameters.breakers import BreakerParameters
 from keeper.settings.parameters.parameter_set import Parameters, is_optional
 
-LEAST_PPM = 1_000
+MIN_STEP_PPM = 1_000
 """A rate may always move by a tenth of a percent, so that it can leave zero."""
-LEAST = 1
+MIN_STEP = 1
 """Any other number may always move by one."""
 FIRST_VALUE = 100 * PPM
 """An optional parameter, an amount in µUSD, may be set for the first time to at most this."""
 NAMES = frozenset({"decimals", "group", "chain", "bridge_class"})
-"""Numbers that are no quantities: what they name must not become something else."""
+"""Numeric fields that are identifiers and not quantities, so they must not change."""
 
 FIXED = frozenset({"committee_ppm", "consistency_ppm", "protocol_ppm"})
-"""How a price is split is fixed with each venue: a set that says another split would be wrong."""
+"""The split of a task's price is fixed in each venue, so the parameters must keep matching it."""
 FALLING = frozenset({"initial_ppm"})
-"""A venue's own ratio is fixed with the venue, and a credit is safe only while the venue asks at
-least this much: it may come down, never up again."""
+"""Fields that may only decrease.
+
+A venue's own ratio is fixed, and a credit is safe only while the venue requires at least this much.
+"""
 GROWING = frozenset({"underlyings", "assets", "markets", "chains", "settlement_assets"})
-"""Tables that may get new rows, because nobody holds anything of them yet."""
+"""Tables to which rows may be appended, because no account has a position in a new row yet."""
 
 
-def refused_step(old: int, new: int, limits: BreakerParameters, least: int = 0) -> str | None:
+def refused_step(old: int, new: int, limits: BreakerParameters, min_step: int = 0) -> str | None:
     """Return why a number may not go from old to new in one step, or None."""
-    most = max(abs(old) * limits.step_ppm // PPM, least)
-    if abs(new - old) > most:
-        return f"a step from {old} to {new} is larger than {most}"
+    max_step = max(abs(old) * limits.step_ppm // PPM, min_step)
+    if abs(new - old) > max_step:
+        return f"a step from {old} to {new} is larger than {max_step}"
     return None
 
 
@@ -50,7 +53,7 @@ def wait_s(proposed_at: int, now: int, limits: BreakerParameters) -> int | None:
 
 
 def refused_change(old: Parameters, new: Parameters) -> str | None:
-    """Return why a set may not follow another, or None: the first number that moves too far."""
+    """Return the reason for the first change that exceeds its limit, or None."""
     return next(_refusals("", old, new, old.breakers), None)
 
 
@@ -77,8 +80,8 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
         elif field in FALLING and new > old:
             yield f"{name} cannot rise from {old} to {new}: venues would accept more than it covers"
         elif field not in NAMES:
-            least = LEAST_PPM if field.endswith("_ppm") or field == "scenarios" else LEAST
-            refused = refused_step(old, new, limits, least)
+            min_step = MIN_STEP_PPM if field.endswith("_ppm") or field == "scenarios" else MIN_STEP
+            refused = refused_step(old, new, limits, min_step)
             if refused is not None:
                 yield f"{name}: {refused}"
     elif old != new:

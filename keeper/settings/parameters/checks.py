@@ -1,6 +1,6 @@
-"""What no set of parameters may say, whoever signed it: the code divides and indexes by them.
+"""Validate a parameter set, even a signed one, because the code divides and indexes by its values.
 
-A set that passes may still be unwise; it cannot make an honest keeper fail.
+A valid set may still be unwise, but it cannot crash an honest keeper.
 """
 
 import dataclasses
@@ -15,19 +15,19 @@ from keeper.settings.parameters.margin import BridgeClass, MarginParameters, Ris
 from keeper.settings.parameters.rotation import RotationParameters
 
 LARGEST = 2**62
-"""No number is larger: sums of a few stay inside 64 bits, and so do the wire's integers."""
+"""The maximum of any number, so that sums of a few values and wire integers fit in 64 bits."""
 MAX_ROWS = 256
-"""Underlyings, assets, markets, chains, venues each: a set stays far below one block's gas."""
+"""The row limit of each table, which keeps a set far below the block gas limit."""
 MAX_DECIMALS = 18
-MOST_SEATS = 31
-"""The largest committee that agreement and sealing were measured with."""
-MOST_PRICE_AGE_S = 300
-"""Prices of five minutes are kept for their mean; what is older counts as that old."""
+MAX_SEATS = 31
+"""The largest committee with which consensus and sealing were measured."""
+MAX_PRICE_AGE_S = 300
+"""Prices are kept for five minutes to compute their mean. Older prices count as this old."""
 MAX_GRACE_S = 4 * 3600
-"""As `Breaker.vy` has it: nobody may hold liquidations back for longer by pausing once."""
+"""The limit in `Breaker.vy`: one pause cannot delay liquidations for longer."""
 
-MOST_RANKS = 4
-"""As `awarding.vy` has it: no contract could read an award with more."""
+MAX_RANKS = 4
+"""The limit in `awarding.vy`: the contracts cannot read an award with more ranks."""
 
 
 def faults(
@@ -38,7 +38,7 @@ def faults(
     competition: CompetitionParameters,
     rotation: RotationParameters,
 ) -> tuple[str, ...]:
-    """Return what is impossible in a set, one phrase each; nothing when it can be used."""
+    """Return one message for each violated constraint. A valid set has none."""
     found = [
         f"{name} is {value}"
         for section in (margin, liquidation, breakers, clearing, competition, rotation)
@@ -141,7 +141,7 @@ def _breakers(one: BreakerParameters) -> Iterator[Check]:
     names = ("outflow_retained_ppm", "slow_window_ppm", "cascade_probe_ppm", "insurance_probe_ppm")
     yield from _shares(one, (*names, "step_ppm"))
     yield one.state_soft_age_s <= one.state_hard_age_s, "the soft state age is above the hard one"
-    yield one.oracle_age_s < MOST_PRICE_AGE_S, f"a price may be {MOST_PRICE_AGE_S} s old or more"
+    yield one.oracle_age_s < MAX_PRICE_AGE_S, f"a price may be {MAX_PRICE_AGE_S} s old or more"
     yield one.lane_rate < one.lane_capacity, "a lane fills in a second"
     yield len(one.class_cap_ppm) == len(BridgeClass), "class_cap_ppm misses a class"
     yield all(cap <= PPM for cap in one.class_cap_ppm), "a cap of a class is above one"
@@ -160,11 +160,11 @@ def _competition(one: CompetitionParameters) -> Iterator[Check]:
     yield from _positive(one, ("exclusive_blocks", "step_blocks", "ranks", "lapse_blocks"))
     names = ("bond_per_unit", "open_awards", "recent_awards", "reward_ticks")
     yield from _positive(one, names)
-    yield one.ranks <= MOST_RANKS, f"an award has more than {MOST_RANKS} ranks"
+    yield one.ranks <= MAX_RANKS, f"an award has more than {MAX_RANKS} ranks"
     parts = (one.insurance_ppm, one.committee_ppm, one.consistency_ppm, one.protocol_ppm)
     yield sum(parts) == PPM, "the split of a price does not sum to one"
 
 
 def _rotation(one: RotationParameters) -> Iterator[Check]:
     yield from _positive(one, ("epoch_ticks", "settle_ticks", "ceremony_ticks"))
-    yield 4 <= one.seats <= MOST_SEATS, f"seats are not within 4 and {MOST_SEATS}"
+    yield 4 <= one.seats <= MAX_SEATS, f"seats are not within 4 and {MAX_SEATS}"

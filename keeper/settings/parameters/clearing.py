@@ -1,17 +1,17 @@
-"""How one margin account is kept over many chains."""
+"""Parameters for clearing one margin account across chains."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class ClearingParameters:
-    """How one margin account is kept over many chains (docs/explanation/clearing.md).
+    """Parameters for clearing one margin account across chains (docs/explanation/clearing.md).
 
     Args:
-        settlement_assets: assets that count at par for transfers, the first is used first.
-        credit_blocks, release_blocks, transfer_blocks: life of a decision.
-        netting_ticks: realised results are netted over this many ticks before they move.
-        transfer_minimum: µUSD; a smaller result waits until it has grown.
+        settlement_assets: assets that count at par for transfers, in order of preference.
+        credit_blocks, release_blocks, transfer_blocks: the time until a decision expires.
+        netting_ticks: realised PnL is netted over this many ticks before it is transferred.
+        transfer_minimum: µUSD; a smaller amount is carried forward.
     """
 
     settlement_assets: tuple[bytes, ...]

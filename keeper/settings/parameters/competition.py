@@ -1,25 +1,25 @@
-"""How keepers compete for tasks."""
+"""Parameters of the task auctions."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class CompetitionParameters:
-    """How keepers win tasks and what they put at stake (docs/explanation/auctions.md).
+    """Parameters of the task auctions and the bonds that they lock (docs/explanation/auctions.md).
 
     Args:
-        reserve_ppm: least price of a task, as a share of the bonus it pays.
+        reserve_ppm: minimum price of a task, as a share of the bonus it pays.
         start_blocks: from the present to the start of an award's window.
         exclusive_blocks, step_blocks: rank 0's window; each later rank's head start.
-        ranks: keepers named in one award, at most.
+        ranks: the maximum number of keepers in one award.
         lock_minimum, lock_price_ppm, lock_value_ppm: bond locked by an award: the largest of a
             minimum, a share of its price, a share of the value to close.
         lapse_blocks: how long after `openAt` an award may still be executed; then it is
             voided, so that a fresh task can be made.
-        bond_per_unit: smallest units of the bond's coin that are worth 1 µUSD.
-        no_reveal_penalty: µUSD, for a commitment that is not opened.
-        jail_after: incidents of one keeper up to which each further one doubles the time that it
-            comes behind the others.
+        bond_per_unit: smallest units of the bond's native token that are worth 1 µUSD.
+        no_reveal_penalty: µUSD, for a commitment that is not revealed.
+        jail_after: each of a keeper's incidents, up to this number, doubles the time for which it
+            is ranked behind the others.
         open_awards: exclusive awards one keeper may hold at once.
         recent_awards, share_ppm, rival_ppm: a keeper that won more than the share of the last
             awards yields to a rival whose bid is within this distance of its own.

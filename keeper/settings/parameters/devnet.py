@@ -37,7 +37,7 @@ _SCENARIOS = (
 
 
 def margin(chains: Sequence[int]) -> MarginParameters:
-    """Return the margin model's numbers over some chains."""
+    """Return the margin parameters for the given chains."""
 
     def underlying(
         text: str, group: RiskGroup, ewma: int, long: int, depth: int

@@ -1,10 +1,9 @@
-"""A set as people write it: JSON with the names of the fields, symbols as text.
+"""The editable form of a parameter set: JSON with field names, and symbols as text.
 
     Parameters ── plain ──▶ {"margin": {"markets": [{"symbol": "ETH-USD", …}]}, …}
                ◀─ parse ──  no unknown field; only optional fields may be left out
 
-The JSON is for reading and editing only; what is agreed on are the canonical bytes
-(parameter_set.py).
+The JSON is for reading and editing only. Consensus uses the canonical bytes (parameter_set.py).
 """
 
 import dataclasses
@@ -29,14 +28,14 @@ def parse(value: Any) -> Parameters:
     """Return the set that `plain` wrote.
 
     Raises:
-        ValueError: a field is missing, unknown, of the wrong type, or says the impossible.
+        ValueError: a field is missing, unknown, of the wrong type, or invalid.
     """
     made = _typed(Parameters, value, "parameters")
     return Parameters.decode(made.encode())
 
 
 def differences(old: Any, new: Any, name: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """Yield (field, before, after) of what differs; a row that one set lacks is None there."""
+    """Yield (field, before, after) for each difference. A missing row is None."""
     if dataclasses.is_dataclass(old):
         for field in dataclasses.fields(old):
             if field.init:
@@ -76,20 +75,20 @@ def _typed(kind: Any, value: Any, name: str) -> Any:
         return kind(**{n: _typed(hints[n], value[n], f"{name}.{n}") for n in names if n in given})
     if isinstance(kind, GenericAlias):
         if not isinstance(value, list):
-            raise ValueError(f"{name} is no list")
+            raise ValueError(f"{name} is not a list")
         item = get_args(kind)[0]
         return tuple(_typed(item, one, f"{name}[{at}]") for at, one in enumerate(value))
     base = getattr(kind, "__supertype__", kind)
     if base is bytes:
         return _raw(value, name)
     if type(value) is not int or not -(2**63) <= value < 2**63:
-        raise ValueError(f"{name} is no whole number of 64 bits")
+        raise ValueError(f"{name} is not a 64-bit integer")
     return value
 
 
 def _raw(value: Any, name: str) -> bytes:
     if not isinstance(value, str):
-        raise ValueError(f"{name} is no text")
+        raise ValueError(f"{name} is not a string")
     try:
         return bytes.fromhex(value[2:]) if value.startswith("0x") else symbol(value)
     except ValueError as error:

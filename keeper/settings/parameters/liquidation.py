@@ -1,21 +1,21 @@
-"""How much of a position is closed at once, for what bonus, how fast."""
+"""Liquidation parameters: close factor, bonus and rate limit."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class LiquidationParameters:
-    """How much is closed, for what bonus, how fast.
+    """The close factor, bonus and rate limit of liquidations.
 
     Args:
         target_health_ppm: a partial liquidation ends here (2 % above healthy).
         close_factor_ppm, full_health_ppm: largest share closed at once while health is above.
         full_value: µUSD; a smaller position is closed whole.
-        dust_value: µUSD; a smaller rest is not left behind.
+        dust_value: µUSD; a smaller remainder is closed too.
         bonus_ppm, bonus_slope_ppm, bonus_max_ppm: bonus at health 1, its growth per unit of
             violation, its cap.
         window_blocks, window_value: per market, µUSD of notional that may be closed per window.
-        public_after_blocks: then anyone may liquidate without a certificate.
+        public_after_blocks: after this delay, anyone may liquidate without a certificate.
     """
 
     target_health_ppm: int

@@ -1,7 +1,7 @@
-"""The margin model's numbers: what moves prices, how fast, and what is held against it.
+"""Parameters of the margin model: volatilities, latencies, haircuts and margin ratios.
 
 underlyings ─┬─ assets (haircut)    chains ── latency buckets ─▶ λ(asset, L)
-             └─ markets (ratios)    scenarios, offsets, watch line
+             └─ markets (ratios)    scenarios, offsets, watch threshold
 """
 
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from keeper.common.units import ChainId
 
 
 class BridgeClass(IntEnum):
-    """Who can steal or censor on the way between chains, best first (after L2BEAT's classes)."""
+    """The trust model of a bridge, safest first, based on L2BEAT's classes."""
 
     CANONICAL = 0
     OPTIMISTIC = 1
@@ -30,9 +30,9 @@ class RiskGroup(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class LatencyParameters:
-    """How a time to act becomes a bucket: L is rounded up to the next of `bucket_s`.
+    """Latency buckets. A latency L is rounded up to the next value in `bucket_s`.
 
-    A time above the last bucket has no price: its λ is 100 %.
+    A latency above the last bucket has λ = 100 %.
     """
 
     bucket_s: tuple[int, ...]
@@ -42,15 +42,16 @@ class LatencyParameters:
 
 @dataclass(frozen=True, slots=True)
 class UnderlyingParameters:
-    """What moves a price, and how fast.
+    """The price risk of an underlying.
 
     Args:
         jump_ppm: the floor J, one per latency bucket.
-        sigma_ewma_ppm: volatility per √minute of the epoch before.
-        sigma_long_ppm: volatility per √minute of the long run.
-        basis_ppm: what a pair of opposite positions may diverge.
-        depth: µUSD of forced trades that move the price by a factor e, 0 where nothing is traded.
-            It is set by governance and moves in steps: the depth of a pool can be lent for a block.
+        sigma_ewma_ppm: volatility per √minute in the previous epoch.
+        sigma_long_ppm: long-run volatility per √minute.
+        basis_ppm: how far a pair of opposite positions may diverge.
+        depth: µUSD of forced trades that move the price by a factor e, or 0 if it is not traded.
+            Governance sets it in steps, because a flash loan can inflate a pool's depth for one
+            block.
     """
 
     symbol: bytes
@@ -64,7 +65,7 @@ class UnderlyingParameters:
 
 @dataclass(frozen=True, slots=True)
 class AssetParameters:
-    """An asset held or owed. Its price's market is its own symbol."""
+    """A collateral or debt asset. Its price is published under its own symbol."""
 
     symbol: bytes
     underlying: bytes
@@ -111,7 +112,7 @@ class ChainParameters:
 
 @dataclass(frozen=True, slots=True)
 class VenueParameters:
-    """A venue that liquidates by its own state: it must keep `local_ppm` of its own MMR itself."""
+    """A venue that liquidates on its own state, so `local_ppm` of its MMR must be held there."""
 
     chain: ChainId
     venue: bytes
@@ -119,14 +120,14 @@ class VenueParameters:
 
 
 SEAL_ALL = 10**12
-"""A watch line that no health reaches: every account's margin is sealed, so each can be proven."""
+"""A watch threshold above any health factor, so every account's margin is sealed and provable."""
 NEAR_PPM = 1_200_000
-"""Health below which an account is near its limit where the watch line does not say it."""
+"""The health factor that counts as near liquidation if the watch threshold is `SEAL_ALL`."""
 
 
 @dataclass(frozen=True, slots=True)
 class MarginParameters:
-    """The margin model's numbers (docs/explanation/margin.md).
+    """Parameters of the margin model (docs/explanation/margin.md).
 
     Args:
         positive_pnl_ppm: weight of a profit that is not realised, for the initial margin.
@@ -171,7 +172,7 @@ class MarginParameters:
 
     @property
     def near_ppm(self) -> int:
-        """Health below which an account is near its limit."""
+        """The health factor below which an account is near liquidation."""
         return self.watch_health_ppm if self.watch_health_ppm < SEAL_ALL else NEAR_PPM
 
     def __post_init__(self) -> None:

@@ -1,9 +1,9 @@
-"""The whole set of an epoch, its canonical bytes, and its digest.
+"""The parameter set of an epoch, with its canonical encoding and digest.
 
 encode() ── msgpack [version, sections as arrays in field order] ── digest = keccak
 
-Bytes come from a descriptor file or from a proposal on chain, so they are hostile until decoded:
-the types must be exact, the bytes canonical, and the numbers possible (checks.py).
+The bytes come from a descriptor file or an on-chain proposal, so they are untrusted. Decoding
+requires exact types, a canonical encoding and valid values (checks.py).
 """
 
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ VERSION = 2
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """Everything governance set for one epoch."""
+    """The governance parameters of one epoch."""
 
     margin: MarginParameters
     liquidation: LiquidationParameters
@@ -42,9 +42,9 @@ class Parameters:
         """Return the parameters of canonical bytes.
 
         Raises:
-            ValueError: the bytes are not canonical, of another version, or say the impossible.
+            ValueError: the bytes are not canonical, have another version, or have invalid values.
         """
-        # no words of a library: a refusal's text is agreed on by keepers of any version
+        # Error texts enter consensus, so they must be fixed and never come from a library.
         if len(raw) < 2 or raw[0] != 0x92 or raw[1] > 0x7F:  # a list of two, first a small number
             raise ValueError("parameters do not decode")
         if raw[1] != VERSION:
@@ -67,7 +67,7 @@ class Parameters:
 
     @property
     def digest(self) -> bytes:
-        """Keccak of the canonical bytes: what keepers compare."""
+        """The keccak hash of the canonical bytes, which keepers compare."""
         return keccak(self.encode())
 
     @classmethod

@@ -1,18 +1,18 @@
-"""How committees follow each other."""
+"""Parameters of committee rotation."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class RotationParameters:
-    """How committees follow each other (docs/explanation/epochs.md); times are ticks.
+    """Parameters of committee rotation (docs/explanation/epochs.md). Times are in ticks.
 
     Args:
-        seats: most members of a committee.
-        epoch_ticks: an epoch lasts at least so long: a keeper must be able to catch up.
-        settle_ticks: the same committee must be wanted for so long before it is called.
-        ceremony_ticks: time for its key ceremony, far more than four rounds of messages take.
-        barred_ticks: how long a keeper that was missing in one is not called again.
+        seats: the maximum committee size.
+        epoch_ticks: the minimum length of an epoch, so that a keeper can catch up.
+        settle_ticks: how long the candidate committee must be stable before key generation starts.
+        ceremony_ticks: the timeout of key generation, far longer than its four message rounds.
+        barred_ticks: how long a keeper that missed key generation is excluded from selection.
     """
 
     seats: int

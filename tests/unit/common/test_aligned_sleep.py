@@ -3,7 +3,7 @@
 import trio
 import trio.testing
 
-from keeper.common.aligned_sleep import BEAT_S, rest
+from keeper.common.aligned_sleep import ALIGNMENT_S, rest
 
 
 async def test_rests_end_together_and_last_as_long(autojump_clock: trio.testing.MockClock) -> None:
@@ -18,7 +18,7 @@ async def test_rests_end_together_and_last_as_long(autojump_clock: trio.testing.
 
     with trio.move_on_after(20.2):
         async with trio.open_nursery() as nursery:
-            for at, seconds in enumerate((BEAT_S, 1.0, 2.0)):
+            for at, seconds in enumerate((ALIGNMENT_S, 1.0, 2.0)):
                 nursery.start_soon(work, at, seconds)
     assert [len(times) for times in woke] == [40, 20, 10]
     assert set(woke[2]) < set(woke[1]) < set(woke[0])

@@ -41,22 +41,22 @@ def deep() -> Iterator[None]:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("[" * 100_000, "in each other"),
-        ('{"a": ' * 100_000, "in each other"),
-        ('["]]]]", ' * 100_000, "in each other"),
-        ('["\\"]]]]", ' * 100_000, "in each other"),
-        ("[" * (MAX_DEPTH + 1) + "]" * (MAX_DEPTH + 1), "in each other"),
+        ("[" * 100_000, "nested lists"),
+        ('{"a": ' * 100_000, "nested lists"),
+        ('["]]]]", ' * 100_000, "nested lists"),
+        ('["\\"]]]]", ' * 100_000, "nested lists"),
+        ("[" * (MAX_DEPTH + 1) + "]" * (MAX_DEPTH + 1), "nested lists"),
         ("]" * 100 + "[" * 100_000, "it$"),
         ('"' + "[" * 100_000, "it$"),
         ('\\"' + "[" * 100_000, "it$"),
         (" " * MAX_BYTES + "5", "bytes"),
-        ("[1.5]", "no whole number"),
-        ("[Infinity]", "no whole number"),
+        ("[1.5]", "not an integer"),
+        ("[Infinity]", "not an integer"),
         ("9" * 5_000, "it$"),
         ("", "the file is empty"),
-        ('[\n"a", // one\n"b"]', "line 2 has a comment, which JSON does not know"),
-        ('```json\n{"a": 1}\n```', "line 1 is a fence of the page it was copied from"),
-        ('{\n"a": 1,\n}', "line 2 ends with a comma behind the last value"),
+        ('[\n"a", // one\n"b"]', "line 2 has a comment, which JSON does not allow"),
+        ('```json\n{"a": 1}\n```', "line 1 is a Markdown code fence"),
+        ('{\n"a": 1,\n}', "line 2 has a trailing comma after the last value"),
     ],
     ids=range(16),
 )
@@ -71,9 +71,9 @@ def test_a_hostile_file_is_refused(tmp_path: Path, text: str, why: str) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ('{"tick_ms": Infinity}', "Infinity is no number"),
-        ('{"tick_ms": 1e999}', "1e999 is no number"),
-        ('{"tick_ms": ' + "[" * 100_000, "in each other"),
+        ('{"tick_ms": Infinity}', "Infinity is not a finite number"),
+        ('{"tick_ms": 1e999}', "1e999 is not a finite number"),
+        ('{"tick_ms": ' + "[" * 100_000, "nested lists"),
         ("", "the file is empty"),
     ],
     ids=range(4),
@@ -145,7 +145,7 @@ def test_text_is_read_by_its_mark(tmp_path: Path, raw: bytes) -> None:
     [
         ("one\ntwo\nmüde\n".encode("cp1252"), "line 3 is not UTF-8 text; save the file as UTF-8"),
         (codecs.BOM_UTF16_LE + b"a\0\n\0\0\xd8a\0", "line 2 is not UTF-16 text"),
-        (b"PK\3\4\0\0", "some other kind of file"),
+        (b"PK\3\4\0\0", "not a text file"),
         (b"5" * 101, "more than 100 bytes"),
     ],
     ids=range(4),
@@ -195,8 +195,8 @@ def test_an_unterminated_string_is_scanned_once():
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("a = " + "[" * 5_000 + "]" * 5_000, "more than 16 lists"),
-        ("a = " + "{b = " * 5_000, "more than 16 lists"),
+        ("a = " + "[" * 5_000 + "]" * 5_000, "more than 16 levels"),
+        ("a = " + "{b = " * 5_000, "more than 16 levels"),
         ("a" + ".a" * 30_000 + " = 1", "more than 16 parts"),
         ("[a" + '."a=,"' * 30_000 + "]", "more than 16 parts"),
     ],
@@ -218,5 +218,5 @@ def test_brackets_and_dots_in_toml_strings_and_comments_do_not_count():
 def test_control_characters_are_escaped_and_other_text_is_kept():
     assert printable("a\x1b[2J\nb\u202e\ud800") == r"a\x1b[2J\nb\u202e\ud800"
     assert printable("Börse\u00a0€") == "Börse\u00a0€"
-    with pytest.raises(ValueError, match="is no symbol"):
+    with pytest.raises(ValueError, match="is not a symbol"):
         symbol("\x1b]0;title\x07")

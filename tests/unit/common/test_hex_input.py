@@ -30,7 +30,7 @@ def test_what_is_no_address_is_named(text):
 def test_nobody_is_paid_at_zero():
     zero = "0x" + "00" * 20
     assert read_any_address(zero) == bytes(20)
-    with pytest.raises(ValueError, match="nobody's"):
+    with pytest.raises(ValueError, match="zero address is not allowed"):
         read_address(zero)
 
 

@@ -100,7 +100,7 @@ def test_a_full_disk_is_one_line_and_the_store_goes_on_with_room_again(tmp_path:
         pages = store.read("PRAGMA page_count")[0][0]
         store.read(f"PRAGMA max_page_count={pages}")
         with (
-            pytest.raises(StoreBlockedError, match=r"is full; .*make room"),
+            pytest.raises(StoreBlockedError, match=r"is full; .*free some disk"),
             store.durable() as rows,
         ):
             rows.execute("INSERT INTO tallies VALUES (?, 1)", ("x" * 100_000,))

@@ -36,7 +36,7 @@ def test_a_wallets_keystore_opens_a_home(tmp_path: Path) -> None:
     path = tmp_path / "UTC--2026.json"
     path.write_text(json.dumps(store))
     assert keys.read_secret(path, lambda: "of the wallet") == SECRET
-    with pytest.raises(KeyFileError, match="no key that this can open"):
+    with pytest.raises(KeyFileError, match="invalid format or wrong password"):
         keys.read_secret(path, lambda: "another")
     options = ["--alone", "--quick-keys", "--rpc=1=http://127.0.0.1:1", "--operator-key", str(path)]
     done = CliRunner().invoke(

@@ -206,7 +206,7 @@ def test_a_market_is_one_however_it_is_written(tmp_path: Path) -> None:
             "time,openTick,closeTick\n1700000000,800000,800000\n",
             "row 2: closeTick is 800000, which",
         ),
-        ('{"prices":[' + "[1700000000000,3]," * 9_000 + "]}", "line 1 ends with a comma"),
+        ('{"prices":[' + "[1700000000000,3]," * 9_000 + "]}", "line 1 has a trailing comma"),
     ],
     ids=range(24),
 )
