@@ -72,7 +72,8 @@ def visit(browser: Browser, url: str, shop: Shop) -> None:
             browser.wait(READY)
             assert browser.run("return document.documentElement.scrollWidth") <= width
     browser.look(1440)
-    heads = browser.run("return Array.from(document.querySelectorAll('h2'), (h) => h.innerText)")
+    shown = "document.querySelectorAll('section:not([hidden]) h2')"
+    heads = browser.run(f"return Array.from({shown}, (h) => h.innerText)")
     assert heads == ["Accounts of the network", "What happened", "Money", "Network", "Risk"]
     assert [ask for ask, answered in questions(browser, shop).items() if not answered] == []
     browser.run("document.querySelector('#find').value = '<img src=x>'")
