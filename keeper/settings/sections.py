@@ -161,6 +161,14 @@ class ChainSection(Section, frozen=True):
             "out of the public mempool until they are mined."
         ),
     ] = ()
+    usd_per_million_calls: Annotated[
+        int,
+        msgspec.Meta(
+            ge=0,
+            description="What the provider charges. The page of a keeper in a network counts "
+            "its calls at this price; 0 leaves them out.",
+        ),
+    ] = 0
 
     def __post_init__(self) -> None:
         for url in (*self.rpc, *self.send):

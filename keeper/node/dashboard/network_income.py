@@ -74,8 +74,7 @@ class NetworkIncome:
 
     def _rpc_uusd_a_day(self) -> float:
         return sum(
-            watcher.chain.calls_a_day
-            * getattr(self._config.chains[chain], "usd_per_million_calls", 0)
+            watcher.chain.calls_a_day * self._config.chains[chain].usd_per_million_calls
             for chain, watcher in self._parts.watchers.items()
         )
 
