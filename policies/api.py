@@ -229,6 +229,10 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     """Until when the receiving margin account is surely safe; 0: it is healthy, or is none."""
     turn_ms: int = 0
     """The start of this keeper's turn. An earlier fill would race other keepers and waste gas."""
+    auctioned: bool = False
+    """Whether an `Act` is a bid, whose `price` is the rebate for the user. If not, it fills now."""
+    max_rebate: int = 0
+    """The highest useful bid in µUSD: the order's spread, or what this keeper's account can pay."""
 
 
 class Venue(msgspec.Struct, frozen=True, array_like=True):

@@ -6,6 +6,9 @@
 An order locks its payment on the origin chain. The keepers' attestation releases it to the filler
 that delivered on the destination chain. A filler therefore needs funds at the destination, is paid
 at the origin a little later, and pays the cheapest lane's fee to move the payment back.
+
+In an auction the policy bids all profit above its minimum as a rebate. The winner pays the second
+bid, so bidding less would only lose orders that pay.
 """
 
 from collections.abc import Sequence
@@ -129,7 +132,10 @@ class Filling:
         why = f"deliver {name} for {one.given_amount} {symbol_text(one.given)} on {one.origin}"
         if one.needed_ms:
             why += ", which an account needs"
-        return Act(one.order, 0, Wide(one.asked_amount), ttl, why, profit, (step,))
+        rebate = min(profit - least, one.max_rebate)
+        if rebate < profit - least and one.auctioned:
+            why += f"; its account can pay a rebate of only {rebate} µUSD"
+        return Act(one.order, rebate, Wide(one.asked_amount), ttl, why, profit, (step,))
 
     def _value(self, view: MarketView, one: Order) -> int | None:
         """Return what is delivered in µUSD, rounded up, or None without a price."""

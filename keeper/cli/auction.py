@@ -16,6 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import symbol_text
 from keeper.flows.certified_state import open_archive
 from keeper.snapshot.archive import Archive
+from keeper.snapshot.competition.order_state import describe
 from keeper.snapshot.competition.state import AwardState, Flying, OpenAward, decode
 from keeper.snapshot.competition.task import LiquidationTask
 
@@ -82,6 +83,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 "awards": [_award(award) for award in state.awards],
                 "no_shows": [[miss.keeper, miss.count] for miss in state.missed],
                 "penalties": [_penalty(decision) for decision in state.flying],
+                "orders": describe(state.orders),
             }
         )
         return
@@ -109,6 +111,12 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     )
     awarded = ("task", "winner", "ranks", "price µUSD", "windows", "state")
     print_table(awarded, [_award_row(award) for award in state.awards], "Awards")
+    if orders := describe(state.orders):
+        cells = [
+            (row["order"][2:14], row["state"], (row["keeper"] or "")[:10], row["rebate_uusd"])
+            for row in orders
+        ]
+        print_table(("order", "state", "keeper", "rebate µUSD"), cells, "Orders")
     if state.flying:
         due = [
             (decision.charge.keeper.hex()[:8], decision.charge.amount, moment(decision.until))

@@ -178,7 +178,7 @@ class CompetitionRecorder:
         vector = decode_reveal(body)
         if vector is None:
             return
-        for bid in vector.bids:
+        for bid in vector.offers:
             self.put(RecordedBid(vector.view, bid.subject, bid.price, vector.bidder))
 
     async def on_award_run(

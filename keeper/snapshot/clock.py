@@ -60,3 +60,12 @@ def turn(context: Context, chain: ChainId) -> int:
     if context.network.generation == SECONDS:
         return max(TURN_S, block_rate.seconds_of(context, chain, TURN_BLOCKS))
     return spell(context, chain, TURN_S)
+
+
+def stalled(context: Context, chain: ChainId, start: int, end: int, turn_s: int) -> bool:
+    """Return whether a chain lacked blocks for half a turn since the last cut, within a span."""
+    before, now = context.previous_cut.get(chain), context.cut[chain]
+    if not before or now.timestamp < start or before.timestamp > end:
+        return False
+    usual = block_rate.seconds_of(context, chain, now.number - before.number)
+    return usual > 0 and 2 * (now.timestamp - before.timestamp - usual) >= turn_s

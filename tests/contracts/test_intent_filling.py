@@ -15,12 +15,14 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.port import Call
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
-from keeper.policy_runtime.filling.orders import Deliverable, deliverable, needed_ms, orders_of
+from keeper.policy_runtime.auction.bidder import Bidder
+from keeper.policy_runtime.filling.orders import needed_ms, orders_of
 from keeper.policy_runtime.filling.runner import TURN_MS, Filler
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Snapshot
-from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome
+from keeper.snapshot.settlement.deliverable import Deliverable, deliverable
+from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
 from policies import api
 from policies.api import MarketView
 from policies.filling import Filling, FillingConfig
@@ -69,8 +71,12 @@ def test_what_is_delivered_by_its_calls_is_paid(net: Net) -> None:
         {"output_token": word(b"\x02" * 20)},
         {"output_token": b"\x03" * 32},
         {"vault": word(b"\x04" * 20)},
+        {"recipient": bytes(32)},
+        {"recipient": b"\x05" * 32},
+        {"output_amount": 0},
+        {"output_amount": 2**200},
     ],
-    ids=["chain", "settler", "token", "no address", "vault"],
+    ids=["chain", "settler", "token", "no address", "vault", "zero", "account", "nothing", "huge"],
 )
 def test_what_no_keeper_could_deliver_is_not_shown(net: Net, changes: dict[str, Any]) -> None:
     opened(net, wanted(net, **changes))
@@ -92,7 +98,7 @@ def test_those_that_give_most_are_shown_first(net: Net, monkeypatch: pytest.Monk
     prices = {USDC: AgreedPrice(USDC, 10**8, False)}
     snapshot = replace(net.snapshot, book=replace(net.snapshot.book, prices=prices))
     parameters = Parameters.devnet([FIRST, FIRST + 1])
-    shown = orders_of(net.spec, parameters, snapshot, found, {})
+    shown = orders_of(net.spec, parameters, snapshot, found, {}, {})
     assert sorted(one.given_amount for one in shown) == [60, 70]
     assert [one.order for one in shown] == sorted(one.order for one in shown)
 
@@ -146,6 +152,7 @@ class Bank:
     net: Net
     sent: list[Intent] = field(default_factory=list)
     fail: Status | None = None
+    mode: Mode = Mode.LIVE
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
         assert not settled
@@ -222,7 +229,7 @@ def make_filler(net: Net, bank: Bank, host: Host, me: int = 0, size: int = 1) ->
     bob = net.worlds[0].actor("bob")
     parameters = Parameters.devnet(chains)
 
-    def show(snapshot: Snapshot) -> MarketView:
+    async def show(snapshot: Snapshot) -> MarketView:
         return MarketView(
             view=snapshot.header.view,
             now_ms=net.spec.genesis_time_ms + snapshot.header.tick * net.spec.tick_ms,
@@ -231,7 +238,9 @@ def make_filler(net: Net, bank: Bank, host: Host, me: int = 0, size: int = 1) ->
             gas=tuple(api.Gas(chain, 10**9, 3_000 * 10**8) for chain in chains),
         )
 
-    return Filler(net.spec, parameters, executor, watchers, policy, show, bob, me, size, Metrics())
+    bidder = Bidder(net.spec.id, 1, bytes(32), bob, parameters)
+    parts = (executor, watchers, policy, show, bob, me, size, Metrics(), bidder)
+    return Filler(net.spec, parameters, *parts)
 
 
 async def follow(net: Net, filler: Filler, views: int = 1) -> None:
@@ -327,7 +336,7 @@ async def test_what_others_of_this_keeper_are_about_to_take_is_not_spent(net: Ne
         nursery.start_soon(filler.run)
         await follow(net, filler, LAG + 2)
         assert bank.sent == []
-        assert host.views[0].inventory[0].reserved == leaving[place]
+        assert host.views[0].inventory[1].reserved == leaving[place]
         leaving[place] -= USD
         await follow(net, filler)
         assert len(bank.sent) == 2
@@ -348,5 +357,5 @@ async def test_funds_are_read_from_the_chain_and_bound_what_is_taken(net: Net) -
         await follow(net, filler, LAG + 4)
         nursery.cancel_scope.cancel()
     assert len(bank.sent) == 2
-    (holding,) = host.views[0].inventory
+    _, holding = host.views[0].inventory
     assert (holding.chain, holding.available) == (world.chain, 150 * USD)

@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from keeper.bridges.statistics import LaneTraffic
 from keeper.chain.index.watcher import Watcher
 from keeper.common.reasons import Reason
 from keeper.contracts.leaves import seal_message
@@ -25,6 +26,8 @@ from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import IndexTables, setting_of
 from keeper.policy_runtime.auction.runner import AuctionRunner
+from keeper.policy_runtime.filling.wiring import filler_of
+from keeper.policy_runtime.routing.runner import routing_of
 from keeper.settings.config import Config
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
@@ -84,6 +87,11 @@ class FollowerWork:
             config.coins,
             Mode(config.mode_of("liquidation")),
         )
+        filler = filler_of(parts, config, self.setting, self.trader, None)
+        promised, costs = dict if filler is None else filler.promised, self.trader.costs
+        self.routing = routing_of(parts, config, self.setting, costs, promised, LaneTraffic())
+        if filler is not None and self.routing is not None:
+            filler.spoken_for = self.routing.follower.leaving
         self.runner: AwardRunner = AwardRunner(
             parts.network,
             Authorizations(parts.network, parts.archive, self._log, parts.watchers, parts.executor),
@@ -100,6 +108,8 @@ class FollowerWork:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.trader.run)
             nursery.start_soon(self.runner.run)
+            if self.routing is not None:
+                nursery.start_soon(self.routing.run)
 
     def _on_seal(self, view: int) -> None:
         self._gauges.sealed.set(self.state.sealed_view)
@@ -143,6 +153,8 @@ class FollowerWork:
         self.shown.on_final(snapshot)
         self.parts.recorder.on_final(snapshot)
         self.trader.on_final(snapshot)
+        if self.routing is not None:
+            self.routing.on_final(snapshot)
 
     def _take_link(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a frame of the consensus road: a ceremony's, if this keeper is called."""
@@ -185,4 +197,5 @@ class FollowerWork:
             "final_view": self.state.view,
             "sealed_view": self.state.sealed_view,
             **self.trader.status(),
+            "routing": None if self.routing is None else self.routing.status(),
         }

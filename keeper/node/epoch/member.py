@@ -161,7 +161,7 @@ class MemberWork:
             Mode(config.mode_of("liquidation")),
         )
         setting = self.session.setting
-        self.filler = filler_of(parts, config, setting, self.trader.costs, self.session.me)
+        self.filler = filler_of(parts, config, setting, self.trader, self.session.me)
         self.own = own_work(parts, config, self.session.setting, self.trader.costs)
         self.hedger = hedger_of(parts, config, setting, self.trader.costs)
         self.couriers = BridgeRelayers(parts, config)
@@ -235,8 +235,6 @@ class MemberWork:
             nursery.start_soon(self.fees.run)
             if self.payer is not None:
                 nursery.start_soon(self.payer.run)
-            if self.filler is not None:
-                nursery.start_soon(self.filler.run)
             if self.routing is not None:
                 nursery.start_soon(self.routing.run)
             nursery.start_soon(self.runner.run)
@@ -261,8 +259,6 @@ class MemberWork:
         self.carrier.on_final(snapshot)
         if self.payer is not None:
             self.payer.on_final(snapshot)
-        if self.filler is not None:
-            self.filler.on_final(snapshot)
         self.trader.on_final(snapshot)
         if self.routing is not None:
             self.routing.on_final(snapshot)

@@ -16,12 +16,14 @@ from dataclasses import dataclass, field
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
+    PAYEE,
     Bid,
     BidVector,
     Commit,
     commit_hash,
     make_vector,
 )
+from keeper.snapshot.competition.orders import order_lock
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import bond_lock
 
@@ -40,6 +42,7 @@ class DesiredBid:
         capital: µUSD of own funds it would need until it is settled.
         profit: µUSD expected after everything but the price.
         standing: whether the position is only near liquidation: open tasks are bid for first.
+        payee: for an order, the address that its fill pays; empty for a liquidation.
     """
 
     subject: bytes
@@ -48,6 +51,7 @@ class DesiredBid:
     capital: int = 0
     profit: int = 0
     standing: bool = False
+    payee: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +105,10 @@ class Bidder:
         self.vectors[vector.view] = vector
         self.last_view = max(self.last_view, vector.view)
 
+    def subjects(self) -> set[bytes]:
+        """Return the subjects of all bids that may still win."""
+        return {bid.subject for vector in self.vectors.values() for bid in vector.offers}
+
     def reserved(self) -> Reservation:
         """Return what open rounds and held awards may need.
 
@@ -140,13 +148,17 @@ class Bidder:
         bids: list[Bid] = []
         asked: dict[bytes, Reservation] = {}
 
-        def rank(wish: DesiredBid) -> tuple[bool, bool, int, bytes]:
-            return wish.standing, wish.subject in asked_before, -wish.profit, wish.subject
+        def rank(wish: DesiredBid) -> tuple[bool, bool, bool, int, bytes]:
+            again = wish.subject in asked_before
+            return wish.standing, bool(wish.payee), again, -wish.profit, wish.subject
 
         for wish in sorted(wishes, key=rank):
-            if len(bids) == MAX_BIDS:
-                break
-            need = Reservation(bond_lock(wish.value, wish.price, self.parameters), wish.capital)
+            row = Bid(PAYEE + wish.payee, 0)
+            rows = [row] if wish.payee and row not in bids else []
+            if len(bids) + len(rows) >= MAX_BIDS:
+                continue
+            lock = order_lock if wish.payee else bond_lock
+            need = Reservation(lock(wish.value, wish.price, self.parameters), wish.capital)
             fits = (
                 used.bond + need.bond <= available.bond
                 and used.capital + need.capital <= available.capital
@@ -158,7 +170,7 @@ class Bidder:
                     self.unfunded.append(wish)
                 continue
             used = used + need
-            bids.append(Bid(wish.subject, wish.price))
+            bids += [Bid(wish.subject, wish.price), *rows]
             asked[wish.subject] = need
         if not bids:
             return None
@@ -194,6 +206,10 @@ class Bidder:
                 reveals.append(vector.encode())
         won = [award for award in state.awards if award.ranks[0] == self.address]
         self._hold(won)
+        orders = state.orders
+        locks = [(one.task.order, one.keeper, one.lock) for one in orders.awards]
+        locks += [(one.result.order, one.result.keeper, one.lock) for one in orders.rebates]
+        self.held |= {order: Reservation(lock) for order, who, lock in locks if who == self.address}
         for old in [at for at in self.vectors if at not in running and at < view]:
             self._drop(old)
         return reveals, won

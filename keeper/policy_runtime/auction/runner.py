@@ -4,7 +4,8 @@
     next states ──────────────────▶ Bidder.follow ─▶ reveal ─▶ gossip
 
 The policy sees the newest view only; a slow one misses views, never delays them. Beside open tasks
-it is given the positions near liquidation, as the tasks they would be.
+it is given the positions near liquidation, as the tasks they would be. The filler's bids for orders
+go into the same commitment, because a keeper may make only one in a round.
 """
 
 from collections import deque
@@ -16,11 +17,13 @@ import trio
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
-from keeper.policy_runtime.auction.bidder import UNFUNDED, Bidder, Reservation
+from keeper.policy_runtime.auction.bidder import UNFUNDED, Bidder, DesiredBid, Reservation
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view, wishes_of
 from keeper.policy_runtime.auction.store import BidStorage
 from keeper.policy_runtime.context import NodeContext
+from keeper.policy_runtime.filling.runner import Filler
 from keeper.policy_runtime.instance import PolicyInstance
+from keeper.snapshot.competition.order_state import NO_ORDERS, describe
 from keeper.snapshot.competition.standing_bids import standing_tasks
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.state import decode as decode_state
@@ -34,12 +37,14 @@ from p2p.scoring import ACCEPT, Verdict
 from p2p.service import verdict_of
 from policies import api
 from policies.records.format import UncertifiedBid
-from policies.sandbox.host import LatestView, PolicySpec
+from policies.sandbox.host import PolicySpec
 
 log = structlog.get_logger(__name__)
 
 RECENT_BIDS = 10
 """Commitments whose fate is kept for the alert on uncertified bids."""
+ORDER_WAIT_S, ORDER_WAIT_BUSY_S = 1.0, 0.05
+"""How long a commitment waits for the filler's bids: without, and with, bids for liquidations."""
 
 
 class AuctionRunner:
@@ -71,7 +76,10 @@ class AuctionRunner:
         self.seat = PolicyInstance(
             "liquidation", "", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
         )
-        self._latest = LatestView()
+        self._wake = trio.Event()
+        self.filler: Filler | None = None
+        """Bids for orders and delivers them; set before `run`."""
+        self._orders = NO_ORDERS
         self.costs = ExecutionCosts(
             parts.network,
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
@@ -107,6 +115,8 @@ class AuctionRunner:
             "bids": self.bids,
             "bids_uncertified": self.uncertified,
             "bids_unfunded": self.unfunded,
+            "order_auctions": describe(self._orders),
+            "filling": None if self.filler is None else self.filler.status(),
         }
 
     def _stake(self, keeper: bytes) -> int:
@@ -162,20 +172,23 @@ class AuctionRunner:
         self._collecting = state.collecting
         self._tasks = {task.target.subject: task for task in self._offered(snapshot, state)}
         self._standing = frozenset(self._tasks) - {task.target.subject for task in state.tasks}
-        if state.collecting and self._tasks:
-            self._latest.put(self._market_view(snapshot))
+        self._orders = state.orders
+        if self.filler is not None:
+            self.filler.on_final(snapshot)
+        if state.collecting and (self._tasks or (self.filler and state.orders.tasks)):
+            self._wake.set()
 
     def _report_uncertified(self, state: AwardState) -> None:
         """Count, log and record every published commitment that missed its round."""
         for one in self.bidder.certifications(state):
-            if not self._bids_aloud:
+            if not self._bids_aloud and one.vector.payee is None:
                 continue
             self.recent.append(not one.refused)
             if one.refused:
                 self.uncertified += 1
                 self._uncertified_total.inc()
                 log.info("bid_not_certified", round=one.vector.view, cause=one.refused)
-                for bid in one.vector.bids:
+                for bid in one.vector.offers:
                     entry = UncertifiedBid(one.vector.view, bid.subject, bid.price, one.refused)
                     self._parts.recorder.put(entry)
 
@@ -215,13 +228,32 @@ class AuctionRunner:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.seat.run)
             nursery.start_soon(self.costs.run)
+            if self.filler is not None:
+                nursery.start_soon(self.filler.run)
             while True:
-                view = await self._latest.get()
-                if len(view.gas) < len(self._parts.watchers) and self._newest is not None:
-                    await self.costs.refresh()
-                    view = self._market_view(self._newest)
-                outcome = await self.seat.decide(view)
-                await self._bid(outcome.decisions)
+                await self._wake.wait()
+                self._wake = trio.Event()
+                decisions = await self._decide()
+                await self._bid(decisions, await self._order_bids(decisions))
+
+    async def _decide(self) -> tuple[api.Decision, ...]:
+        """Return the liquidation policy's decisions on the newest view."""
+        if self._newest is None or not (self._collecting and self._tasks):
+            return ()
+        view = self._market_view(self._newest)
+        if len(view.gas) < len(self._parts.watchers):
+            await self.costs.refresh()
+            view = self._market_view(self._newest)
+        return (await self.seat.decide(view)).decisions
+
+    async def _order_bids(self, decisions: tuple[api.Decision, ...]) -> list[DesiredBid]:
+        """Return the filler's bids, without delaying bids for liquidations by much."""
+        if self.filler is None or not self._orders.tasks:
+            return []
+        busy = any(isinstance(one, api.Act) for one in decisions)
+        with trio.move_on_after(ORDER_WAIT_BUSY_S if busy else ORDER_WAIT_S):
+            await self.filler.decided()
+        return self.filler.take_bids()
 
     @property
     def _bids_aloud(self) -> bool:
@@ -237,14 +269,16 @@ class AuctionRunner:
         coin = 0 if newest is None else self.costs.coin_price(chain, newest)
         await self._parts.recorder.on_award_run(award, rank, outcome, coin)
 
-    async def _bid(self, decisions: tuple[api.Decision, ...]) -> None:
+    async def _bid(self, decisions: tuple[api.Decision, ...], orders: list[DesiredBid]) -> None:
         bond = self._bonds.get(self._parts.keys.address)
-        if bond is None or not self._collecting or self._mode is Mode.OFF:
+        if bond is None or not self._collecting:
             return
         wishes = wishes_of(decisions, self._tasks, self._standing)
+        if self._mode is Mode.OFF or (orders and not self._bids_aloud):
+            wishes = []
         commit = self.bidder.commit(
             self._collecting,
-            wishes,
+            [*wishes, *orders],
             Reservation(bond.free, 0),
             self._parts.random_bytes(32),
             self._signer.sign,
@@ -255,7 +289,7 @@ class AuctionRunner:
             for wish in left_out:
                 entry = UncertifiedBid(self._collecting, wish.subject, wish.price, UNFUNDED)
                 self._parts.recorder.put(entry)
-        if commit is not None and self._bids_aloud:
+        if commit is not None and (self._bids_aloud or orders):
             vector = self.bidder.vectors[commit.view]
             await trio.to_thread.run_sync(self._book.keep, commit.epoch, vector)
             self.bids += 1

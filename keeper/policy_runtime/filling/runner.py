@@ -1,15 +1,19 @@
-"""Delivers orders: certified state and own funds to the filling policy, its choices to the chain.
+"""Bid for orders as the filling policy decides, and deliver those that this keeper wins.
 
-    final view ─▶ open orders ─┐
-    own tokens at the head ────┴▶ MarketView ─▶ policy's process ─▶ Act ─▶ approve ─▶ fill
-                                                 claims come by themselves: the carrier brings them
+    final view ─▶ open orders ─┐                            ┌▶ auctioned: a bid
+    own tokens at the head ────┴▶ MarketView ─▶ policy ─▶ Act
+                                                            └▶ not auctioned: deliver in turn
+    an award that is this keeper's turn ─▶ approve ─▶ fill
 
-The funds are those of the settlement lane's account, on every chain. Who delivers first is paid, so
-members take turns as long as they like it: the order's id says who is first, and after each
-`TURN_MS` the next may try. A delivery that comes second is refused when it is simulated.
+The funds are those of the settlement account, on every chain. They are reserved from the bid until
+the delivery, so two bids never count on the same tokens. The relayers claim the payment.
+
+For an order that is not auctioned, keepers take turns: the order's id selects the first, and the
+next may try after each `TURN_MS`. A second delivery fails in its simulation and is not sent.
 """
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol
 
 import msgspec
@@ -17,50 +21,54 @@ import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
-from keeper.policy_runtime.filling.orders import Deliverable, deliverable, orders_of
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid
+from keeper.policy_runtime.filling.funds import Place, holdings, rebate_funds, refusal
+from keeper.policy_runtime.filling.orders import orders_of
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
+from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAward, OrderTask
+from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.settlement.deliverable import Deliverable, deliverable
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import FILL
-from keeper.transactions.request import TaskOutcome
+from keeper.transactions.request import Mode, TaskOutcome
 from policies import api
 from policies.sandbox.host import Outcome as Decided
 
 log = structlog.get_logger(__name__)
 
 TURN_MS = 4_000
-"""Time for one member to deliver and have it mined before the next one may try."""
-BALANCE_BYTES = 32
+"""Time for one keeper to deliver and have it mined before the next one may try."""
+AUCTION_VIEWS = 60
+"""Views after which keepers take turns at an order that is still not awarded."""
+MAX_BIDS = 16
+"""Orders that one round bids for; each needs a simulated transfer first."""
+MAX_TRIES = 3
+"""Attempts to deliver an order for which this keeper holds the award."""
 
 
 class Decider(Protocol):
-    """The filling policy at work."""
+    """The running filling policy."""
 
     async def run(self) -> None:
         """Keep it alive until cancelled."""
         ...
 
     async def decide(self, view: api.MarketView) -> Decided:
-        """Return what it decides; never raises."""
+        """Return its decisions; never raises."""
         ...
 
 
-def _number(order: bytes) -> int:
-    """Return the number by which an order names who goes first."""
-    return int.from_bytes(order[:4], "big")
-
-
 class Filler:
-    """One member's deliveries in one epoch."""
+    """One keeper's bids for orders, and its deliveries, in one epoch."""
 
     def __init__(
         self,
@@ -69,45 +77,66 @@ class Filler:
         executor: Executor,
         watchers: Mapping[ChainId, Watcher],
         policy: Decider,
-        show: Callable[[Snapshot], api.MarketView],
+        show: Callable[[Snapshot], Awaitable[api.MarketView]],
         account: bytes,
-        me: int,
+        me: int | None,
         size: int,
         metrics: Metrics,
+        bidder: Bidder,
     ) -> None:
-        """Compose it; nothing runs yet.
+        """Compose the filler; nothing runs yet.
 
         Args:
             network: the descriptor.
-            parameters: what governance set at first.
+            parameters: the initial parameters.
             executor: sends the transactions.
             watchers: one per chain.
-            policy: chooses.
+            policy: chooses the orders and the rebates.
             show: makes a view of a snapshot; orders and funds are added here.
             account: address that holds the funds and is paid, on every chain.
-            me: this member.
-            size: how many members there are.
-            metrics: the instruments.
+            me: this member's index; None for a keeper without a seat, whose turn is last.
+            size: the number of members.
+            metrics: the metrics registry.
+            bidder: holds this keeper's bids in flight.
         """
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
-        self._policy, self._show = policy, show
+        self._policy, self._show, self._bidder = policy, show, bidder
         self._account, self._me, self._size = account, me, size
         self._turns = RoundRobin[bytes](size, TURN_MS)
         self._newest: Snapshot | None = None
-        self._wake = trio.Event()
+        self._auctions = NO_ORDERS
+        self._wake, self._decided = trio.Event(), trio.Event()
+        self._open: dict[bytes, Deliverable] = {}
         self._busy: dict[bytes, Deliverable] = {}
-        self._done: set[bytes] = set()
-        self._locks: dict[tuple[ChainId, bytes], trio.Lock] = {}
-        self.spoken_for: Callable[[], Mapping[tuple[ChainId, bytes], int]] = dict
-        """What others of this keeper are about to take from the same account."""
-        self._delivered = metrics.counter(
+        self._delivered: set[bytes] = set()
+        self._failures = Counter[bytes]()
+        self._refused: dict[bytes, str] = {}
+        self._bids: list[DesiredBid] = []
+        self._free: dict[Place, int] = {}
+        """Balances at the latest reading, less the orders in `_counted`."""
+        self._counted: set[bytes] = set()
+        self._locks: dict[Place, trio.Lock] = {}
+        self.spoken_for: Callable[[], Mapping[Place, int]] = dict
+        """Returns what other parts of this keeper are about to take from the same account."""
+        self._attempts = metrics.counter(
             "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
         )
 
+    def status(self) -> dict[str, object]:
+        """Return the filler's part of the status page."""
+        return {
+            "account": "0x" + self._account.hex(),
+            "rebate_funds_uusd": self._rebate_funds(),
+            "unfillable": {"0x" + order.hex(): why for order, why in self._refused.items()},
+        }
+
     def on_final(self, snapshot: Snapshot) -> None:
         """Look at the orders of the newest final view."""
-        self._newest = snapshot
+        state = snapshot.book.rules.get("award")
+        self._newest, self._auctions = snapshot, decode(state).orders if state else NO_ORDERS
+        if self._decided.is_set():
+            self._decided = trio.Event()
         self._wake.set()
 
     async def run(self) -> None:
@@ -117,80 +146,193 @@ class Filler:
             while True:
                 await self._wake.wait()
                 self._wake = trio.Event()
-                if self._newest is not None:
+                if self._newest is None:
+                    continue
+                try:
                     await self._round(self._newest, nursery)
+                except RemoteFault as fault:
+                    log.warning("funds_not_read", error=str(fault))
+                if not self._wake.is_set():
+                    self._decided.set()
+
+    async def decided(self) -> None:
+        """Wait until the policy has decided on the newest final view."""
+        await self._decided.wait()
+
+    def take_bids(self) -> list[DesiredBid]:
+        """Return the policy's latest bids, once, for orders that are open and funded."""
+        bids, self._bids = self._bids, []
+        tasks, pledged = {task.order for task in self._auctions.tasks}, self._pledged()
+        for one in pledged.values():
+            self._count(one)
+        wanted = (bid for bid in bids if bid.subject in tasks and bid.subject not in pledged)
+        return [bid for bid in wanted if self._reserve(bid.subject)]
+
+    # --- deciding
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
-        found = self._orders(snapshot)
-        self._done &= found.keys()  # one that is delivered is open until that is final
-        for order in self._done | self._busy.keys():
-            found.pop(order, None)
+        self._read_orders(snapshot)
+        for award in self._auctions.awards:
+            order = award.task.order
+            if self._owes(award) and order in self._open and order not in self._busy:
+                self._start(self._open[order], nursery)
+        taken = {award.task.order for award in self._auctions.awards if self._exclusive(award)}
+        tasks = self._tasks(snapshot)
+        taken |= {*self._pledged(), *self._delivered, *self._failures}
+        taken |= self._refused.keys() & tasks.keys()
+        found = {order: one for order, one in self._open.items() if order not in taken}
         if not found:
+            self._bids = []
             return
-        try:
-            view = await self._view(snapshot, found)
-        except RemoteFault as fault:
-            log.warning("funds_not_read", error=str(fault))
-            return
-        outcome = await self._policy.decide(view)
-        for decision in outcome.decisions:
-            # taken out, so that a policy which says it twice does not do it twice
-            one = found.pop(decision.task, None) if isinstance(decision, api.Act) else None
-            if one is not None:
-                self._busy[one.open.id] = one
-                nursery.start_soon(self._deliver, one, snapshot)
+        outcome = await self._policy.decide(await self._view(snapshot, found, tasks))
+        bids: list[DesiredBid] = []
+        for act in outcome.decisions:
+            # The order is removed, so a repeated decision has no effect.
+            if not isinstance(act, api.Act) or (one := found.pop(act.task, None)) is None:
+                continue
+            if (task := tasks.get(act.task)) is None:
+                if self._reserve(act.task):
+                    self._start(one, nursery)
+            elif act.price >= 0 and len(bids) < MAX_BIDS:
+                price, payee = min(act.price, task.spread), self._account
+                bids.append(DesiredBid(act.task, price, task.value, profit=act.profit, payee=payee))
+        checked: list[DesiredBid] = []
+        async with trio.open_nursery() as checks:
+            for bid in bids:
+                checks.start_soon(self._check, bid, checked)
+        self._bids = [bid for bid in bids if bid in checked]
 
-    def _orders(self, snapshot: Snapshot) -> dict[bytes, Deliverable]:
-        """Return the orders at the view's cut, as far as these blocks are indexed here."""
+    def _read_orders(self, snapshot: Snapshot) -> None:
+        """Read the orders at the view's cut, as far as these blocks are indexed here."""
         tables = {}
         for ref in snapshot.header.cut:
-            index = self._watchers[ref.chain].index
-            table = index.at(ref.number, ref.hash, ref.account_root)
+            table = self._watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
             if table is not None:
                 tables[ref.chain] = table
-        return {order.open.id: order for order in deliverable(self._network, tables)}
+        self._open = {order.open.id: order for order in deliverable(self._network, tables)}
+        self._delivered &= self._open.keys()  # a delivered order is open until its fill is final
+        self._failures = Counter({k: n for k, n in self._failures.items() if k in self._open})
+        self._refused = {k: why for k, why in self._refused.items() if k in self._open}
 
-    async def _view(self, snapshot: Snapshot, found: Mapping[bytes, Deliverable]) -> api.MarketView:
-        shown = self._show(snapshot)
-        self._turns.keep(found, shown.now_ms)
-        turns = {
-            order: int(self._turns.at(order, turn_of(self._me, self._size, _number(order))))
-            for order in sorted(found)
+    def _tasks(self, snapshot: Snapshot) -> dict[bytes, OrderTask]:
+        """Return the orders to bid for. Only a live keeper bids, because a winner must deliver."""
+        if self._executor.mode is not Mode.LIVE:
+            return {}
+        oldest = snapshot.header.view - AUCTION_VIEWS
+        return {task.order: task for task in self._auctions.tasks if task.view >= oldest}
+
+    def _owes(self, award: OrderAward) -> bool:
+        """Return whether this keeper has the turn and still has to deliver."""
+        order = award.task.order
+        pending = order not in self._delivered and self._failures[order] < MAX_TRIES
+        return award.keeper == self._bidder.address and pending
+
+    def _exclusive(self, award: OrderAward) -> bool:
+        """Return whether other keepers leave an awarded order alone.
+
+        The next rank's turn begins when the missed window is final. If the order would expire
+        before that, any keeper may fill it once the window has ended.
+        """
+        one, now = self._open.get(award.task.order), self._watchers[award.destination].time
+        if one is None or self._newest is None or now <= award.until:
+            return True
+        finality = now - self._newest.cut[award.destination].timestamp
+        return one.open.fill_deadline > award.until + 2 * finality + 60
+
+    async def _view(
+        self,
+        snapshot: Snapshot,
+        found: Mapping[bytes, Deliverable],
+        tasks: Mapping[bytes, OrderTask],
+    ) -> api.MarketView:
+        shown = await self._show(snapshot)
+        self._turns.keep(found.keys() - tasks.keys(), shown.now_ms)
+        turns = {k: int(self._turns.at(k, self._turn(k))) for k in found if k not in tasks}
+        funds = self._rebate_funds()
+        rebates = {order: min(task.spread, funds) for order, task in tasks.items()}
+        counted, reserved = set(self._pledged()), Counter(self.promised())
+        reserved.update(self.spoken_for())
+        ends = {
+            chain for one in found.values() for chain in (one.open.origin, one.open.destination)
         }
-        state = snapshot.book.rules.get(governance.STATE, b"")
-        parameters = governance.in_force(self._parameters, state)
-        return msgspec.structs.replace(
-            shown,
-            inventory=await self._inventory({order.open.destination for order in found.values()}),
-            orders=orders_of(self._network, parameters, snapshot, found, turns),
-        )
+        chains = {chain: self._watchers[chain].chain for chain in sorted(ends)}
+        rows = await holdings(self._network, chains, self._account, reserved)
+        self._free = {(ChainId(r.chain), r.asset): r.available - r.reserved for r in rows}
+        self._counted = counted
+        orders = orders_of(self._network, self._in_force(snapshot), snapshot, found, turns, rebates)
+        return msgspec.structs.replace(shown, inventory=rows, orders=orders)
 
-    async def _inventory(self, chains: set[ChainId]) -> tuple[api.Holding, ...]:
-        """Read this keeper's own tokens, what is on its way out counted as reserved."""
-        rows, promised, others = [], self.promised(), self.spoken_for()
-        for chain in sorted(chains):
-            spec, port = self._network.chain(chain), self._watchers[chain].chain
-            head = await port.head()
-            for token in spec.tokens:
-                raw = await port.call(token.address, balance_of(self._account), head.ref)
-                held = int.from_bytes(raw[:BALANCE_BYTES], "big")
-                place = chain, token.asset
-                leaving = promised.get(place, 0) + others.get(place, 0)
-                most = (1 << 127) - 1
-                available, reserved = api.Wide(min(held, most)), api.Wide(min(leaving, most))
-                rows.append(api.Holding(chain, token.asset, available, api.Wide(0), reserved))
-        return tuple(rows)
+    def _turn(self, order: bytes) -> int:
+        first = int.from_bytes(order[:4], "big")
+        return self._size if self._me is None else turn_of(self._me, self._size, first)
 
-    def promised(self) -> dict[tuple[ChainId, bytes], int]:
-        """Return what deliveries under way are about to take, by chain and asset."""
-        found: dict[tuple[ChainId, bytes], int] = {}
-        for order in self._busy.values():
-            place = order.open.destination, order.asked
-            found[place] = found.get(place, 0) + order.order.output_amount
+    def _in_force(self, snapshot: Snapshot) -> Parameters:
+        return governance.in_force(self._parameters, snapshot.book.rules.get(governance.STATE, b""))
+
+    async def _check(self, bid: DesiredBid, passed: list[DesiredBid]) -> None:
+        """Add a bid to `passed` unless the token would reject the delivery."""
+        one = self._open[bid.subject]
+        if self._free.get((one.open.destination, one.asked), 0) < one.order.output_amount:
+            return
+        try:
+            why = await refusal(self._watchers[one.open.destination].chain, self._account, one)
+        except RemoteFault as fault:
+            log.warning("order_not_checked", order=bid.subject.hex(), error=str(fault))
+            return
+        if why:
+            self._refused[bid.subject] = why
+            log.warning("order_unfillable", order=bid.subject.hex(), why=why)
+        else:
+            passed.append(bid)
+
+    # --- funds
+
+    def _rebate_funds(self) -> int:
+        if self._newest is None:
+            return 0
+        keeper, snapshot = self._bidder.address, self._newest
+        held = rebate_funds(self._network, self._in_force(snapshot), snapshot, keeper)
+        return max(0, held - self._auctions.promised(keeper))
+
+    def _pledged(self) -> dict[bytes, Deliverable]:
+        """Return the orders that this keeper has bid for, has won, or is delivering."""
+        mine = {award.task.order for award in self._auctions.awards if self._owes(award)}
+        mine |= self._bidder.subjects() - self._delivered
+        return {order: self._open[order] for order in mine if order in self._open} | self._busy
+
+    def promised(self) -> dict[Place, int]:
+        """Return the tokens that bids and deliveries may take, by chain and asset."""
+        found: dict[Place, int] = {}
+        for one in self._pledged().values():
+            place = one.open.destination, one.asked
+            found[place] = found.get(place, 0) + one.order.output_amount
         return found
 
-    async def _deliver(self, one: Deliverable, snapshot: Snapshot) -> None:
-        """Approve and fill; deliveries of one token wait for each other, as approvals must."""
+    def _count(self, one: Deliverable) -> None:
+        if one.open.id not in self._counted:
+            place = one.open.destination, one.asked
+            self._free[place] = self._free.get(place, 0) - one.order.output_amount
+            self._counted.add(one.open.id)
+
+    def _reserve(self, order: bytes) -> bool:
+        """Set an order's output aside; return False if the policy has overspent."""
+        one = self._open.get(order)
+        if one is None:
+            return False
+        if self._free.get((one.open.destination, one.asked), 0) < one.order.output_amount:
+            log.info("order_exceeds_funds", order=order.hex(), amount=one.order.output_amount)
+            return False
+        self._count(one)
+        return True
+
+    # --- delivering
+
+    def _start(self, one: Deliverable, nursery: trio.Nursery) -> None:
+        self._busy[one.open.id] = one
+        nursery.start_soon(self._deliver, one)
+
+    async def _deliver(self, one: Deliverable) -> None:
+        """Approve and fill. Deliveries of one token run in sequence, as their approvals must."""
         order, chain = one.open.id, one.open.destination
         lock = self._locks.setdefault((chain, one.asked), trio.Lock())
         deadline = self._watchers[chain].time + FILL.life_s
@@ -202,17 +344,21 @@ class Filler:
                     outcome = await self._submit(one, fill, deadline)
         except RemoteFault as fault:
             log.warning("order_not_delivered", order=order.hex(), error=str(fault))
-            self._delivered.labels("fault").inc()
+            self._attempts.labels("fault").inc()
             return  # the next view may try again
         finally:
             del self._busy[order]
-        self._done.add(order)
-        self._delivered.labels(outcome.status.value).inc()
+        if outcome.succeeded:
+            self._delivered.add(order)
+        else:
+            self._failures[order] += 1
+        self._attempts.labels(outcome.status.value).inc()
         log.info(
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
         )
 
     async def _submit(self, one: Deliverable, call: Call, deadline: int) -> TaskOutcome:
-        key = keccak(b"deliver" + one.open.id + deadline.to_bytes(8, "big") + call.data)
+        attempt = deadline.to_bytes(8, "big") + bytes([self._failures[one.open.id]])
+        key = keccak(b"deliver" + one.open.id + attempt + call.data)
         intent = FILL.intent(key, call, deadline, f"deliver order {one.open.id.hex()[:16]}")
         return await self._executor.submit(intent, settled=False)

@@ -2,7 +2,8 @@
 
 import msgspec
 
-from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
+from keeper.policy_runtime.auction.market_view import market_view
+from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.filling.runner import Filler
 from keeper.policy_runtime.instance import PolicyInstance
@@ -17,9 +18,11 @@ KIND = "filling"
 
 
 def filler_of(
-    parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts, me: int
+    parts: NodeContext, config: Config, setting: Setting, auction: AuctionRunner, me: int | None
 ) -> Filler | None:
-    """Return what delivers orders for member `me`, or None where the operator named no policy.
+    """Add a filler to the auction and return it, or None if the operator named no policy.
+
+    `me` is the member's index, or None for a keeper without a seat.
 
     Raises:
         LookupError: there is no such policy.
@@ -29,14 +32,18 @@ def filler_of(
         return None
     account = account_of(parts.keys, SenderRole.SETTLEMENT)
 
-    def show(snapshot: Snapshot) -> api.MarketView:
+    costs = auction.costs
+
+    async def show(snapshot: Snapshot) -> api.MarketView:
         """Return the market without accounts: an order says what its account needs."""
+        if len(costs.gas(snapshot)) < len(parts.watchers):
+            await costs.refresh()
         gas = costs.gas(snapshot)
         view = market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
         return msgspec.structs.replace(view, accounts=())
 
     policy = spec_of(name, config.settings_of(KIND))
-    return Filler(
+    auction.filler = Filler(
         parts.network,
         parts.parameters,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
@@ -49,4 +56,6 @@ def filler_of(
         me,
         len(setting.members),
         parts.metrics,
+        auction.bidder,
     )
+    return auction.filler

@@ -31,6 +31,8 @@ Place = tuple[ChainId, bytes]
 """(chain, venue)."""
 Holding = tuple[ChainId, bytes, bytes, bytes]
 """(chain, vault, account, token)."""
+REBATE_KEY = b"rebate"
+"""Prefix of the key of a transfer that pays an order's rebate."""
 
 
 def field_bytes(decision: Decision, index: int) -> bytes:
@@ -82,13 +84,15 @@ def taken_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holdin
 def legs_after_releases(
     network: NetworkSpec, account: bytes, legs: Sequence[Leg], decisions: Iterable[Decision]
 ) -> tuple[Leg, ...]:
-    """Return an account's legs as if every release in flight had left."""
+    """Return an account's legs as if every release and rebate in flight had left."""
     gone: dict[tuple[ChainId, bytes, bytes], int] = {}
     for decision in decisions:
-        if decision.kind == "Release" and field_bytes(decision, 0) == account:
-            asset = asset_of(network.chain(decision.chain), field_bytes(decision, 1))
+        rebate = decision.kind == "Transfer" and decision.key.startswith(REBATE_KEY)
+        if (rebate or decision.kind == "Release") and field_bytes(decision, 0) == account:
+            at = 2 if rebate else 1  # the token's field; the amount follows it
+            asset = asset_of(network.chain(decision.chain), field_bytes(decision, at))
             key = (decision.chain, decision.contract, asset)
-            gone[key] = gone.get(key, 0) + field_int(decision, 2)
+            gone[key] = gone.get(key, 0) + field_int(decision, at + 1)
     if not gone:
         return tuple(legs)
     left = []

@@ -10,6 +10,7 @@
 
 A vector may hold bids on accounts that are only near liquidation: if one of them falls before the
 reveal, it is awarded without a round of its own. Windows are by the target chain's clock.
+Cross-chain orders are auctioned in the same rounds (orders.py).
 Source: docs/explanation/auctions.md.
 """
 
@@ -25,10 +26,11 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
 from keeper.settings.network import SECONDS
-from keeper.snapshot import block_rate, clock
+from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.bounds import room
 from keeper.snapshot.breaker_levels import slowed, stopped
+from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.auction import (
     MAX_OPENED,
     EligibleBid,
@@ -97,7 +99,8 @@ class AwardRule(DecisionRule):
         """Return the state with no winner liable: this view's executions were not recorded."""
         before = decode(state)
         awards = tuple(replace(award, ill=False) for award in before.awards)
-        return replace(before, awards=awards).encode()
+        after = orders.after_failure(context, before.orders)
+        return replace(before, awards=awards, orders=after).encode()
 
 
 def _to_open(context: Context, one: Round) -> frozenset[bytes]:
@@ -132,15 +135,22 @@ class CompetitionStep:
     def run(self) -> tuple[AwardState, list[Decision]]:
         """Return the state after this view and its decisions."""
         awards = self._follow_awards()
+        filling = orders.OrderStep(
+            self.context, self.before.orders, self._charge_turn, self._default
+        )
+        filling.follow()
+        self.made += filling.payer.made
         revealing, vectors = self._reveal()
-        stake = stakes(self.context, awards, self.penalties)
+        stake = stakes(self.context, awards, self.penalties, filling.state.locks())
         late = self._freeze(stake, revealing)
         engine = self.context.engine
         tasks = self._tasks(engine, awards, stake)
         tasks, won = self._award(tasks, vectors, stake)
         awards = sorted([*awards, *won], key=lambda award: award.task.id)
+        filling.auction(vectors, stake, behind(self.missed, self.rules.jail_after, self.now_s))
         made = self._charge()
-        needed = len(revealing) < MAX_REVEALING and (bool(tasks) or self._anyone_near())
+        open_tasks = bool(tasks or filling.state.tasks)
+        needed = len(revealing) < MAX_REVEALING and (open_tasks or self._anyone_near())
         state = AwardState(
             collecting=self.context.view if needed else 0,
             late=late,
@@ -155,6 +165,7 @@ class CompetitionStep:
             nonce=self.before.nonce + made,
             epoch=self.context.epoch,
             excused=self.excused,
+            orders=filling.state,
         )
         return state, self.made
 
@@ -183,14 +194,10 @@ class CompetitionStep:
 
     def _stalled(self, award: OpenAward) -> bool:
         """Return whether the chain lacked blocks for half the winner's turn since the last cut."""
+        if self.context.rule_set < 2 or self.context.network.generation != SECONDS:
+            return False
         chain = award.task.target.chain
-        before, now = self.context.previous_cut.get(chain), self.context.cut[chain]
-        if self.context.rule_set < 2 or self.context.network.generation != SECONDS or not before:
-            return False
-        if now.timestamp < award.start or before.timestamp > award.last:
-            return False
-        usual = block_rate.seconds_of(self.context, chain, now.number - before.number)
-        return usual > 0 and 2 * (now.timestamp - before.timestamp - usual) >= award.exclusive
+        return clock.stalled(self.context, chain, award.start, award.last, award.exclusive)
 
     def _ended(self, award: OpenAward, at: bytes) -> None:
         """Judge a winner: it acted, or let another rank act."""
@@ -253,6 +260,11 @@ class CompetitionStep:
         amount = self._miss(charge.keeper, charge.amount)
         if amount:
             self.penalties.append(replace(charge, amount=amount))
+
+    def _default(self, charge: Charge) -> None:
+        """Charge an unpaid rebate in full, even within an incident: it compensates the user."""
+        self._miss(charge.keeper, 0)
+        self.penalties.append(charge)
 
     def _miss(self, keeper: bytes, cost: int) -> int:
         """Count a missed turn and return what of its cost is still to be charged."""

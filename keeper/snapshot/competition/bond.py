@@ -9,7 +9,7 @@ Only a bond that stays competes. One that the hub calls jailed stays too: the co
 no-shows of all time and knows no other answer to them, missed_turns.py does.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from keeper.contracts.records.bonds import BondRecord, bonds
@@ -48,6 +48,7 @@ def stakes(
     context: Context,
     awards: Iterable[OpenAward],
     charges: Iterable[Charge],
+    order_locks: Mapping[bytes, int],
 ) -> Stakes:
     """Return what every bonded keeper may still lock; charges are not sealed yet."""
     hub = context.network.hub
@@ -55,7 +56,7 @@ def stakes(
     known: dict[bytes, BondRecord] = {}
     if records is not None:
         known = bonds(context.network.chain(hub), records)
-    locked: dict[bytes, int] = {}
+    locked = dict(order_locks)
     held: dict[bytes, int] = {}
     for award in awards:
         keeper = award.ranks[0]

@@ -4,6 +4,7 @@ rounds    end with the committee that heard them: nobody is fined for what the n
 tasks     stay, and are bid for again
 awards    live as long as the key that sealed them; a winner whose window it does not outlive
           is not blamed
+orders    stay awarded, and their winners are not blamed: keepers restart their work
 voids     are attested again
 missed    turns stay counted: they wear off by themselves
 charges   stay; a penalty whose seal has ended is due again
@@ -29,7 +30,9 @@ def inherited(context: Context, before: AwardState) -> AwardState:
         last = min(award.last, ends.get(award.leaf, 0))  # not outstanding: its key has ended
         served = award.ill and last + 1 >= award.start + award.exclusive
         awards.append(replace(award, last=last, ill=served, voiding=min(award.voiding, 1)))
-    return replace(before, collecting=0, late=(), revealing=(), awards=tuple(awards))
+    excused = tuple(replace(award, liable=False) for award in before.orders.awards)
+    orders = replace(before.orders, awards=excused)
+    return replace(before, collecting=0, late=(), revealing=(), awards=tuple(awards), orders=orders)
 
 
 def _is_used(context: Context, award: OpenAward) -> bool:

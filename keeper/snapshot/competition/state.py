@@ -14,6 +14,7 @@ from typing import Annotated
 from keeper.common.codec import Codec, Later, Spread, Together, Wide
 from keeper.common.units import ChainId
 from keeper.snapshot.competition.missed_turns import Missed
+from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
 from keeper.snapshot.competition.task import LiquidationTask
 
 MAX_CHARGES = 1024
@@ -109,6 +110,7 @@ class AwardState:
         nonce: numbers penalties.
         epoch: whose committee the rounds are about.
         excused: false heads that are not charged (false_heads.py).
+        orders: the auctions of cross-chain orders, which share the rounds (orders.py).
     """
 
     collecting: int = 0
@@ -124,6 +126,7 @@ class AwardState:
     nonce: int = 0
     epoch: int = 0
     excused: Later[Excused] = field(default_factory=dict)
+    orders: Later[OrderAuctions] = NO_ORDERS
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

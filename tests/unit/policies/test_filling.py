@@ -156,3 +156,11 @@ def test_funds_are_spent_once_whatever_the_order_of_the_list() -> None:
     assert one == other
     taken = [act.task[0] for act in one if isinstance(act, Act)]
     assert taken == [1, 2]  # the two that bring most, and no third
+
+
+@pytest.mark.parametrize(("max_rebate", "rebate"), [(USD, 400_000), (7, 7)])
+def test_it_bids_the_profit_above_its_minimum(max_rebate, rebate) -> None:
+    config = msgspec.structs.replace(FREE, least_profit=100_000)
+    (act,) = decide(view(order(auctioned=True, max_rebate=max_rebate)), config)
+    assert act.price == rebate
+    assert ("can pay a rebate of only" in act.why) == (max_rebate == 7)

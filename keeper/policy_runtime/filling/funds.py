@@ -1,0 +1,76 @@
+"""Read a filler's funds, and check that a token would let it deliver an order."""
+
+from collections.abc import Mapping
+from functools import partial
+
+from keeper.chain.concurrent import gather
+from keeper.chain.port import Call, Chain
+from keeper.common.abi import balance_of, calldata
+from keeper.common.legs import LegKind
+from keeper.common.units import PPM, ChainId
+from keeper.contracts.records.events import WORD, address
+from keeper.settings.network import NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.settlement.deliverable import MAX_AMOUNT, Deliverable
+from policies import api
+
+Place = tuple[ChainId, bytes]
+"""(chain, asset)."""
+
+
+async def holdings(
+    network: NetworkSpec,
+    chains: Mapping[ChainId, Chain],
+    account: bytes,
+    reserved: Mapping[Place, int],
+) -> tuple[api.Holding, ...]:
+    """Return an address's tokens at the head of each chain.
+
+    Raises:
+        RemoteFault: a chain did not answer.
+    """
+
+    async def read(chain: ChainId) -> list[api.Holding]:
+        head, rows = await chains[chain].head(), []
+        for token in network.chain(chain).tokens:
+            raw = await chains[chain].call(token.address, balance_of(account), head.ref)
+            held = api.Wide(min(int.from_bytes(raw[:WORD], "big"), MAX_AMOUNT))
+            leaving = api.Wide(min(reserved.get((chain, token.asset), 0), MAX_AMOUNT))
+            rows.append(api.Holding(chain, token.asset, held, api.Wide(0), leaving))
+        return rows
+
+    return tuple(row for rows in await gather([partial(read, at) for at in chains]) for row in rows)
+
+
+def rebate_funds(
+    network: NetworkSpec, parameters: Parameters, snapshot: Snapshot, keeper: bytes
+) -> int:
+    """Return the largest balance in a settlement asset in a keeper's margin account, µUSD."""
+    assets, settlement = parameters.margin.asset_of, parameters.clearing.settlement_assets
+    return max(
+        (
+            int(leg.size * PPM // 10 ** assets[leg.market].decimals)
+            for leg in snapshot.legs.get(network.account(keeper), ())
+            if leg.kind is LegKind.COLLATERAL and leg.market in settlement
+        ),
+        default=0,
+    )
+
+
+async def refusal(chain: Chain, account: bytes, one: Deliverable) -> str:
+    """Return why the token would reject the order's output, or an empty string.
+
+    The fill cannot be simulated before the approval, so this simulates a plain transfer to the
+    same receiver. It detects a paused token and a blocked address.
+
+    Raises:
+        RemoteFault: the chain did not answer.
+    """
+    order = one.order
+    receiver = address(order.vault if any(order.vault) else order.recipient)
+    data = calldata("transfer(address,uint256)", receiver, order.output_amount)
+    result = await chain.simulate(Call(address(order.output_token), data, account))
+    if result.ok and (not result.output or any(result.output)):
+        return ""
+    return f"the token rejects a transfer to 0x{receiver.hex()}: {result.reason or 'no reason'}"

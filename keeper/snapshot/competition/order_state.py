@@ -1,0 +1,186 @@
+"""The agreed state of order auctions (rule set 2).
+
+    OrderTask ─▶ OrderAward ─▶ Rebate ─▶ OrderResult
+    open for bids    one rank's turn    owed to the user    kept for `keeper auction list`
+
+Amounts are in µUSD, locks in the bond's smallest unit, and times in unix seconds.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+from keeper.common.codec import Wide
+from keeper.common.units import ChainId
+
+
+@dataclass(frozen=True, slots=True)
+class OrderTask:
+    """An order that is open for bids, which name the order's id as their subject.
+
+    Args:
+        order: the order's id.
+        view: the first view in which it was a task.
+        value: the value of its output.
+        spread: the value of its input less that of its output; the highest rebate.
+    """
+
+    order: bytes
+    view: int
+    value: Wide
+    spread: int
+
+
+@dataclass(frozen=True, slots=True)
+class Rank:
+    """A bidder in an award, the address that its fill names, and the rebate that it then owes."""
+
+    keeper: bytes
+    payee: bytes
+    rebate: int
+
+
+@dataclass(frozen=True, slots=True)
+class OrderAward:
+    """An awarded order whose fill is not final yet.
+
+    Args:
+        id: names the award in a penalty and in the rebate's transfer.
+        task: the task as it was awarded.
+        view: the view of the award.
+        destination: the chain of the fill.
+        ranks: the winner first.
+        turn: the index of the rank that delivers now.
+        until: the end of that rank's window.
+        lock: the bond that this rank loses if it does not deliver; 0 for later ranks.
+        seen: the time of the latest view.
+        liable: whether nothing outside the winner's control has hindered it so far.
+    """
+
+    id: bytes
+    task: OrderTask
+    view: int
+    destination: ChainId
+    ranks: tuple[Rank, ...]
+    turn: int
+    until: int
+    lock: Wide
+    seen: int
+    liable: bool = True
+
+    @property
+    def keeper(self) -> bytes:
+        """The keeper whose turn it is."""
+        return self.ranks[self.turn].keeper
+
+
+class Outcome(StrEnum):
+    """How an award ended."""
+
+    DELIVERED = "delivered"
+    OUTSIDER = "filled by an outsider"
+    MISSED = "not delivered"
+    UNPAID = "rebate not paid"
+
+
+@dataclass(frozen=True, slots=True)
+class OrderResult:
+    """An award that has ended. `keeper`, `rank` and `rebate` describe the rank that delivered."""
+
+    order: bytes
+    since_view: int
+    award_view: int
+    winner: bytes
+    outcome: Outcome
+    keeper: bytes = b""
+    rank: int = 0
+    rebate: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Rebate:
+    """A rebate that is owed.
+
+    Args:
+        id: the award's id.
+        result: the delivery, with the keeper and the amount.
+        user: the address that opened the order.
+        origin: the order's origin, where the rebate is paid if the keeper has funds there.
+        lock: the bond that the keeper loses if its account cannot pay by `due`.
+        due: see `lock`.
+        leaf: the transfer in flight, or empty.
+    """
+
+    id: bytes
+    result: OrderResult
+    user: bytes
+    origin: ChainId
+    lock: Wide
+    due: int
+    leaf: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class OrderAuctions:
+    """Tasks by spread, largest first; everything else oldest first."""
+
+    tasks: tuple[OrderTask, ...] = ()
+    awards: tuple[OrderAward, ...] = ()
+    rebates: tuple[Rebate, ...] = ()
+    results: tuple[OrderResult, ...] = ()
+
+    def locks(self) -> dict[bytes, int]:
+        """Return the bond that each keeper has locked for orders."""
+        found: dict[bytes, int] = {}
+        held = [(award.keeper, award.lock) for award in self.awards]
+        for keeper, lock in (*held, *((one.result.keeper, one.lock) for one in self.rebates)):
+            found[keeper] = found.get(keeper, 0) + lock
+        return found
+
+    def promised(self, keeper: bytes) -> int:
+        """Return the rebates that a keeper may come to owe, or owes and has not sent."""
+        ranks = (rank for award in self.awards for rank in award.ranks[award.turn :])
+        owed = (one.result for one in self.rebates if not one.leaf)
+        return sum(rank.rebate for rank in ranks if rank.keeper == keeper) + sum(
+            result.rebate for result in owed if result.keeper == keeper
+        )
+
+
+NO_ORDERS = OrderAuctions()
+
+
+def describe(state: OrderAuctions) -> list[dict[str, Any]]:
+    """Return one JSON row for each recent result, owed rebate, award and task, in this order."""
+
+    def row(order: bytes, stage: str, since_view: int, **known: object) -> dict[str, Any]:
+        empty = {"award_view": None, "winner": None, "keeper": None, "rank": None, "rebate_uusd": 0}
+        values = {"order": order, "state": stage, "since_view": since_view, **empty, **known}
+        return {k: "0x" + v.hex() if isinstance(v, bytes) else v for k, v in values.items()}
+
+    def ended(one: OrderResult, stage: str) -> dict[str, Any]:
+        known: dict[str, object] = {"award_view": one.award_view, "winner": one.winner}
+        if one.keeper:
+            known |= {"keeper": one.keeper, "rank": one.rank, "rebate_uusd": one.rebate}
+        return row(one.order, stage, one.since_view, **known)
+
+    def awarded(one: OrderAward) -> dict[str, Any]:
+        return row(
+            one.task.order,
+            "awarded",
+            one.task.view,
+            award_view=one.view,
+            winner=one.ranks[0].keeper,
+            keeper=one.keeper,
+            rank=one.turn,
+            rebate_uusd=one.ranks[one.turn].rebate,
+            ranks=["0x" + rank.keeper.hex() for rank in one.ranks],
+            lock=one.lock,
+            until=one.until,
+        )
+
+    return [
+        *(ended(one, one.outcome.value) for one in state.results),
+        *(ended(one.result, "paying the rebate") for one in state.rebates),
+        *map(awarded, state.awards),
+        *(row(one.order, "open", one.view, spread_uusd=one.spread) for one in state.tasks),
+    ]

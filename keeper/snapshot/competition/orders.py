@@ -1,0 +1,323 @@
+"""Auction cross-chain orders in the rounds of the liquidation auction (rule set 2).
+
+    view v     the order is final ─▶ task           bidders commit to a rebate
+    view v+2   the reveals are agreed ─▶ award      the winner fills the order
+
+    award ─▶ a final fill pays a rank's payee   ─▶ that rank owes its rebate (rebates.py)
+          ─▶ a final fill pays another address  ─▶ the award ends; no rebate and no penalty
+          ─▶ a final block after the window has no fill ─▶ Penalty; the next rank gets a window
+
+No contract knows of an award, so the settler stays open to everybody.
+See docs/explanation/auctions.md.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from functools import cached_property
+
+from keeper.common.abi import word
+from keeper.common.hashing import keccak
+from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
+from keeper.contracts.records.intents import OpenOrder, fills, orders
+from keeper.margin.breaker import Action
+from keeper.settings.network import SECONDS
+from keeper.settings.parameters import Parameters
+from keeper.snapshot import clock
+from keeper.snapshot.bitcoin import age_s
+from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.competition.auction import EligibleBid, settle
+from keeper.snapshot.competition.bids import MAX_PRICE, BidVector
+from keeper.snapshot.competition.bond import Stakes
+from keeper.snapshot.competition.order_state import (
+    OrderAuctions,
+    OrderAward,
+    OrderResult,
+    OrderTask,
+    Outcome,
+    Rank,
+    Rebate,
+)
+from keeper.snapshot.competition.rebates import GRACE_S, RebateFunds, RebatePayer
+from keeper.snapshot.competition.state import Charge
+from keeper.snapshot.competition.task import bond_lock
+from keeper.snapshot.decisions import Context
+from keeper.snapshot.settlement.deliverable import Deliverable, deliverable
+
+MAX_TASKS = 64
+"""Orders that are open for bids, those with the largest spread. Fillers take turns at the rest."""
+MAX_OPEN = 256
+"""Awards and owed rebates together, which keeps the agreed state below 100 kB."""
+MAX_RESULTS = 16
+"""Ended awards that the state keeps for display."""
+CALLS = 2
+"""Transactions of a delivery: the approval and the fill."""
+
+
+def order_lock(value: int, rebate: int, parameters: Parameters) -> int:
+    """Return the lock for an order. It covers the rebate twice: a penalty pays the user half."""
+    return bond_lock(value, 2 * rebate, parameters)
+
+
+def after_failure(context: Context, before: OrderAuctions) -> OrderAuctions:
+    """Return the state after a view whose rule raised: none is liable, and none pays twice."""
+    paid = {decision.leaf for decision in context.carried}
+    return replace(
+        before,
+        awards=tuple(replace(award, liable=False) for award in before.awards),
+        rebates=tuple(one for one in before.rebates if one.leaf not in paid),
+    )
+
+
+class OrderStep:
+    """The order auctions of one view: call `follow`, then `auction`.
+
+    Args:
+        context: the view's inputs.
+        before: the parent's state.
+        missed_turn: charges a winner that did not deliver.
+        defaulted: charges a keeper that did not pay its rebate.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        before: OrderAuctions,
+        missed_turn: Callable[[Charge], None],
+        defaulted: Callable[[Charge], None],
+    ) -> None:
+        self.context, self.state = context, before
+        self._missed_turn, self._defaulted = missed_turn, defaulted
+        self._rules, self._now = context.parameters.competition, context.now_ms // 1000
+        self._fills: dict[ChainId, dict[tuple[bytes, bytes], bytes]] = {}
+        self._funds: dict[bytes, RebateFunds] = {}
+        self.payer = RebatePayer(context)
+
+    @cached_property
+    def _open(self) -> dict[bytes, OpenOrder]:
+        """The orders by id, including those that this view is the first to see closed."""
+        return {
+            order.id: order
+            for spec, table in self.context.seen_chains()
+            for order in orders(spec, table, closed=True)
+        }
+
+    # --- awards and rebates
+
+    def follow(self) -> None:
+        """End the awards that the cut decides, pass on missed turns, and pay rebates."""
+        for award in self.state.awards:
+            after = self._follow(award)
+            kept = (after if one is award else one for one in self.state.awards)
+            self.state = replace(self.state, awards=tuple(one for one in kept if one is not None))
+        if self.state.rebates:
+            self._pay()
+
+    def _follow(self, award: OrderAward) -> OrderAward | None:
+        order, chain = self._open.get(award.task.order), award.destination
+        result = OrderResult(
+            award.task.order, award.task.view, award.view, award.ranks[0].keeper, Outcome.MISSED
+        )
+        if order is None:
+            self._record(result)
+            return None
+        if chain not in self._fills:
+            self._fills[chain] = fills(
+                self.context.network.chain(chain), self.context.tables[chain]
+            )
+        if self._cursed(order):  # its records prove neither a fill nor a missed turn
+            return replace(award, liable=False)
+        if (payee := self._fills[chain].get((order.id, order.data_hash))) is not None:
+            self._filled(award, order, payee, result)
+            return None
+        liable = award.liable and not self._hindered(award)
+        if self.context.cut[chain].timestamp <= award.until:
+            return replace(award, liable=liable, seen=self._now)
+        if liable and award.lock:
+            self._missed_turn(Charge(award.id, award.keeper, award.lock, bytes(20)))
+        for turn in range(award.turn + 1, len(award.ranks)):
+            until = self._until(award.ranks[turn].keeper, chain)
+            if until <= order.fill_deadline:
+                return replace(award, turn=turn, until=until, lock=0, seen=self._now)
+        self._record(result)
+        return None
+
+    def _cursed(self, order: OpenOrder) -> bool:
+        chains = (order.origin, order.destination)
+        return any(stopped(self.context, Action.SIGN, chain) for chain in chains)
+
+    def _hindered(self, award: OrderAward) -> bool:
+        """Return whether consensus or the destination stood still during the window."""
+        context, chain, window = self.context, award.destination, self._window(award.destination)
+        if award.seen < award.until and 2 * (self._now - award.seen) >= window:
+            return True
+        if age_s(context, chain) > context.parameters.breakers.state_soft_age_s:
+            return True
+        return clock.stalled(context, chain, award.until - window, award.until, window)
+
+    def _filled(
+        self, award: OrderAward, order: OpenOrder, payee: bytes, result: OrderResult
+    ) -> None:
+        """Record a fill. The rank whose payee receives the order's input owes its rebate."""
+        waiting = range(award.turn, len(award.ranks))
+        at = next((at for at in waiting if word(award.ranks[at].payee) == payee), None)
+        if at is None:
+            self._record(replace(result, outcome=Outcome.OUTSIDER))
+            return
+        keeper = award.ranks[at].keeper
+        value = 0 if keeper == order.user else award.ranks[at].rebate  # it would pay itself
+        result = replace(result, outcome=Outcome.DELIVERED, keeper=keeper, rank=at, rebate=value)
+        if not value:
+            self._record(result)
+            return
+        lock = order_lock(0, value, self.context.parameters)
+        owed = Rebate(award.id, result, order.user, order.origin, lock, self._now + GRACE_S)
+        self.state = replace(self.state, rebates=(*self.state.rebates, owed))
+
+    def _pay(self) -> None:
+        paid = {decision.leaf for decision in self.context.carried}
+        flying = {decision.leaf for decision in self.context.outstanding}
+        left = []
+        for one in self.state.rebates:
+            if one.leaf in paid:
+                self._record(one.result)
+            elif one.leaf in flying:
+                left.append(one)
+            elif (after := self.payer.send(replace(one, leaf=b""))) is not None:
+                left.append(after)
+            else:
+                self._defaulted(Charge(one.id, one.result.keeper, one.lock, one.user))
+                self._record(replace(one.result, outcome=Outcome.UNPAID))
+        self.state = replace(self.state, rebates=tuple(left))
+
+    def _record(self, result: OrderResult) -> None:
+        self.state = replace(self.state, results=(*self.state.results, result)[-MAX_RESULTS:])
+
+    # --- windows
+
+    def _window(self, chain: ChainId) -> int:
+        return CALLS * max(self._rules.exclusive_blocks, clock.turn(self.context, chain))
+
+    def _until(self, keeper: bytes, chain: ChainId) -> int:
+        """Return the end of a new window. A keeper delivers its orders one after the other."""
+        start = clock.present(self.context, chain) + self._rules.start_blocks
+        queued = [
+            award.until + CALLS * clock.turn(self.context, chain)
+            for award in self.state.awards
+            if (award.keeper, award.destination) == (keeper, chain)
+        ]
+        return max([start + self._window(chain), *queued])
+
+    # --- tasks and new awards
+
+    def auction(
+        self, vectors: Sequence[BidVector], stake: Stakes, behind: Collection[bytes]
+    ) -> None:
+        """Update the tasks, and award those that the revealed vectors bid for.
+
+        Args:
+            vectors: of the rounds that conclude in this view, oldest first.
+            stake: the free bonds after this view's liquidation awards.
+            behind: keepers that rank last because they missed a turn.
+        """
+        left = []
+        for task, order in self._tasks():
+            award = self._award(task, order, vectors, stake, behind)
+            if award is None:
+                left.append(task)
+            else:
+                stake.free[award.keeper] -= award.lock
+                self.state = replace(self.state, awards=(*self.state.awards, award))
+        self.state = replace(self.state, tasks=tuple(left))
+
+    def _tasks(self) -> list[tuple[OrderTask, OpenOrder]]:
+        context = self.context
+        if context.rule_set < 2 or context.network.generation != SECONDS:
+            return []
+        since = {task.order: task.view for task in self.state.tasks}
+        awarded = {award.task.order for award in self.state.awards}
+        found, earliest = [], dict[tuple[ChainId, ChainId], int | None]()
+        for one in deliverable(context.network, context.tables):
+            order = one.open
+            if (lane := (order.origin, order.destination)) not in earliest:
+                usable = order.destination in context.cut and not self._cursed(order)
+                earliest[lane] = self._until(b"", order.destination) if usable else None
+            until, values = earliest[lane], self._values(one)
+            if order.id in awarded or until is None or until > order.fill_deadline or not values:
+                continue
+            given, asked = values
+            if given > asked:
+                view, spread = since.get(order.id, context.view), min(given - asked, MAX_PRICE - 1)
+                found.append((OrderTask(order.id, view, asked, spread), order))
+        return sorted(found, key=lambda row: (-row[0].spread, row[0].order))[:MAX_TASKS]
+
+    def _values(self, one: Deliverable) -> tuple[int, int] | None:
+        """Return the value of an order's input and output, or None without fresh prices."""
+        given, asked = (self.context.prices.get(asset) for asset in (one.given, one.asked))
+        if given is None or asked is None or given.stale or asked.stale:
+            return None
+        unit_in, unit_out = (10 ** (d + PRICE_DECIMALS - QUOTE_DECIMALS) for d in one.decimals)
+        return (
+            one.order.input_amount * given.price_e8 // unit_in,
+            ceil_div(one.order.output_amount * asked.price_e8, unit_out),
+        )
+
+    def _award(
+        self,
+        task: OrderTask,
+        order: OpenOrder,
+        vectors: Sequence[BidVector],
+        stake: Stakes,
+        behind: Collection[bytes],
+    ) -> OrderAward | None:
+        if not vectors or len(self.state.awards) + len(self.state.rebates) >= MAX_OPEN:
+            return None
+        offers: dict[bytes, EligibleBid] = {}
+        payees: dict[bytes, bytes] = {}
+        for vector in vectors:
+            bid, payee, keeper = vector.price_of(task.order), vector.payee, vector.bidder
+            if bid is None or payee is None:
+                continue
+            bid = self._funded(keeper, min(bid, task.spread))
+            lock = order_lock(task.value, bid, self.context.parameters)
+            in_time = self._until(keeper, order.destination) <= order.fill_deadline
+            if in_time and self._backs(keeper, lock, stake):
+                offers[keeper], payees[keeper] = EligibleBid(keeper, bid, keeper in behind), payee
+        id_ = keccak(b"order" + task.order + self.context.view.to_bytes(8, "big"))
+        ranks: list[Rank] = []
+        while len(ranks) < self._rules.ranks and (
+            outcome := settle(id_, list(offers.values()), 0, (), self._rules)
+        ):
+            keeper = offers.pop(outcome.ranks[0]).bidder
+            rebate = max(outcome.price, self._funds[keeper].minimum) if outcome.price else 0
+            ranks.append(Rank(keeper, payees[keeper], rebate))
+        if not ranks:
+            return None
+        return OrderAward(
+            id=id_,
+            task=task,
+            view=self.context.view,
+            destination=order.destination,
+            ranks=tuple(ranks),
+            turn=0,
+            until=self._until(ranks[0].keeper, order.destination),
+            lock=order_lock(task.value, ranks[0].rebate, self.context.parameters),
+            seen=self._now,
+        )
+
+    def _funded(self, keeper: bytes, bid: int) -> int:
+        """Return the part of a bid that the keeper's account can pay in one transfer."""
+        if keeper not in self._funds:
+            self._funds[keeper] = self.payer.funds(keeper)
+        funds = self._funds[keeper]
+        bid = min(bid, funds.maximum - self.state.promised(keeper))
+        return bid if bid >= funds.minimum else 0
+
+    def _backs(self, keeper: bytes, lock: int, stake: Stakes) -> bool:
+        """Return whether a keeper can take one more order. Half of its free bond stays free.
+
+        Anyone can open orders, and they must not use up the bond that liquidations need.
+        """
+        held = sum(award.keeper == keeper for award in self.state.awards)
+        held += sum(one.result.keeper == keeper for one in self.state.rebates)
+        locked = self.state.locks().get(keeper, 0) + lock
+        return held < self._rules.open_awards and locked <= stake.free.get(keeper, 0) - lock

@@ -1,0 +1,124 @@
+"""Pay the rebates of delivered orders from the keeper's margin account to the user's.
+
+    owed ─▶ Transfer ─ carried out ─▶ paid
+       ▲        └─ expired ─┐
+       └────────────────────┘        no funds for `GRACE_S` ─▶ Penalty; the user gets half
+
+A rebate is paid in a settlement asset, from one vault balance, and only out of free collateral, so
+it cannot move collateral away from a position.
+"""
+
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from keeper.contracts.leaves import TRANSFER
+from keeper.margin.breaker import Action
+from keeper.snapshot import clock
+from keeper.snapshot.bounds import room
+from keeper.snapshot.breaker_levels import countable, stopped
+from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances, available, paying_value
+from keeper.snapshot.clearing.outstanding import (
+    REBATE_KEY,
+    Limits,
+    free_collateral,
+    is_fresh,
+    legs_after_releases,
+    living_limits,
+    taken_tokens,
+)
+from keeper.snapshot.competition.order_state import Rebate
+from keeper.snapshot.decisions import Context, Decision
+
+GRACE_S = 3_600
+"""Time that a keeper has to refill its account before it loses the lock."""
+MAX_PER_VIEW = 16
+"""Transfers of one view; the rest follows in the next."""
+
+
+@dataclass(frozen=True, slots=True)
+class RebateFunds:
+    """The largest rebate that a keeper can pay, and the smallest that is worth a transfer, µUSD."""
+
+    maximum: int = 0
+    minimum: int = 0
+
+
+class RebatePayer:
+    """The keepers' accounts in one view. `made` collects the transfers."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self.made: list[Decision] = []
+
+    @cached_property
+    def _balances(self) -> VaultBalances:
+        return available(self.context, taken_tokens(self.context, self.context.outstanding))
+
+    @cached_property
+    def _limits(self) -> dict[bytes, Limits]:
+        return living_limits(self.context, self.context.outstanding)
+
+    def _sources(self, account: bytes) -> list[VaultBalance]:
+        """Return an account's balances in settlement assets, on chains that are not cursed."""
+        settlement = len(self.context.parameters.clearing.settlement_assets)
+        return [
+            one
+            for one in self._balances.of(account, self.context.network.hub)
+            if one.rank < settlement and not stopped(self.context, Action.SIGN, one.chain)
+        ]
+
+    def _free(self, account: bytes) -> int | None:
+        """Return an account's free collateral in µUSD, or None while a price is missing."""
+        context, flying = self.context, (*self.context.outstanding, *self.made)
+        if account in context.forgery.touched:
+            return 0
+        legs = legs_after_releases(context.network, account, context.legs.get(account, ()), flying)
+        if not is_fresh(context, legs):
+            return None
+        counted = countable(context, context.engine, legs)
+        return free_collateral(context.engine, counted, self._limits.get(account, {}))
+
+    def funds(self, keeper: bytes) -> RebateFunds:
+        """Return what a keeper's largest balance can pay, before the rebates that it promised."""
+        account = self.context.network.account(keeper)
+        source = max(self._sources(account), key=paying_value, default=None)
+        if source is None:
+            return RebateFunds()
+        maximum = min(paying_value(source), self._free(account) or 0)
+        return RebateFunds(max(0, maximum), paying_value(replace(source, amount=source.least)))
+
+    def send(self, rebate: Rebate) -> Rebate | None:
+        """Return the rebate after this view, or None if the keeper has defaulted on it."""
+        context, value = self.context, rebate.result.rebate
+        account, now = context.network.account(rebate.result.keeper), context.now_ms // 1000
+        if len(self.made) >= room(context, "Transfer", MAX_PER_VIEW):
+            return rebate
+        free = self._free(account)
+        if free is None or any(stopped(context, Action.SIGN, chain) for chain in context.cut):
+            return replace(rebate, due=now + GRACE_S)  # this is not the keeper's fault
+        sources = [one for one in self._sources(account) if paying_value(one) >= value]
+        if free < value or not sources:
+            return rebate if now <= rebate.due else None
+        source = min(
+            sources, key=lambda one: (_tokens(one, value) < one.least, one.chain != rebate.origin)
+        )
+        amount = _tokens(source, value)
+        self._balances.take(source, amount)
+        expiry = clock.until(context, source.chain, context.parameters.clearing.transfer_blocks)
+        nonce = int.from_bytes(rebate.id[:7], "big")
+        user = context.network.account(rebate.user)
+        transfer = context.decide(
+            TRANSFER,
+            source.chain,
+            source.vault,
+            key=REBATE_KEY + rebate.id,
+            fields=(account, user, source.token, amount, nonce, expiry),
+            expiry=expiry,
+        )
+        self.made.append(transfer)
+        return replace(rebate, leaf=transfer.leaf)
+
+
+def _tokens(source: VaultBalance, value: int) -> int:
+    """Return the tokens that pay a value, rounded against the keeper."""
+    return min(source.amount, -(-value * source.divisor // source.price_e8))

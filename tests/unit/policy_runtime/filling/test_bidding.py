@@ -1,0 +1,182 @@
+"""A filler bids under the real rules, keeps its funds for its bids, and delivers in its turn."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import trio
+import trio.testing
+
+from keeper.chain.port import Simulation
+from keeper.common.metrics import Metrics
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.market_view import market_view
+from keeper.policy_runtime.filling.runner import AUCTION_VIEWS, MAX_TRIES, Filler
+from keeper.snapshot.competition.bids import MAX_BIDS
+from keeper.transactions.request import Mode, Status, TaskOutcome
+from policies import api
+from policies.filling import Filling
+from tests.support.clearing_model import BOND, USD, USDC, A, B
+from tests.support.order_model import KEEPERS, OrderWorld, payee
+
+ME, RIVAL, _ = KEEPERS
+
+
+class Node:
+    """The parts of a node around a filler: chains, executor and the policy's host."""
+
+    def __init__(self, mode=Mode.LIVE):
+        self.world = world = OrderWorld()
+        self.mode, self.tokens, self.blocked, self.status = (
+            mode,
+            1_000 * USD,
+            False,
+            Status.SUCCEEDED,
+        )
+        self.sent, self.policy = [], Filling().decide
+        self.bidder = Bidder(world.network.id, 1, bytes(32), ME, world.parameters)
+        self.chain = self.index = self
+        parts = (self, {A: self, B: self}, self, self.show, payee(ME), 0, 1, Metrics(), self.bidder)
+        self.filler = Filler(world.network, world.parameters, *parts)
+
+    @property
+    def time(self):
+        return self.world.chains[B].now
+
+    def at(self, number, block, root):
+        heads = (chain.heads[number] for chain in self.world.chains.values())
+        return next(table for known, table in heads if known == block)
+
+    async def head(self):
+        return SimpleNamespace(ref=None)
+
+    async def call(self, to, data, at):
+        return self.tokens.to_bytes(32, "big")
+
+    async def simulate(self, call):
+        return Simulation(not self.blocked, b"", reason="blocked")
+
+    async def submit(self, intent, settled):
+        self.sent.append(intent)
+        return TaskOutcome(intent.key, self.status)
+
+    async def show(self, snapshot):
+        gas = tuple(api.Gas(chain, 10**9, 2_000 * 10**8) for chain in (A, B))
+        return market_view(self.world.setting, snapshot, (), gas, {}, 0, bytes(32))
+
+    async def run(self):
+        await trio.sleep_forever()
+
+    async def decide(self, view):
+        return SimpleNamespace(decisions=self.policy(view, b"")[0])
+
+    async def view(self):
+        """Decide a view, and commit and reveal as the auction runner does; return the new bids."""
+        world = self.world
+        world.view()
+        for vector in self.bidder.vectors.values():
+            world.reveal(vector)
+        self.bidder.follow(world.number, world.competition)
+        self.filler.on_final(world.snapshot)
+        await trio.testing.wait_all_tasks_blocked()
+        bids, view = self.filler.take_bids(), world.competition.collecting
+        if self.bidder.commit(view, bids, Reservation(BOND), bytes(32), bytes):
+            world.commit(ME, {bid.subject: bid.price for bid in self.bidder.vectors[view].bids})
+        return bids
+
+
+@asynccontextmanager
+async def running(mode=Mode.LIVE):
+    node = Node(mode)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(node.filler.run)
+        yield node
+        nursery.cancel_scope.cancel()
+
+
+async def test_it_bids_its_profit_and_delivers_only_after_the_award():
+    async with running() as node:
+        order = node.world.open()
+        (bid,) = await node.view()
+        assert (bid.subject, bid.payee) == (order, payee(ME))
+        assert 8 * USD < bid.price < 9 * USD  # a spread of 10, less gas, the way back and a minimum
+        assert (await node.view(), node.sent) == ([], [])
+        await node.view()
+        assert node.world.orders.awards[0].keeper == ME
+        await node.view()
+        assert len(node.sent) == 2
+        assert node.filler.promised() == {}
+
+
+async def test_a_policy_cannot_bid_the_same_tokens_twice():
+    async with running() as node:
+        node.policy = lambda view, _: (
+            [api.Act(one.order, USD, one.asked_amount, 1, "all") for one in view.orders],
+            b"",
+        )
+        node.world.open(), node.world.open()
+        assert len(await node.view()) == 1
+        assert node.filler.promised() == {(B, USDC): 990 * USD}
+        node.world.open(gives=2_000 * USD)
+        assert await node.view() == []
+
+
+async def test_an_order_whose_recipient_the_token_blocks_gets_no_bid():
+    async with running() as node:
+        node.blocked, order = True, node.world.open()
+        assert await node.view() == []
+        assert "blocked" in node.filler.status()["unfillable"]["0x" + order.hex()]
+
+
+async def test_a_keeper_that_is_not_live_does_not_bid():
+    async with running(Mode.DRY) as node:
+        node.world.open()
+        assert await node.view() == []
+
+
+async def test_the_second_rank_waits_for_its_turn():
+    async with running() as node:
+        node.world.awarded({RIVAL: 9 * USD, ME: USD})
+        while node.world.orders.awards[0].keeper == RIVAL:
+            assert node.sent == []
+            await node.view()
+        assert len(node.sent) == 2
+
+
+async def test_an_order_that_would_expire_before_a_miss_is_final_is_filled_after_the_window():
+    async with running() as node:
+        node.world.awarded({RIVAL: 9 * USD}, life_s=50)
+        await node.view()
+        assert node.sent == []
+        node.world.chains[B].elapse(30)  # these blocks are not final
+        node.filler.on_final(node.world.snapshot)
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(node.sent) == 2
+
+
+async def test_a_winner_repeats_a_failed_delivery_a_few_times():
+    async with running() as node:
+        node.status = Status.REVERTED
+        node.world.awarded({ME: USD})
+        for _ in range(MAX_TRIES + 2):
+            await node.view()
+        assert len({intent.key for intent in node.sent}) == len(node.sent) == MAX_TRIES
+
+
+async def test_an_order_that_no_round_awards_is_filled_in_turn():
+    async with running() as node:
+        node.world.open()
+        node.world.view()
+        node.world.view(skip=AUCTION_VIEWS)
+        assert await node.view() == []
+        assert len(node.sent) == 2
+
+
+def test_liquidations_come_before_orders_in_a_full_vector():
+    bidder = Node().bidder
+    orders = [DesiredBid(bytes([at]) * 32, USD, USD, profit=9, payee=payee(ME)) for at in range(9)]
+    tasks = [DesiredBid(bytes([at]) * 32, USD, USD) for at in range(10, 10 + MAX_BIDS - 3)]
+    bidder.commit(1, [*orders, *tasks], Reservation(BOND), bytes(32), bytes)
+    vector = bidder.vectors[1]
+    assert (len(vector.bids), len(vector.offers)) == (MAX_BIDS, MAX_BIDS - 1)
+    assert vector.payee == payee(ME)
+    assert bidder.subjects() > {task.subject for task in tasks}
