@@ -5,6 +5,8 @@ import pytest
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import Violation
+from tests.support.campaign_orders import USER
+from tests.support.solo_committee import FOUNDER_BOND
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -14,6 +16,26 @@ def test_every_invariant_holds_under_all_attacks(seed: int) -> None:
     run.thief.steal(0, "ann")
     run.play(75)
     assert all(run.counts[name] for name in ("Release", "forged", "coin payments"))
+
+
+@pytest.mark.parametrize("origin", [0, 1])
+def test_orders_pay_rebates_and_a_missed_turn_costs_the_lock(origin: int) -> None:
+    run = Campaign(3, attacks=["orders"])
+    for ending in ("deliver", "outsider", "miss"):
+        run.orders.move(origin, "ann", ending)
+    for _ in range(8):
+        run.let_pass(600)
+    run.invariants.after_moves()
+    assert run.counts["orders awarded"] == run.counts["Filled"] == 3
+    assert sum(run.balance(at, run.id(USER)) for at in range(2)) == run.orders.owed > 0
+    ((name, lock),), hub = run.orders.forfeited.items(), run.chains[0].world
+    assert hub.call("Bonds", "stake", hub.actor(name)).value[0] == FOUNDER_BOND - lock
+    run.orders.forfeited.clear()
+    with pytest.raises(Violation, match=r"^bonds"):
+        run.invariants.after_moves()
+    run.orders.owed -= 1
+    with pytest.raises(Violation, match=r"^rebates"):
+        run.orders.check()
 
 
 def buy_seats(run):

@@ -42,6 +42,7 @@ from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
 from tests.support.campaign_coins import Coins
 from tests.support.campaign_invariants import FUND, Invariants, Violation, require
 from tests.support.campaign_lenders import LENDERS, Lenders
+from tests.support.campaign_orders import Orders
 from tests.support.campaign_thief import Thief
 from tests.support.contracts import (
     E8,
@@ -61,7 +62,7 @@ LEAVE_S = 4 * HOUR
 the request follows must be priced first."""
 SAVERS = ("gil", "hal")
 """They never trade, and withdraw now and then."""
-ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "steal")
+ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "steal")
 LATE = (
     *("decision used", "decision expired", "no such request", "a newer request is open"),
     *("balance too low", "older change", "nothing queued", "not about this exit"),
@@ -120,6 +121,7 @@ class Campaign:
         """(chain, trader) with orders that wait for a fill."""
         self.invariants, self.lenders = Invariants(self), Lenders(self, LEAVE_S)
         self.thief, self.attackers = Thief(self), Attackers(self)
+        self.orders = Orders(self)
         self.insurance = system_account(self.network, SystemAccount.INSURANCE)
         for at, chain in enumerate(self.chains):
             for account in (house_account(self.network, chain.spec.id), self.insurance):
@@ -240,6 +242,7 @@ class Campaign:
             self._keep()
             self.invariants.after_view()
             self.lenders.check()
+            self.orders.check()
 
     # --- keepers
 
@@ -261,11 +264,12 @@ class Campaign:
         marks = sorted({ETH_USD: self.price * E8, USDC: E8, LTC: 80 * E8}.items())
         seen = tuple(SeenPrice(market, price, self.now) for market, price in marks)
         named = self.council.named(self.network, of_book(self.snapshot.book), self.tick)
-        body = ObservationBody(self.tick, heads, seen, next_key=named)
+        bids = (self.orders.commitments, tuple(sorted(self.orders.bodies)))
+        body = ObservationBody(self.tick, heads, seen, *bids, next_key=named)
         observed = [AttachedObservation(i, who, body) for i, who in enumerate(self.setting.members)]
         inputs = (self.setting, self, self.snapshot, self.view_number, self.tick, observed)
         try:
-            made = derive(*inputs, {})
+            made = derive(*inputs, self.orders.bodies)
         except (ArithmeticError, LookupError, ValueError) as error:
             raise Violation("derivation", repr(error)) from error
         assert not isinstance(made, Lacking)
@@ -390,6 +394,7 @@ class Campaign:
             "flood": {attackers.flood: 4},
             "halt": {self._halt: 1},
             "liquidate": {attackers.liquidate: 4},
+            "orders": {self.orders.move: 2},
             "steal": {self.thief.steal: 2, self.thief.cash_out: 3},
         }
         for name in self.attacks:

@@ -6,7 +6,8 @@
 | conservation | All clearing sums are exact. |
 | ownership | Coins in the vault count for their account. |
 | theft | A thief takes no more than the hourly limits while its key works. |
-| bonds | An honest member loses no bond. |
+| bonds | A member loses no bond, except the locks of orders that it won and did not deliver. |
+| rebates | A user gets the rebate of each order that a rank delivered, once and in time. |
 | revocation | A key that was used for a forgery is revoked within an hour. |
 | recovery | Forged credits and breaker levels end. |
 | seats | A party with more than f seats has at least a tenth of the members' bonds. |
@@ -25,7 +26,7 @@ from keeper.snapshot.clearing.conservation import imbalances
 from p2p.consensus.quorum import faults
 from tests.support.campaign_chains import CAP, HOUR, PUBLIC_S
 from tests.support.contracts import E8, USD
-from tests.support.solo_committee import FOUNDER_BOND
+from tests.support.solo_committee import FOUNDER_BOND, FOUNDERS
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign
@@ -119,7 +120,9 @@ class Invariants:
             name: hub.call("Bonds", "stake", hub.actor(name)).value[0] for name in council.names
         }
         founders = [bond for name, bond in bonds.items() if name.startswith("operator")]
-        require(set(founders) <= {FOUNDER_BOND}, "bonds", f"founders have {founders} left")
+        for name in FOUNDERS:
+            lost = FOUNDER_BOND - hub.call("Bonds", "stake", hub.actor(name)).value[0]
+            require(lost <= self.run.orders.forfeited[name], "bonds", f"{name} has lost {lost}")
         seats, total = len(bonds) - len(founders), sum(bonds.values())
         paid = total - sum(founders)
         cheap = seats > faults(len(bonds)) and 10 * paid < total

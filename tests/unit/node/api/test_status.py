@@ -80,7 +80,7 @@ def test_a_keeper_without_a_seat_says_how_far_it_is() -> None:
     gauges.final.set(3)  # of the epoch in which it sat
     follower: Any = FollowerWork.__new__(FollowerWork)
     follower.parts = follower._calling = follower.shown = Mock()
-    follower.trader = follower.runner = Mock()
+    follower.trader = follower.runner = follower.routing = Mock()
     follower._gauges, follower.state = ViewGauges(metrics), SimpleNamespace(sealed_view=8)
     follower._on_final(SimpleNamespace(header=SimpleNamespace(view=9)))
     follower._on_seal(8)

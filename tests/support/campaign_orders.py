@@ -1,0 +1,125 @@
+"""The campaign's order auctions: founders bid rebates, and the winner delivers or does not."""
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from keeper.chain.index.observation import SeenCommitment
+from keeper.common.abi import word
+from keeper.contracts.order import OnchainOrder, Order, resolve
+from keeper.snapshot.competition.bids import PAYEE, Bid, BidVector, make_vector
+from keeper.snapshot.competition.order_state import OrderAward
+from keeper.snapshot.competition.state import AwardState, decode
+from tests.support.campaign_chains import HOUR
+from tests.support.campaign_invariants import require
+from tests.support.contracts import NETWORK, USD
+from tests.support.solo_committee import FOUNDERS
+
+if TYPE_CHECKING:
+    from tests.support.campaign import Campaign
+
+USER = "ordering user"
+PAID_S = 3 * HOUR
+"""Deadline of a rebate while no breaker or halt holds it back."""
+ENDINGS = ("deliver", "deliver", "miss", "outsider")
+
+
+class Orders:
+    """`move` plays one auction. The rebates and locks are counted apart from the rules."""
+
+    def __init__(self, run: "Campaign") -> None:
+        self.run = run
+        self.vectors: list[BidVector] = []
+        self.bodies: dict[bytes, bytes] = {}
+        self.forfeited = Counter[str]()
+        """Founder → the locks of the awards that it chose not to deliver."""
+        self.owed, self.owed_since, self.funded = 0, run.now, False
+
+    @property
+    def commitments(self) -> tuple[SeenCommitment, ...]:
+        """The commitments that every member reports."""
+        return tuple(sorted(SeenCommitment(v.view, v.bidder, v.commitment) for v in self.vectors))
+
+    @property
+    def _state(self) -> AwardState:
+        return decode(self.run.snapshot.book.rules["award"])
+
+    def _award(self, order: bytes) -> OrderAward | None:
+        return next((one for one in self._state.orders.awards if one.task.order == order), None)
+
+    def move(self, at: int, who: str, ending: str = "") -> None:
+        """Open an order on a chain, auction it, and end it in one of the `ENDINGS`."""
+        run, draw = self.run, self.run.random
+        if any(chain.halted for chain in run.chains):
+            return
+        for name in () if self.funded else FOUNDERS:
+            run.fund(draw.randrange(2), run.id(name), 2_000 * USD)
+        self.funded, asked = True, draw.randint(100, 3_000) * USD
+        order, data = self._open(at, asked)
+        run.let_pass(24)
+        run.let_pass(max(chain.final_s for chain in run.chains) + 24)
+        bids = {name: draw.randint(1, 20) * USD for name in draw.sample(FOUNDERS, 3)}
+        award = self._auction(order, bids)
+        if award is None:
+            return  # a breaker or a committee change has prevented it
+        run.counts["orders awarded"] += 1
+        ending = ending or draw.choice(ENDINGS)
+        if ending == "miss":
+            self.forfeited[run.council.bonded[award.keeper]] += award.lock
+            while (award := self._award(order)) is not None and not award.turn:
+                run.let_pass(8 if run.now <= award.until else 200)
+            if award is None:
+                return
+        name = "passer-by" if ending == "outsider" else run.council.bonded[award.keeper]
+        there = run.chains[1 - at].world
+        run.send(1 - at, "DevToken", "mint", there.actor(name), asked)
+        run.send(1 - at, "DevToken", "approve", there.at["Intents"], asked, sender=name)
+        refused = run.send(
+            1 - at, "Intents", "fill", order, data, word(there.actor(name)), sender=name
+        )
+        require(not refused, "service", f"the fill of an awarded order was refused: {refused}")
+        if ending != "outsider":
+            rebate = award.ranks[award.turn].rebate
+            require(rebate <= bids[name], "rebates", f"{name} owes {rebate}, bid {bids[name]}")
+            self.owed, self.owed_since = self.owed + rebate, run.now
+        while self._award(order) is not None and run.now <= award.until:
+            run.let_pass(8)  # without views in the window, the winner would be excused anyway
+
+    def _open(self, at: int, asked: int) -> tuple[bytes, bytes]:
+        """Open an order with a spread of 30 dollars; return its id and origin data."""
+        run, given = self.run, asked + 30 * USD
+        world, other = run.chains[at].world, run.chains[1 - at].world
+        run.send(at, "DevToken", "mint", world.actor(USER), given)
+        run.send(at, "DevToken", "approve", world.at["Intents"], given, sender=USER)
+        output = (word(other.at["DevToken"]), asked, word(other.actor(USER)), bytes(32))
+        order = Order(world.at["DevToken"], given, *output, other.chain, word(other.at["Intents"]))
+        call = OnchainOrder(world.now + 6 * HOUR, order.encode())
+        nonce = world.call("Intents", "nonces", world.actor(USER)).value
+        place = (NETWORK, world.chain, world.at["Intents"])
+        resolved = resolve(*place, user=world.actor(USER), nonce=nonce, order=call)
+        struct = (call.fill_deadline, call.order_data_type, call.order_data)
+        assert not run.send(at, "Intents", "open", struct, sender=USER)
+        return resolved.order_id, resolved.fill_instructions[0].origin_data
+
+    def _auction(self, order: bytes, bids: dict[str, int]) -> OrderAward | None:
+        run, state = self.run, self._state
+        if not state.collecting or all(task.order != order for task in state.orders.tasks):
+            return None
+        for name, rebate in bids.items():
+            keeper = run.chains[0].world.actor(name)
+            rows = [Bid(order, rebate), Bid(PAYEE + keeper, 0)]
+            self.vectors.append(make_vector(state.collecting, keeper, rows, bytes(32)))
+        run.let_pass(1)
+        self.bodies = {vector.commitment: vector.encode() for vector in self.vectors}
+        run.let_pass(1)
+        self.vectors, self.bodies = [], {}
+        return self._award(order)
+
+    def check(self) -> None:
+        """Check that the user gets every rebate in time, and never more."""
+        run = self.run
+        if not self.funded:
+            return
+        paid = sum(run.balance(at, run.id(USER)) for at in range(2))
+        require(paid <= self.owed, "rebates", f"the user got {paid} of {self.owed}")
+        waited = run.now - max(self.owed_since, run.calm_since, run.alive_since)
+        require(paid == self.owed or waited <= PAID_S, "rebates", f"{paid} of {self.owed} is paid")
