@@ -128,14 +128,19 @@ class Invariants:
         cheap = seats > faults(len(bonds)) and 10 * paid < total
         require(not cheap, "seats", f"{seats} of {len(bonds)} for {paid / total:.2%} of the bonds")
 
+    def _record_loss(self, who: str) -> None:
+        """Remember the most that an account has lost beyond its deposits."""
+        run = self.run
+        lost = self.robbed[run.id(who)] - self.deposited[who]
+        for at, chain in enumerate(run.chains):
+            result = chain.world.call("Perps", "realised", run.id(who)).value
+            lost += run.wallet(at, who) - int(result)
+        self.worst_loss[who] = max(self.worst_loss[who], lost)
+
     def _insurance(self, taken: int) -> None:
         run = self.run
         for who in (*run.traders, *run.attackers.gamblers):
-            lost = self.robbed[run.id(who)] - self.deposited[who]
-            for at, chain in enumerate(run.chains):
-                result = chain.world.call("Perps", "realised", run.id(who)).value
-                lost += run.wallet(at, who) - int(result)
-            self.worst_loss[who] = max(self.worst_loss[who], lost)
+            self._record_loss(who)
         left = sum(run.balance(at, run.insurance) for at in range(2))
         due = taken + sum(self.worst_loss.values()) + self.robbed[run.insurance]
         for chain in run.chains:  # the price of a forged award: the thief owes it, and never got it
@@ -160,6 +165,8 @@ class Invariants:
         for who in (*run.traders, *run.attackers.gamblers, "thief"):
             account = run.id(who)
             margin = run.snapshot.margins.get(account)
+            if margin is not None and margin.equity < 0 and who != "thief":
+                self._record_loss(who)  # a later deposit or gain would hide it
             if margin is None or margin.equity > -20 * USD:
                 run.counts["written off"] += account in known
             elif sum(run.size(at, who) for at in range(2)) * run.price < 10 * E8:

@@ -77,7 +77,11 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
     for (chain, _, _), amount in ledger.settled.items():
         settled[chain] = settled.get(chain, 0) + amount
     assets: dict[bytes, int] = {}
-    unsettled = -sum(ledger.in_transit().values())
+    unsettled = -sum(  # a venue without any market on record has no unsettled legs
+        amount
+        for (chain, _, _), amount in ledger.in_transit().items()
+        if chain in tables and perps.markets(network.chain(chain), tables[chain])
+    )
     for legs in accounts(network, tables, rules).values():
         for leg in legs:
             if leg.kind is LegKind.COLLATERAL:
