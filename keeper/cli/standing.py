@@ -22,7 +22,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
 from keeper.common.hashing import keccak
 from keeper.flows.standing import file as files
-from keeper.flows.standing.margin_table import MOST_BYTES, read_sheet
+from keeper.flows.standing.margin_table import MAX_BYTES, read_sheet
 from keeper.flows.standing.statement import Statement, typed_data
 from keeper.settings import config
 from keeper.settings import network as descriptor
@@ -102,7 +102,7 @@ def prove(
     """Turn your wallet's signature into a proof that does not reveal your account."""
     try:
         typed = json_of(read_text(folder / SIGN))
-        sheet = read_sheet(read_text(folder / MARGINS, MOST_BYTES))
+        sheet = read_sheet(read_text(folder / MARGINS, MAX_BYTES))
         claim = _claim(typed["message"])
     except (OSError, KeyError, TypeError, ValueError) as error:
         raise ConfigError(

@@ -45,13 +45,13 @@ Value = int | bytes | str | tuple[bytes, ...]
 
 
 def _struct(kind: LeafKind) -> str:
-    """Return a struct as a function's signature has it."""
+    """Return a struct's tuple type, as written in a function signature."""
     return f"({','.join(kind.types)})"
 
 
 _WHOLE = (CREDIT, RELEASE, TRANSFER, PENALTY, BREAKER_CHANGE, FLOW_OUTCOME)
 """Kinds whose fields are the call's arguments."""
-_BRING: dict[str, tuple[str, tuple[str, ...]]] = {
+_BY_SEAL: dict[str, tuple[str, tuple[str, ...]]] = {
     **{kind.name: (kind.call, kind.types) for kind in _WHOLE},
     COMMITTEE_CHANGE.name: (COMMITTEE_CHANGE.call, (_struct(COMMITTEE_CHANGE),)),
     "Attestation": ("void", ("bytes32",)),
@@ -60,13 +60,15 @@ _BRING: dict[str, tuple[str, tuple[str, ...]]] = {
     "Stop": ("stop", ("bytes32",)),
     "Stay": ("challenge_exit", ("uint64", "address", *CREDIT.types)),
 }
-"""Kind of a decision → who takes it, and the types after seal and proof. Of evidence a call names
-what it is about, and the leaf follows from that."""
+"""Decision kind → the function name and its argument types after the seal and proof.
+
+For evidence, the call takes only the subject's ID, and the contract rebuilds the leaf from it.
+"""
 BY_VOTES: dict[str, tuple[str, tuple[str, ...]]] = {
     COMMITTEE_CHANGE.name: ("propose_change_by_votes", (_struct(COMMITTEE_CHANGE),)),
     REVOCATION.name: (REVOCATION.call, REVOCATION.types),
 }
-"""The same of what no seal is enough for, in contracts that go by seconds."""
+"""The same table for decisions that need members' votes, in contracts of generation 2."""
 
 
 class SealedDecision(Protocol):
@@ -78,11 +80,11 @@ class SealedDecision(Protocol):
 
     @property
     def chain(self) -> ChainId:
-        """Where it goes."""
+        """The target chain."""
 
     @property
     def contract(self) -> bytes:
-        """Who takes it."""
+        """The target contract."""
 
     @property
     def fields(self) -> tuple[int | bytes | tuple[bytes, ...], ...]:
@@ -94,12 +96,12 @@ def _data(name: str, types: Sequence[str], values: Sequence[object]) -> bytes:
 
 
 def bring(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> Call:
-    """Return the call that brings a decision to its contract; an award needs `execute` instead.
+    """Return the call that submits a decision to its contract. For an award, use `execute`.
 
     Raises:
         KeyError: the kind has no call in the reference contracts.
     """
-    name, types = _BRING[decision.kind]
+    name, types = _BY_SEAL[decision.kind]
     one = decision.kind == COMMITTEE_CHANGE.name  # it takes its fields as a struct
     fields = (decision.fields,) if one else decision.fields
     data = _data(name, (SEAL, PROOF, *types), (seal, list(proof), *fields))
@@ -109,7 +111,7 @@ def bring(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> 
 def bring_by_votes(
     decision: SealedDecision, votes: Sequence[object], proof: Sequence[bytes]
 ) -> Call:
-    """Return the call that brings a decision about committees.
+    """Return the call that submits a committee decision with the members' votes.
 
     Args:
         decision: of a kind in `BY_VOTES`.
@@ -148,7 +150,7 @@ _AT_ONCE: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
         (("index", "uint256"), ("market", "bytes32"), ("size", "uint256"), ("limit", "uint256")),
     ),
 }
-"""Trades at a venue of the first generation."""
+"""The trade functions of a generation 1 venue, which executes immediately."""
 _ORDER = (
     "order",
     (
@@ -174,8 +176,8 @@ def step_call(step: Step, *, at_once: bool = False) -> Call:
     """Return the call of a plan step on the reference contracts; missing numbers are 0.
 
     Args:
-        step: what to do.
-        at_once: whether the venue trades at once, as those of the first generation do.
+        step: the plan step.
+        at_once: whether the venue executes trades immediately, as in generation 1.
 
     Raises:
         KeyError: the kind is not one of the reference contracts', or bytes are missing.

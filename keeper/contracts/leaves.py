@@ -4,8 +4,8 @@
 
 Leaves are double hashed and pairs are sorted, so proofs are those of OpenZeppelin's
 StandardMerkleTree. The contract that consumes a leaf rebuilds it with its own network, `chain.id`
-and address: a decision for another place can never match. The type strings below are also
-constants in the Vyper sources; a test compares what both sides compute.
+and address: a decision cannot be replayed elsewhere. The type strings below are also
+constants in the Vyper sources; a test checks that both sides agree.
 """
 
 import re
@@ -45,7 +45,7 @@ class LeafKind:
 
     @cached_property
     def type_string(self) -> str:
-        """The struct as EIP-712 writes it."""
+        """The EIP-712 type string."""
         return f"{self.name}({_PLACE},{self.fields})"
 
     @cached_property
@@ -55,7 +55,7 @@ class LeafKind:
 
     @cached_property
     def names(self) -> tuple[str, ...]:
-        """Names of the fields as Python writes them; `from` is a keyword there."""
+        """The field names in snake case. `from`, a Python keyword, becomes `source`."""
         given = (field.split()[1] for field in self.fields.split(","))
         snake = (re.sub("([A-Z])", r"_\1", name).lower() for name in given)
         return tuple("source" if name == "from" else name for name in snake)
@@ -81,7 +81,7 @@ class LeafKind:
 
 
 def _hashed(kind: str, value: object) -> object:
-    """Return a value as its leaf has it: an array is keccak of its 32-byte words, as in EIP-712."""
+    """Return a value as its leaf encodes it: an array is the keccak of its words, as in EIP-712."""
     if not kind.endswith("[]"):
         return value
     assert isinstance(value, Iterable)
@@ -97,7 +97,7 @@ RELEASE = LeafKind(
     "release",
     "bytes32 account,address token,uint256 amount,address to,uint64 nonce,uint64 expiry",
 )
-"""Tokens leave a vault for their owner."""
+"""Releases tokens from a vault to their owner."""
 TRANSFER = LeafKind(
     "Transfer",
     "transfer",
@@ -118,7 +118,7 @@ in ppm of the closed notional."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort; a bit per leg that is late."""
 ATTESTATION = LeafKind("Attestation", "void", "bytes32 eventHash")
-"""An event that a quorum saw final on a chain at a contract."""
+"""Attests that a quorum saw a contract's event finalized."""
 BREAKER_CHANGE = LeafKind(
     "BreakerChange",
     "change",
@@ -169,7 +169,7 @@ def flow_leg_hash(
     vault: bytes,
     market: bytes,
 ) -> bytes:
-    """Return the hash of one leg of a flow, at its place among them, on one chain."""
+    """Return the hash of one leg of a flow, including its index and chain."""
     types = (
         *("bytes32", "uint256", "uint64", "address", "address", "address"),
         *("uint256", "uint256", "bytes32", "address", "bytes32"),

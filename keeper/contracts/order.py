@@ -1,4 +1,4 @@
-"""ERC-7683 orders: structs, EIP-712 struct hashes, and the ids this settler gives them.
+"""ERC-7683 orders: structs, EIP-712 struct hashes, and the IDs that this settler assigns.
 
     GaslessCrossChainOrder  signed by the user, opened by anyone     openFor
     OnchainCrossChainOrder  opened by the user                       open
@@ -76,7 +76,7 @@ class Order:
         return abi_hash(("bytes32", *_types(ORDER)), (type_hash(ORDER), *astuple(self)))
 
     def origin_data(self, fill_deadline: int) -> bytes:
-        """Return what a fill must be called with."""
+        """Return the `originData` argument of `fill`."""
         values = (self.output_token, self.output_amount, self.recipient, self.vault)
         return encode(_DELIVERY, (*values, fill_deadline))
 
@@ -90,7 +90,7 @@ def decode_order(data: bytes) -> Order:
     try:
         token, *rest = decode(_types(ORDER), data)
     except (DecodingError, OverflowError) as error:
-        raise ValueError(f"order data of {len(data)} bytes is no Order") from error
+        raise ValueError(f"order data of {len(data)} bytes is not an Order") from error
     return Order(bytes.fromhex(token[2:]), *rest)
 
 
@@ -99,12 +99,12 @@ def decode_delivery(data: bytes) -> tuple[bytes, int, bytes, bytes, int]:
     """Return (output token, amount, recipient, vault, fill deadline) of origin data.
 
     Raises:
-        ValueError: the data is not what a settler of this kind makes.
+        ValueError: the data does not have this settler's format.
     """
     try:
         token, amount, recipient, vault, deadline = decode(_DELIVERY, data)
     except (DecodingError, OverflowError) as error:
-        raise ValueError(f"origin data of {len(data)} bytes is no delivery") from error
+        raise ValueError(f"origin data of {len(data)} bytes is not a delivery") from error
     return token, amount, recipient, vault, deadline
 
 
@@ -149,7 +149,7 @@ class GaslessOrder:
         )
 
     def digest(self) -> bytes:
-        """Return what the user signs, in the domain of the order's settler and chain."""
+        """Return the digest that the user signs, in the domain of the order's settler and chain."""
         domain = abi_hash(
             ("bytes32", "bytes32", "bytes32", "uint256", "address"),
             (
@@ -246,7 +246,7 @@ def resolve(
     order: OnchainOrder,
     open_deadline: int | None = None,
 ) -> ResolvedOrder:
-    """Return what the settler announces when the order is opened.
+    """Return the resolved order that the settler emits when the order is opened.
 
     Args:
         network: 32-byte id.

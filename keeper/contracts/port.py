@@ -3,8 +3,8 @@
     Records (one chain at one block) ──▶ VenueReader.legs ──▶ account → legs
     Decision under a seal, plan step ──▶ calls.py ──────────▶ Call (address, data)
 
-An adapter knows one contract family. It reads records, never a node: what is not in the records at
-the agreed block does not exist.
+An adapter handles one contract family. It reads only the records at the agreed block and never
+queries an RPC node.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

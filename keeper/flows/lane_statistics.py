@@ -47,7 +47,7 @@ from keeper.contracts.records.escrow import (
 )
 from keeper.contracts.records.events import WORD, unsigned
 from keeper.flows.lanes import MakerOffer
-from keeper.route.congestion import FEWEST, WINDOW, SeenDelivery
+from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT, Locked
 
@@ -117,7 +117,7 @@ def passages(
         offers: the lanes that matter.
     """
     lanes = tuple(dict.fromkeys(offers))
-    most = min(WINDOW, max(FEWEST, MOST_FLOWS // max(len(lanes), 1)))
+    most = min(WINDOW, max(MIN_DELIVERIES, MOST_FLOWS // max(len(lanes), 1)))
     steps = {chain: _steps(network.chain(chain), rows) for chain, rows in logs.items()}
     found: dict[MakerOffer, list[tuple[int, bytes, Passage]]] = {offer: [] for offer in lanes}
     for flow, legs in _committed(network, tables, frozenset(lane.maker for lane in lanes)):

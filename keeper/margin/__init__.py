@@ -1,7 +1,7 @@
-"""Margin, risk and breaker levels, computed in whole numbers over agreed data.
+"""Margin, risk and circuit breaker levels, computed with integers from agreed data.
 
     legs ─▶ marks ─▶ engine | fast ─▶ AccountMargin ─▶ tree ─▶ proof
-                                          └──▶ liquidation, adl, stress, breaker
+                                           └──▶ liquidation, adl, stress, breaker
 
-Who may do what, and when, is a rule of keeper/snapshot.
+The rules that act on these results are in keeper/snapshot.
 """

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 
 
 def pro_rata(amount: int, profits: Mapping[bytes, int]) -> dict[bytes, int]:
-    """Return how an amount is taken from positive profits; no share exceeds its profit.
+    """Return each profitable account's share of an amount. No share exceeds its profit.
 
     Args:
-        amount: µUSD; what exceeds the sum of profits is not taken.
-        profits: unrealised profit by account; others than positive ones take no part.
+        amount: µUSD; capped at the sum of the profits.
+        profits: unrealised profit by account; zero and negative values are ignored.
 
     Raises:
         ValueError: the amount is negative.

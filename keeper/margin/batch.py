@@ -1,11 +1,11 @@
-"""All accounts of a book at one tick: engines behind one interface, equal to the bit.
+"""Evaluate all accounts at one tick, with a choice of engines that give identical results.
 
     python   the reference, account by account
-    numpy    the same over columns            ┐ what their guards exclude
-    numba    the same as one compiled loop    ┘ goes to the reference
+    numpy    vectorized over columns          ┐ accounts outside their overflow guards
+    numba    one compiled loop                ┘ fall back to the reference
 
-A snapshot needs exact totals, and exact health only where it could be below the watch line: tick.py
-uses that.
+A snapshot needs exact totals, but an exact health factor only for accounts that may be below the
+watch threshold. tick.py uses that to skip work.
 """
 
 from collections.abc import Callable, Iterable
@@ -25,7 +25,7 @@ NUMBA, NUMPY, PYTHON = "numba", "numpy", "python"
 
 
 def available() -> list[str]:
-    """Return the engines that work here, best first."""
+    """Return the installed engines, fastest first."""
     try:
         import numba
     except ImportError:
@@ -65,8 +65,8 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
         ValueError: there is no such engine, or a holding has a negative size.
     """
     if engine == PYTHON:
-        return _exactly(book, marks, Margins.empty(len(book)), range(len(book)))
-    if engine != NUMPY and engine not in available():  # to look for numba is to import it
+        return _with_reference(book, marks, Margins.empty(len(book)), range(len(book)))
+    if engine != NUMPY and engine not in available():  # `available` imports numba, which is slow
         raise ValueError(f"engine {engine!r} is not one of {', '.join(available())}")
     run: Callable[..., tuple[Margins, np.ndarray]] = numpy_engine.margins
     if engine == NUMBA:
@@ -74,10 +74,10 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
 
         run = numba_engine.margins
     found, left = run(book, table(book, marks))
-    return _exactly(book, marks, found, [int(i) for i in np.flatnonzero(left)])
+    return _with_reference(book, marks, found, [int(i) for i in np.flatnonzero(left)])
 
 
-def _exactly(book: Positions, marks: Marks, out: Margins, indices: Iterable[int]) -> Margins:
+def _with_reference(book: Positions, marks: Marks, out: Margins, indices: Iterable[int]) -> Margins:
     engine = Engine(marks)
     rates = [marks.rate_of(key) for key in book.keys]
     for index in indices:

@@ -1,24 +1,24 @@
-"""Circuit breakers, graded per action: what trips, what it stops, when it lets go, and why.
+"""Circuit breakers: their trip conditions, the actions they restrict, and when they reset.
 
     agreed readings ──▶ next_board(board, readings, now) ──▶ Board of trips ──▶ changes ──▶ leaves
-                                                              └──▶ allowed(action, scopes) + whys
+                                                                 └──▶ allowed(action, scopes)
 
-The board is a value in the replicated state: every keeper derives the same one inside the agreed
-payload, and `Breaker.vy` enforces it. A grade is 0 closed, 1 slower, 2 stopped, 3 cursed; a curse
-is lifted by governance only. Where trips overlap, the strictest holds. Reducing is never stopped
-but by a curse, so nobody is locked into a position.
+The board is the set of tripped breakers. It is part of the replicated state, so every keeper
+derives the same one, and `Breaker.vy` enforces it. Each action has a level (grade): 0 closed, 1
+throttled, 2 stopped, 3 cursed. Only governance lifts a curse. If trips overlap, the strictest level
+applies. Only a curse stops reductions, so traders are otherwise never locked into a position.
 
-    rule       trips when                                      lets go when
-    oracle     price ≤ 0, old, far from its 5-minute mean,     readings stayed good for a while
-               or uncertain
-    state_age  the agreed state of a chain is old              it stayed young for a while
-    curse      a chain broke its finality                      governance lifts it
-    negative   traders owe more than insurance can pay         the gate's blocks have passed
-    cascade    LaR′/depth > 1, or bad debt at the probe drop   readings stayed below for a while
+    rule       trips when                                      resets when
+    oracle     a price is ≤ 0, stale, far from its 5-minute    readings are normal for hold_s
+               mean, or uncertain
+    state_age  the agreed state of a chain is stale            it is fresh for hold_s
+    curse      a chain violated its finality                   governance lifts it
+    negative   traders owe more than insurance can pay         negative_gate_blocks have passed
+    cascade    LaR′/depth > 1, or bad debt at the probe drop   readings are normal for hold_s
                exceeds the insurance fund's share
     outflow    less than the retained share is left            the window has passed
-    exposure   too much value behind one bridge class          it stayed below for a while
-    pause      somebody in charge paused                       un-paused, and the grace has passed
+    exposure   too much value depends on one bridge class      it is within the cap for hold_s
+    pause      governance paused                               unpaused, after the grace period
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -48,7 +48,7 @@ NO_END = 0
 
 
 class Action(IntEnum):
-    """What is graded, in the numbering of the `BreakerChange` leaf."""
+    """The actions that a breaker can restrict, numbered as in the `BreakerChange` leaf."""
 
     OPEN = 0
     INCREASE = 1
@@ -59,7 +59,7 @@ class Action(IntEnum):
 
 
 class BreakerLevel(IntEnum):
-    """How much an action is held back."""
+    """How strongly an action is restricted."""
 
     CLOSED = 0
     SLOW = 1
@@ -100,44 +100,42 @@ GRADES: dict[TripRule, Grades] = {
 NO_PRICE: Grades = (*REDUCE_ONLY, (Action.LIQUIDATE, BreakerLevel.STOP))
 GRACE: Grades = ((Action.LIQUIDATE, BreakerLevel.STOP),)
 HELD = frozenset({TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE})
-"""Rules whose readings may hover at their limit: they let go only after a while of good ones."""
+"""Rules with hysteresis: they reset only after `hold_s` of normal readings, to avoid flapping."""
 
 ABOUT: dict[TripRule, str] = {
     TripRule.ORACLE: "a price is missing, old, far from its 5-minute mean, or uncertain",
-    TripRule.STATE_AGE: "the agreed state of a chain is old: what happened there since is unknown",
-    TripRule.CURSE: "a chain broke its own finality, so nothing it says can be relied on",
+    TripRule.STATE_AGE: "the agreed state of a chain is stale, so its recent activity is unknown",
+    TripRule.CURSE: "a chain violated its finality, so its data cannot be trusted",
     TripRule.NEGATIVE: (
-        "traders owe more than insurance can pay, so who withdraws leaves others less"
+        "traders owe more than insurance can pay, so withdrawals would shift the loss to others"
     ),
-    TripRule.CASCADE: (
-        "liquidations would push the price into more liquidations than the market bears"
-    ),
-    TripRule.OUTFLOW: "an asset leaves a venue faster than it may",
+    TripRule.CASCADE: ("liquidations would move the price enough to cause a liquidation cascade"),
+    TripRule.OUTFLOW: "an asset's net outflow from a venue exceeds the limit",
     TripRule.EXPOSURE: "too much value depends on one class of bridge",
-    TripRule.PAUSE: "governance paused, or the grace after a pause still runs",
+    TripRule.PAUSE: "governance paused, or the grace period after a pause has not ended",
 }
 RELEASE: dict[TripRule, str] = {
-    TripRule.ORACLE: "when readings were inside every limit for a while",
-    TripRule.STATE_AGE: "when the agreed state was younger than the limit for a while",
-    TripRule.CURSE: "when governance lifts it, never by itself",
-    TripRule.NEGATIVE: "when the gate's blocks have passed without such a debt",
-    TripRule.CASCADE: "when both ratios were below their limits for a while",
+    TripRule.ORACLE: "when readings have been within every limit for hold_s",
+    TripRule.STATE_AGE: "when the agreed state has been within the age limit for hold_s",
+    TripRule.CURSE: "when governance lifts it, never automatically",
+    TripRule.NEGATIVE: "when negative_gate_blocks have passed without such a debt",
+    TripRule.CASCADE: "when both ratios have been below their limits for hold_s",
     TripRule.OUTFLOW: "when the window has passed",
-    TripRule.EXPOSURE: "when the share was at or below the cap for a while",
-    TripRule.PAUSE: "after the un-pause: at once, liquidations after the grace",
+    TripRule.EXPOSURE: "when the share has been at or below the cap for hold_s",
+    TripRule.PAUSE: "when unpaused; liquidations resume after the grace period",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Trip:
-    """One breaker that is open.
+    """One tripped breaker.
 
     Args:
-        scope: what it is about, 32 bytes; zero means everywhere.
-        since: agreed time of the trip, seconds.
-        until: agreed time or block at which it lapses by itself, 0 where it does not; of a rule in
-            `HELD` the time before which it does not let go.
-        why: the sentence for an operator, with the values.
+        scope: the 32-byte ID of what it applies to; zero means everywhere.
+        since: the agreed time of the trip, in seconds.
+        until: the agreed time or block at which it expires, or 0 for never. For a rule in `HELD`,
+            the earliest time at which it can reset.
+        why: an explanation for the operator, with the values.
     """
 
     rule: TripRule
@@ -149,7 +147,7 @@ class Trip:
 
     @property
     def key(self) -> tuple[str, bytes]:
-        """Identity on a board."""
+        """The key that identifies the trip on a board."""
         return (self.rule.value, self.scope)
 
 
@@ -169,7 +167,7 @@ def class_scope(bridge_class: int) -> bytes:
 
 
 def scope_text(scope: bytes) -> str:
-    """Return a scope as an operator reads it."""
+    """Format a scope for display."""
     if scope == EVERYWHERE:
         return "everywhere"
     try:
@@ -186,19 +184,19 @@ def next_board(
 ) -> Board:
     """Return the board after one tick's readings.
 
-    A reading trips or releases only its own rule and scope; a trip without a reading stays, unless
-    its time is over; one that may hover at its limit is released after `hold_s` of good readings.
-    `since` is that of the first trip.
+    A reading trips or resets only its own rule and scope. A trip without a reading remains until it
+    expires. A rule in `HELD` resets after `hold_s` of normal readings. A repeated trip keeps its
+    original `since`.
 
     Args:
-        board: of the tick before.
-        readings: agreed, in the agreed order.
-        now: agreed time, seconds.
+        board: the board of the previous tick.
+        readings: the agreed readings, in the agreed order.
+        now: the agreed time, in seconds.
         parameters: the epoch's limits.
     """
-    state = {trip.key: trip for trip in board if not _lapsed(trip, now)}
+    state = {trip.key: trip for trip in board if not _expired(trip, now)}
     for reading in readings:
-        for rule, scope, trip in _judged(reading, state, now, parameters):
+        for rule, scope, trip in _evaluate(reading, state, now, parameters):
             key = (rule.value, scope)
             known = state.get(key)
             if trip is None:
@@ -212,7 +210,7 @@ def next_board(
     return tuple(state[key] for key in sorted(state))
 
 
-def _lapsed(trip: Trip, now: int) -> bool:
+def _expired(trip: Trip, now: int) -> bool:
     timed = trip.rule in (TripRule.OUTFLOW, TripRule.PAUSE)
     return timed and trip.until != NO_END and now >= trip.until
 
@@ -221,10 +219,10 @@ Judgement = tuple[TripRule, bytes, Trip | None]
 TripMaker = Callable[[TripRule, bytes, str], Judgement]
 
 
-def _judged(
+def _evaluate(
     reading: Reading, state: dict[tuple[str, bytes], Trip], now: int, limits: BreakerParameters
 ) -> Sequence[Judgement]:
-    """Return what a reading does: (rule, scope, trip or None to release)."""
+    """Return the effects of a reading as (rule, scope, trip), where None means a reset."""
 
     def trip(
         rule: TripRule, scope: bytes, why: str, until: int = NO_END, grades: Grades | None = None
@@ -300,7 +298,7 @@ def _percent(ppm: int) -> str:
 def _oracle_fault(
     reading: OracleReading, limits: BreakerParameters
 ) -> tuple[str | None, Grades | None]:
-    """Return what is wrong with a price, and its grades where they are not the rule's."""
+    """Return the fault of a price, and its levels if they differ from the rule's defaults."""
     name = scope_text(reading.market)
     if reading.price <= 0:
         return f"{name} has no positive price", NO_PRICE
@@ -347,7 +345,7 @@ def _exposure(
     return found
 
 
-# --- asking ---------------------------------------------------------------------------------------
+# --- queries ---
 
 
 def allowed(
@@ -355,13 +353,13 @@ def allowed(
 ) -> tuple[BreakerLevel, tuple[str, ...]]:
     """Return the strictest level of an action over scopes (and everywhere), and why."""
     asked = {EVERYWHERE, *scopes}
-    level, whys = BreakerLevel.CLOSED, []
+    level, reasons = BreakerLevel.CLOSED, []
     for trip in board:
         grade = dict(trip.grades).get(action, BreakerLevel.CLOSED)
         if trip.scope in asked and grade > BreakerLevel.CLOSED:
             level = max(level, grade)
-            whys.append(f"{trip.rule.value} ({scope_text(trip.scope)}): {trip.why}")
-    return level, tuple(whys)
+            reasons.append(f"{trip.rule.value} ({scope_text(trip.scope)}): {trip.why}")
+    return level, tuple(reasons)
 
 
 def grades_of(board: Board) -> dict[tuple[bytes, Action], BreakerLevel]:
@@ -377,10 +375,10 @@ def grades_of(board: Board) -> dict[tuple[bytes, Action], BreakerLevel]:
 def grades_on(
     board: Board, chain: ChainId, bridge_class: int
 ) -> dict[tuple[bytes, Action], BreakerLevel]:
-    """Return what the Breaker of one chain is to hold: the strictest level per (scope, action).
+    """Return the strictest level per (scope, action) that one chain's Breaker must enforce.
 
-    What is about the chain, or about its bridge class, is everywhere there; what is about another
-    chain or class is not its business.
+    A trip of this chain or of its bridge class applies to the whole chain. Trips of other chains
+    and classes are ignored.
     """
     here = {EVERYWHERE, chain_scope(chain), class_scope(bridge_class)}
     found: dict[tuple[bytes, Action], BreakerLevel] = {}
@@ -394,7 +392,7 @@ def grades_on(
 
 
 def changes(old: Board, new: Board) -> list[tuple[bytes, Action, BreakerLevel]]:
-    """Return what contracts must be told: (scope, action, new level), in (scope, action) order."""
+    """Return the updates for the contracts as (scope, action, new level), in sorted order."""
     before, after = grades_of(old), grades_of(new)
     keys = sorted(before.keys() | after.keys())
     found = [(key, after.get(key, BreakerLevel.CLOSED)) for key in keys]
@@ -404,6 +402,6 @@ def changes(old: Board, new: Board) -> list[tuple[bytes, Action, BreakerLevel]]:
 
 
 def explain(rule: TripRule) -> str:
-    """Return what a rule is for, what it holds back and when it lets go, for an operator."""
+    """Describe a rule for an operator: its cause, the actions it restricts and its reset."""
     held = [f"{action.name.lower()}: {level.name.lower()}" for action, level in GRADES[rule]]
-    return f"{rule.value}: {ABOUT[rule]}.\nHolds back: {', '.join(held)}.\nLets go {RELEASE[rule]}."
+    return f"{rule.value}: {ABOUT[rule]}.\nRestricts: {', '.join(held)}.\nResets {RELEASE[rule]}."

@@ -1,16 +1,16 @@
-"""What the cascade breaker judges: do forced trades push prices into more forced trades?
+"""Compute the cascade breaker's reading: whether liquidations would trigger more liquidations.
 
     depth_u   agreed parameter: µUSD of forced trades that move underlying u by a factor e
-    G_u       notional of all positions in u, agreed like every leg
-    a share f of everything liquidated moves u by f·G_u/depth_u, and the whole, weighed by G_u, by
+    G_u       notional of all positions in u, from the agreed legs
 
+    liquidating a share f moves u by f·G_u/depth_u, and the market, weighted by G_u, by
         f · Σ G_u²/depth_u / G  =  f·G / depth        depth = G² / Σ (G_u²/depth_u) ≤ Σ depth_u
 
-    multiplier = worst LaR′(x)/depth over moves x of both directions; bad debt at the probed fall
+    multiplier = worst LaR′(x)/depth over moves x in both directions; bad debt at the probe drop
 
-So no feed is believed: what a pool holds can be lent for one block, while depths move by steps of
-governance, and nobody raises the whole above their sum by opening positions (Cauchy and Schwarz).
-All integers; rounded so that the depth is never overstated.
+Depths are governance parameters and not live data, because a flash loan can inflate a pool for one
+block. By the Cauchy-Schwarz inequality, opening positions cannot raise the combined depth above the
+sum of the depths. All arithmetic is in integers, rounded so that the depth is never overstated.
 """
 
 from collections.abc import Iterable, Mapping
@@ -31,7 +31,7 @@ from keeper.margin.tick import sum_by_key
 from keeper.settings.parameters import BreakerParameters, MarginParameters
 
 SCALE = 10**18
-"""Digits kept below 1 µUSD of impact, so that a small book has its true depth too."""
+"""Extra precision below 1 µUSD of impact, so that the depth is accurate for small positions."""
 
 
 def sizes(legs: Iterable[Leg]) -> dict[RateKey, int]:
@@ -54,7 +54,7 @@ def book_sizes(book: Positions) -> dict[RateKey, int]:
 
 
 def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
-    """Return the depth of the market as it is traded, µUSD; the sum of all where nothing is open.
+    """Return the market depth weighted by open interest, in µUSD; without any, the sum of depths.
 
     Args:
         open_sizes: Σ |size| per key of a perp.
@@ -77,12 +77,12 @@ def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
 
 
 def sum_of_depths(parameters: MarginParameters) -> int:
-    """Return what the depth never exceeds, µUSD."""
+    """Return the upper bound of the market depth, in µUSD."""
     return max(1, sum(u.depth for u in parameters.underlyings))
 
 
 def margins_of(accounts: Iterable[tuple[AccountMargin, list[Row]]], count: int) -> Margins:
-    """Return evaluated accounts as the arrays that a curve is made of."""
+    """Convert evaluated accounts to the arrays from which a curve is built."""
     found = [(margin, *exposures(rows)) for margin, rows in accounts]
     whole = [
         (
@@ -109,13 +109,13 @@ def curves(margins: Margins) -> tuple[Curve, Curve]:
 def reading(
     both: tuple[Curve, Curve], depth: int, limits: BreakerParameters, insurance: int
 ) -> CascadeReading:
-    """Return what the breaker judges.
+    """Return the reading for the cascade breaker.
 
     Args:
         both: curves of falling and rising prices.
         depth: µUSD that moves the market by a factor e.
-        limits: what is probed.
-        insurance: µUSD that answer for bad debt.
+        limits: the price moves to simulate.
+        insurance: the insurance fund, in µUSD.
     """
     worst = max(
         stress.worst_multiplier_ppm(curve, depth, limits.cascade_probe_ppm) for curve in both

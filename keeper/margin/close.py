@@ -7,7 +7,7 @@ from keeper.margin.engine import FUNDING_UNIT, Row
 def closed_row(row: Row, size: int, bonus: int) -> tuple[Row, int]:
     """Return a perp's row with `size` units closed at the mark, and the notional closed in µUSD.
 
-    The freed value goes into the quote, less the bonus rounded up: both against the account.
+    The proceeds less the bonus are added to the quote. Both are rounded against the account.
     """
     rate, held, quote, paid = row
     signed = size if held > 0 else -size

@@ -1,12 +1,13 @@
-"""What the array engines share: rates as a matrix, results as arrays, and the guards' bounds.
+"""Data structures of the array engines: the rate matrix, result arrays and overflow guards.
 
-Products of a size and a price need 128 bits. An estimate in floating point is off by a few units at
-most, and the remainder a·p − q·d is small, so 64 bits that wrap around still hold it exactly:
+The product of a size and a price needs 128 bits. A floating-point estimate of the quotient is off
+by at most a few units, so the remainder a·p − q·d is small and wrapping 64-bit arithmetic computes
+it exactly:
 
     q ≈ a·p / d (float)      r = a·p − q·d (mod 2^64)      q += ⌊r / d⌋
 
-The guards keep every estimate within a few units and every sum within 64 bits. An account that
-trips one is left to the reference engine, so the result is exact either way.
+The guards keep every estimate within a few units and every sum within 64 bits. An account outside
+the guards falls back to the reference engine, so the result is always exact.
 """
 
 from dataclasses import dataclass, field
@@ -120,9 +121,9 @@ class Margins:
     """The margin of every account as arrays; see `AccountMargin` for the fields.
 
     Args:
-        local: whether every venue holds its own part.
+        local: whether every venue meets its local requirement.
         gross: Σ notional of perps and debts, µUSD.
-        direction: what equity would lose if every price but those of stables fell to zero, µUSD.
+        direction: the equity lost if all prices except those of stablecoins fell to zero, µUSD.
         exact: accounts beyond the guards, by index; their array entries are clamped.
     """
 
@@ -140,12 +141,12 @@ class Margins:
 
     @classmethod
     def empty(cls, count: int) -> "Margins":
-        """Return room for so many accounts."""
+        """Return zeroed arrays for `count` accounts."""
         return cls.of(np.zeros((9, count), np.int64), np.ones(count, np.bool_))
 
     @classmethod
     def of(cls, values: Ints, local: npt.NDArray[np.bool_]) -> "Margins":
-        """Return margins over nine rows: the integer fields in order."""
+        """Wrap a matrix whose nine rows are the integer fields in order."""
         return cls(
             equity=values[0],
             initial_equity=values[1],
@@ -196,7 +197,7 @@ class Margins:
         )
 
     def totals(self) -> tuple[int, int, int]:
-        """Return Σ equity, Σ IMR, Σ MMR to the unit."""
+        """Return the exact Σ equity, Σ IMR and Σ MMR."""
         sums = [_total(column) for column in (self.equity, self.imr, self.mmr)]
         for index, margin in self.exact.items():
             sums[0] += margin.equity - int(self.equity[index])
@@ -206,7 +207,7 @@ class Margins:
 
 
 def _total(column: Ints) -> int:
-    """Return the sum of a column without overflow: high and low halves apart."""
+    """Sum a column without overflow, by adding the high and low halves separately."""
     return (int((column >> 32).sum()) << 32) + int((column & 0xFFFF_FFFF).sum())
 
 

@@ -1,4 +1,4 @@
-"""A tick as one file, to look at offline: everything `keeper risk` and `keeper breaker` read.
+"""The tick file, which holds all that `keeper risk` and `keeper breaker` need to work offline.
 
 msgpack [magic, version, parameters, prices, funding, ages, book, board]
 """
@@ -25,7 +25,7 @@ MAX_BYTES = 256 << 20
 
 @dataclass(frozen=True, slots=True)
 class TickFile:
-    """A book, its marks, the epoch's parameters and the breakers that are open."""
+    """The positions, marks, epoch parameters and tripped breakers of one tick."""
 
     parameters: Parameters
     marks: Marks
@@ -53,15 +53,15 @@ _CODEC = Codec[_File](_File)
 def dump(tick: TickFile) -> bytes:
     """Return the file's bytes."""
     marks = tick.marks
-    said = marks.prices, marks.funding, marks.ages, positions.dump(tick.book), tick.board
-    return _CODEC.encode(_File(MAGIC, VERSION, tick.parameters.encode(), *said))
+    contents = marks.prices, marks.funding, marks.ages, positions.dump(tick.book), tick.board
+    return _CODEC.encode(_File(MAGIC, VERSION, tick.parameters.encode(), *contents))
 
 
 def load(raw: bytes, where: str = "") -> TickFile:
     """Return the tick of a file's bytes.
 
     Raises:
-        LocalError: the bytes are no such file, or of another version.
+        LocalError: the bytes are not a tick file of this version.
     """
     try:
         file = _CODEC.decode(raw)
@@ -84,7 +84,7 @@ def read(path: Path) -> TickFile:
     """Return the tick of a file.
 
     Raises:
-        LocalError: it cannot be read, or is no such file.
+        LocalError: the file cannot be read, or is not a tick file.
     """
     try:
         raw = read_file(path, MAX_BYTES)

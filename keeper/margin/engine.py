@@ -1,4 +1,4 @@
-"""Margin model v1 in Python integers: the reference that every other engine must equal to the bit.
+"""Margin model v1 in Python integers: the reference that other engines must match exactly.
 
     legs ──▶ value, notional per leg ──▶ per venue (local) ──▶ Σ equity ─┐
                                     └──▶ per underlying (portfolio) ─▶ R ─┴─▶ healthy?
@@ -10,8 +10,8 @@
     ratio   = max(m, 0.8 m + conc · √size) + λ       perp, for m = maintenance and initial
     MMR    += ⌈N · ratio⌉ + leg cost                 perp; a debt adds its leg cost
 
-What an account owns is floored and what it owes is ceiled, so rounding never favours the account.
-Floats would not do: five summation orders differ on a third of all accounts.
+Assets are rounded down and liabilities up, so rounding never favours the account.
+Floats are not deterministic enough: five summation orders disagree on a third of all accounts.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -29,7 +29,7 @@ from keeper.settings.parameters import MarginParameters
 FUNDING_UNIT = 10**12
 CONCENTRATION_UNIT = 10**6
 HEALTH_LIMIT = 2**62
-"""Health of an account that owes nothing, in ppm, and the bound of every other."""
+"""The health factor, in ppm, of an account without liabilities, and the cap for all others."""
 
 Row = tuple[Rate, int, int, int]
 """(rate, size, quote, funding index at the last settlement): a leg with its rate resolved."""
@@ -37,7 +37,7 @@ Row = tuple[Rate, int, int, int]
 
 @dataclass(frozen=True, slots=True)
 class VenueMargin:
-    """One venue's own part: what it could answer for before anything crosses a bridge."""
+    """An account's margin at one venue, without any funds from other chains."""
 
     chain: ChainId
     venue: bytes
@@ -55,8 +55,8 @@ class AccountMargin:
         equity: collateral after haircuts + unrealised profit − debt; Σ over venues.
         initial_equity: the same with a positive unrealised profit at its initial weight.
         imr, mmr: gross requirements, Σ over venues.
-        requirement: R to keep, with offsets over venues and the scenarios.
-        initial_requirement: R to open.
+        requirement: the maintenance requirement R, with offsets over venues and the scenarios.
+        initial_requirement: the same for initial margin.
         healthy_global: equity ≥ requirement.
         healthy_local: every venue holds its local fraction of its own MMR.
         health_ppm: ⌊equity / requirement⌋ in ppm, within ± `HEALTH_LIMIT`.
@@ -76,12 +76,12 @@ class AccountMargin:
 
     @property
     def healthy(self) -> bool:
-        """Whether the account may not be liquidated."""
+        """Whether the account is safe from liquidation."""
         return self.healthy_global and self.healthy_local
 
     @property
     def free_collateral(self) -> int:
-        """Return what may be used to open or to withdraw; negative when nothing may."""
+        """Return the amount available for new positions or withdrawals. It can be negative."""
         return self.initial_equity - self.initial_requirement
 
     @property
@@ -91,14 +91,14 @@ class AccountMargin:
 
 
 def health_ppm(equity: int, requirement: int) -> int:
-    """Return health in ppm, rounded down and bounded; without a requirement it is a bound."""
+    """Return the health factor in ppm, rounded down and clamped to ± `HEALTH_LIMIT`."""
     if requirement == 0:
         return HEALTH_LIMIT if equity >= 0 else -HEALTH_LIMIT
     return max(-HEALTH_LIMIT, min(HEALTH_LIMIT, equity * PPM // requirement))
 
 
 class Ranked(Protocol):
-    """What the order of risk looks at."""
+    """The fields by which accounts are ranked by risk."""
 
     @property
     def equity(self) -> int:
@@ -130,7 +130,7 @@ def compare_risk(a: Ranked, b: Ranked) -> int:
 
 
 def ratios(rate: Rate, size: int) -> tuple[int, int]:
-    """Return a perp's ratios to keep and to open, ppm, with concentration and λ."""
+    """Return a perp's maintenance and initial ratios in ppm, including concentration and λ."""
     added = -(-rate.concentration * root_up(abs(size)) // CONCENTRATION_UNIT)
     keep = max(rate.maintenance, rate.maintenance_floor + added)
     open_ = max(rate.initial, rate.initial_floor + added)
@@ -141,9 +141,9 @@ _scenarios = once(Scenarios, 8)
 
 
 class Engine:
-    """The model over one tick's marks.
+    """Evaluates the margin model at one tick's marks.
 
-    Invariants: holds no account; `margin` of the same rows is always the same value.
+    Invariants: the engine stores no account, and `margin` is deterministic.
     """
 
     def __init__(self, marks: Marks) -> None:
@@ -220,9 +220,9 @@ class Engine:
     def _offset(
         self, hedges: Mapping[int, list[int]], deltas: Sequence[int], premium: int
     ) -> tuple[int, int]:
-        """Return R to keep and R to open, without leg costs."""
+        """Return the maintenance and initial requirements, without leg costs."""
         if not hedges and not any(deltas):
-            return 0, 0  # collateral alone, as most accounts that strangers make in masses
+            return 0, 0  # fast path for collateral-only accounts, which can be spammed
         loss = self.scenarios.worst_loss(deltas)
         worst = loss - premium
         worst_open = -(-loss * self.parameters.initial_scenario_ppm // PPM) - premium

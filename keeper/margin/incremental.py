@@ -1,13 +1,13 @@
-"""Margins from one view to the next: computed again only where something under them changed.
+"""Update margins from one view to the next, recomputing only accounts whose inputs changed.
 
-    before ─┬─ same legs, same rates of them ─▶ the very same margin
-            └─ anything else ─────────────────▶ engine.margin, the reference
+    before ─┬─ same legs and same rates ─▶ reuse the margin
+            └─ anything else ────────────▶ engine.margin, the reference
 
-A margin follows from an account's legs and their rates alone, so what is kept equals what the
-reference would say, to the bit. Rates follow prices, funding and the age of each chain's state; the
-age counts in steps of minutes, so in a quiet market a view costs a comparison. What is made of all
-margins is kept alike: a view pays for the accounts that changed. So thousands that only hold a
-token, and that nothing else in a view asks for (`stakes`), cost it next to nothing.
+A margin depends only on an account's legs and their rates, so a reused margin equals the reference
+result exactly. Rates depend on prices, funding and the age of each chain's state. The age is
+bucketed in minutes, so in a quiet market a view costs only a comparison. Aggregates over all
+margins are also updated incrementally. Collateral-only accounts, which are not in `stakes`,
+therefore cost almost nothing even when there are thousands of them.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -24,12 +24,12 @@ Legs = Mapping[bytes, tuple[Leg, ...]]
 
 
 class IncrementalMargins:
-    """The margins of every account that can be marked, by id.
+    """The margin of every account that can be priced, by account ID.
 
     Args:
-        engine: of this view.
-        legs: every account's, sorted by account.
-        before: of the parent, or None.
+        engine: the engine of this view.
+        legs: the legs of every account, sorted by account.
+        before: the margins of the parent view, or None.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class IncrementalMargins:
 
     @cached_property
     def stakes(self) -> dict[bytes, AccountMargin]:
-        """Their margins: no other account has a requirement or owes anything."""
+        """The margins of `holders`. No other account has a requirement or a liability."""
         return {holder: self.margins[holder] for holder in self.holders if holder in self.margins}
 
     def once(
@@ -71,13 +71,13 @@ class IncrementalMargins:
         make: Callable[[], T],
         renew: Callable[[T, frozenset[bytes]], T] | None = None,
     ) -> T:
-        """Return what follows from exactly these margins and what is given, made once.
+        """Return a cached value that is derived from these margins and from `given`.
 
         Args:
-            name: of what is made.
-            given: the very objects that it follows from besides.
-            make: makes it.
-            renew: makes it of what it was for the parent, and the accounts that changed since.
+            name: the cache key.
+            given: the other inputs, which are compared by identity.
+            make: computes the value from scratch.
+            renew: updates the parent view's value, given the accounts that changed.
         """
         held, known = self._made.get(name), self._known.get(name)
         if held is None or not _same(held[0], given):
@@ -96,7 +96,7 @@ class IncrementalMargins:
         width: int,
         values: Callable[[bytes], tuple[int, ...]],
     ) -> tuple[int, ...]:
-        """Return the sums of so many values over all accounts with a margin; else as `once`."""
+        """Sum `width` values over all accounts with a margin, cached as in `once`."""
         none = (0,) * width
 
         def renew(known: _Sums, changed: Iterable[bytes]) -> _Sums:
@@ -114,7 +114,7 @@ class IncrementalMargins:
 _Sums = tuple[Mapping[bytes, tuple[int, ...]], tuple[int, ...]]
 """Account → its values, and their sums."""
 _Users = Mapping[RateKey, AbstractSet[bytes]]
-"""Rate → accounts whose margins follow from it."""
+"""Rate → accounts whose margins depend on it."""
 
 
 def _same(held: tuple[object, ...], given: tuple[object, ...]) -> bool:
@@ -122,10 +122,10 @@ def _same(held: tuple[object, ...], given: tuple[object, ...]) -> bool:
 
 
 def _moved(before: Marks, now: Marks, users: _Users) -> frozenset[RateKey] | None:
-    """Return the keys whose rate is another one now, or None where nothing can be compared.
+    """Return the keys whose rate changed, or None if the parameters differ.
 
-    Rates are resolved in the order of before, so that venues keep their numbers. What had no rate
-    may have one now.
+    Rates are resolved in their previous order, so that venues keep their indices. A key that was
+    unpriced counts as changed, because it may have a rate now.
     """
     if before.parameters is not now.parameters:
         return None
@@ -150,7 +150,7 @@ def _differing(before: Legs, now: Legs) -> set[bytes]:
 
 
 def _users(known: _Users, fresh: Iterable[bytes], before: Legs, now: Legs) -> _Users:
-    """Return who uses which rate, after the legs of some accounts have changed."""
+    """Update the index from rates to accounts after the legs of some accounts changed."""
     touched: dict[RateKey, set[bytes]] = {}
     for account in fresh:
         for legs, step in ((before, set[bytes].discard), (now, set[bytes].add)):
@@ -167,7 +167,7 @@ def _margins(
 ) -> dict[bytes, AccountMargin]:
     """Return the margins after those of some accounts have changed, sorted by account."""
     margins = dict(known)
-    made: dict[tuple[Leg, ...], AccountMargin] = {}  # thousands may hold the very same
+    made: dict[tuple[Leg, ...], AccountMargin] = {}  # many accounts may have identical legs
     for account in sorted(changed):
         held = legs.get(account, ())
         try:

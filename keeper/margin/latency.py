@@ -1,10 +1,10 @@
-"""λ(asset, L): the haircut for the time in which value cannot be reached.
+"""λ(asset, L): the haircut for price risk during the time L that it takes to reach the funds.
 
     L = age of the agreed state + finality + bridge p95 + execution, rounded up to a bucket
     λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L
 
-√time alone understates the worst path of crash days (they jump), so J is a static floor per bucket.
-Above the last bucket λ is 100 %: value that nobody can reach for that long is worth nothing.
+Scaling by √time alone understates the price jumps of crash days, so J is a static floor per bucket.
+Above the last bucket λ is 100 %: funds that are unreachable for that long count as worthless.
 """
 
 from bisect import bisect_left
@@ -28,7 +28,7 @@ def time_to_act(chain: ChainParameters, age_s: int) -> int:
 
 
 def bucket(latency: LatencyParameters, time_s: int) -> int | None:
-    """Return the index of the least bucket that holds the time, or None above the last."""
+    """Return the index of the smallest bucket that covers the time, or None above the last."""
     index = bisect_left(latency.bucket_s, time_s)
     return index if index < len(latency.bucket_s) else None
 

@@ -4,7 +4,7 @@
                                at or below the toxic bound ─▶ full close, insurance, ADL
 
 For a position of notional N whose closing costs bonus b per unit and frees r_m of requirement, the
-least x with E − b·x ≥ h·(R − m·x) is (h·R − E) / (h·m − b); toxic once h·m ≤ b.
+minimum x with E − b·x ≥ h·(R − m·x) is (h·R − E) / (h·m − b); toxic once h·m ≤ b.
 Sizes are rounded up (enough to reach the target), a seizure is rounded down by the venue.
 """
 
@@ -16,7 +16,7 @@ from keeper.settings.parameters import LiquidationParameters
 
 
 class Bound(StrEnum):
-    """What limited a liquidation's size."""
+    """The constraint that determined a liquidation's size."""
 
     TARGET = "target"
     CLOSE_FACTOR = "close_factor"
@@ -28,12 +28,12 @@ class Bound(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """How much value to close and what set it.
+    """The size of a liquidation.
 
     Args:
         value: µUSD of debt repaid or of notional closed.
-        bonus_ppm: what the liquidator gains on it.
-        bound: why it is not more or less.
+        bonus_ppm: the liquidator's bonus on that value.
+        bound: the constraint that determined the value.
     """
 
     value: int
@@ -62,7 +62,7 @@ def close_limit(
 def close_to_target(
     equity: int, requirement: int, freed_ppm: int, bonus: int, target_ppm: int
 ) -> int | None:
-    """Return the least notional in µUSD to close, or None when closing frees less than it costs.
+    """Return the minimum notional to close in µUSD, or None if closing frees less than it costs.
 
     Args:
         equity: µUSD.

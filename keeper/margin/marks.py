@@ -1,9 +1,9 @@
-"""What a tick fixes for every account: one resolved rate per (kind, chain, venue, market).
+"""Resolve a tick's inputs to one rate per (kind, chain, venue, market), shared by all accounts.
 
     prices, funding, ages ─┐
     MarginParameters ──────┴─▶ Marks ─▶ Rate (plain integers) ─▶ engine.py, batch.py
 
-Rates are resolved when first asked for and kept, so an account costs only its own arithmetic.
+Rates are resolved on first use and cached, so an account costs only its own arithmetic.
 """
 
 from collections.abc import Mapping
@@ -54,10 +54,10 @@ class Rate(NamedTuple):
 
 
 class Marks:
-    """Prices, funding indices and ages of one tick, with the rates that follow.
+    """The prices, funding indices and state ages of one tick, and the rates derived from them.
 
-    Invariants: a key's rate never changes; `rates` has those asked for and `venues` theirs, both in
-    the order of first use.
+    Invariants: a key's rate never changes; `rates` and `venues` list the entries resolved so far,
+    in order of first use.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""The margin model as one numba loop over columns; imported only where numba is installed.
+"""The margin model as one numba loop over columns; imported only if numba is installed.
 
-The same guards and the same wrapping remainder as columns.py, one account at a time, no allocation
-per account. Everything here is 64-bit integers but for the estimates.
+It uses the guards and wrapping remainder described in columns.py, and processes one account at a
+time without allocating. All values except the estimates are 64-bit integers.
 """
 
 import numba as nb
@@ -104,8 +104,8 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
     width, venues = basis.size, local.size
     long = np.zeros(width, np.int64)
     short = np.zeros(width, np.int64)
-    most = np.zeros(width, np.int64)
-    first = np.zeros(width, np.int64)
+    max_keep = np.zeros(width, np.int64)
+    max_open = np.zeros(width, np.int64)
     chains = np.zeros(width, np.int64)
     own = np.zeros(venues, np.int64)
     need = np.zeros(venues, np.int64)
@@ -174,15 +174,15 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                         used |= np.int64(1) << u
                         long[u] = 0
                         short[u] = 0
-                        most[u] = 0
-                        first[u] = 0
+                        max_keep[u] = 0
+                        max_open[u] = 0
                         chains[u] = 0
                     if s > 0:
                         long[u] += notional
                     else:
                         short[u] += notional
-                    most[u] = max(most[u], keep)
-                    first[u] = max(first[u], open_)
+                    max_keep[u] = max(max_keep[u], keep)
+                    max_open[u] = max(max_open[u], open_)
                     chains[u] |= np.int64(1) << rates[k, _CHAIN]
             else:
                 sign = np.int64(1) if kind == 0 else np.int64(-1)
@@ -262,8 +262,8 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     apart += worst
                 net = abs(long[u] - short[u])
                 hedged = -_ppm_floor(-min(long[u], short[u]), apart)
-                net_keep += hedged - _ppm_floor(-net, most[u])
-                net_open += hedged - _ppm_floor(-net, first[u])
+                net_keep += hedged - _ppm_floor(-net, max_keep[u])
+                net_open += hedged - _ppm_floor(-net, max_open[u])
             u += 1
         loss_open = -_ppm_floor(-loss, scenario_ppm) - premium
         keep_all = costs + max(net_keep, max(loss - premium, np.int64(0)))
@@ -279,7 +279,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
 
 
 def margins(book: Positions, table: BookColumns) -> tuple[Margins, npt.NDArray[np.bool_]]:
-    """Return the margins and which accounts the guards exclude (their entries mean nothing)."""
+    """Return the margins and a mask of accounts outside the guards, whose entries are invalid."""
     bad = excluded(book, table.usable)
     if len(table.basis) > 62:  # one bit of `used` per underlying
         bad[:] = True

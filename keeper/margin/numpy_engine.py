@@ -1,6 +1,6 @@
-"""The margin model over numpy columns; columns.py says how 64 bits suffice.
+"""The margin model over numpy columns. columns.py explains why 64 bits are enough.
 
-Sums per account are differences of one running sum: it may wrap around, the differences may not.
+Per-account sums are differences of one cumulative sum, which are exact even if that sum overflows.
 """
 
 import numpy as np
@@ -65,7 +65,7 @@ def health(equity: Ints, requirement: Ints) -> Ints:
 
 
 def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
-    """Return the margins and which accounts the guards exclude (their entries mean nothing)."""
+    """Return the margins and a mask of accounts outside the guards, whose entries are invalid."""
     starts, key, size, quote, funding = int_columns(book)
     count = len(book)
     bad = excluded(book, table.usable)
@@ -153,15 +153,15 @@ def _hedges(
     count: int,
     table: BookColumns,
 ) -> tuple[Ints, Ints]:
-    """Return Σ R_u to keep and to open per account."""
+    """Return the maintenance and initial Σ R_u of each account."""
     width = max(1, len(table.basis))
     at = (owner * width + field[col.UNDERLYING])[live]
-    long, short, most, first, chains = (np.zeros(count * width, np.int64) for _ in range(5))
+    long, short, max_keep, max_open, chains = (np.zeros(count * width, np.int64) for _ in range(5))
     up = size[live] > 0
     np.add.at(long, at[up], notional[live][up])
     np.add.at(short, at[~up], notional[live][~up])
-    np.maximum.at(most, at, keep[live])
-    np.maximum.at(first, at, open_[live])
+    np.maximum.at(max_keep, at, keep[live])
+    np.maximum.at(max_open, at, open_[live])
     np.bitwise_or.at(chains, at, np.int64(1) << field[col.CHAIN][live])
     surcharge = np.zeros(count * width, np.int64)
     several = (chains & (chains - 1)) != 0
@@ -170,7 +170,9 @@ def _hedges(
         surcharge = np.where(on, np.maximum(surcharge, ppm), surcharge)
     net, hedged = np.abs(long - short), np.minimum(long, short)
     apart = ppm_ceil(hedged, np.tile(table.basis, count) + surcharge)
-    sums = [(ppm_ceil(net, r) + apart).reshape(count, width).sum(axis=1) for r in (most, first)]
+    sums = [
+        (ppm_ceil(net, r) + apart).reshape(count, width).sum(axis=1) for r in (max_keep, max_open)
+    ]
     return sums[0], sums[1]
 
 

@@ -1,4 +1,4 @@
-"""The risk curve as SVG, written by hand: no plotting library, no fonts, no script.
+"""Render the risk curve as SVG, without a plotting library, external fonts or scripts.
 
 left axis: µUSD as dollars, logarithmic      bottom axis: move of the market
 red: liquidated      dark: bad debt      left of zero prices fall, right of it they rise

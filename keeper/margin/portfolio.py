@@ -1,15 +1,16 @@
-"""Offsets over venues: what a whole portfolio of perps and debts requires.
+"""Portfolio margin: the requirement of all perps and debts of an account, netted across venues.
 
     R_u = ⌈|net_u| · r_u⌉ + ⌈min(long_u, short_u) · (basis_u + bridge class)⌉   per underlying
     R   = max( Σ R_u, worst of 16 scenarios ) + leg costs
 
-net is of ceiled notionals, r the largest ratio of the underlying's legs. A scenario moves whole
-risk groups; its loss is that of perps and debts, less the premium that equity already holds back
-for the debts. Collateral answers for its own risk by its haircut, so it never raises a requirement.
-To open, r is the initial ratio and the loss is weighed by `initial_scenario_ppm`.
+net is computed from notionals that are rounded up, and r is the largest ratio of the underlying's
+legs. A scenario moves whole risk groups. Its loss is that of perps and debts, less the premium that
+equity already deducts for the debts. The haircut covers the risk of collateral, so collateral never
+raises a requirement. For initial margin, r is the initial ratio and the loss is weighted by
+`initial_scenario_ppm`.
 
-The loss is linear in the shock, so of the 16 only the extreme points matter: for an account in one
-risk group the lowest and the highest shock, and `Scenarios` prepares them per set of groups.
+The loss is linear in the shock, so only the extreme scenarios matter: for an account in one risk
+group, the lowest and the highest shock. `Scenarios` precomputes them for each set of groups.
 """
 
 from collections.abc import Sequence
@@ -39,7 +40,7 @@ class Hedge:
 
 
 class Scenarios:
-    """The shocks that can be worst, for each set of risk groups (a bit mask)."""
+    """The candidate worst-case shocks for each set of risk groups (a bit mask)."""
 
     def __init__(self, shocks: Sequence[Sequence[int]]) -> None:
         self.by_mask = tuple(self._needed(shocks, mask) for mask in range(1 << GROUPS))
@@ -53,7 +54,7 @@ class Scenarios:
 
     def worst_loss(self, deltas: Sequence[int]) -> int:
         """Return the largest loss in µUSD over the scenarios, rounded up, for µUSD per group."""
-        first, second, third = deltas  # spelled out: this runs for every account that moved
+        first, second, third = deltas  # unrolled, because this is a hot path
         mask = (first != 0) | (second != 0) << 1 | (third != 0) << 2
         return -(min([first * a + second * b + third * c for a, b, c in self.by_mask[mask]]) // PPM)
 

@@ -1,4 +1,4 @@
-"""Every account of a snapshot as columns, and their file: blobs inside msgpack, decoded in no time.
+"""The positions of all accounts (the book) as columns, stored as msgpack blobs for fast loading.
 
     keys    (kind, chain, venue, market)…          the distinct ones, once
     starts  0 ─ 6 ─ 11 ─ …                         legs of account i: starts[i] … starts[i+1]
@@ -6,7 +6,7 @@
     accounts, hashes (32 bytes each), seqs, flags  one entry per account
 
 A leg of a token with many decimals does not fit 64 bits: its key gets the scale 10**9, `size` holds
-the high part and `quote`, which only perps need, the digits below. What does not fit even so is
+the high part and `quote`, which only perps need, the low digits. A leg that still overflows is
 kept as Python integers in `wide`, and its account is left to the reference engine.
 """
 
@@ -34,9 +34,9 @@ INT_BOUND = 2**62
 
 @dataclass(slots=True)
 class Positions:
-    """Columns of the drawing above.
+    """The columns described in the module docstring.
 
-    Invariants: `starts` has one entry more than there are accounts and never falls; legs of an
+    Invariants: `starts` has one entry more than there are accounts and never decreases; legs of an
     account are in key order; `wide` names only legs that do not fit.
     """
 

@@ -1,12 +1,12 @@
-"""One fact of a sealed snapshot as a JSON file: all that a stranger needs to check it offline.
+"""A JSON proof of one fact in a sealed snapshot, which a third party can verify offline.
 
     fact (type, values) ─ proof ─▶ state | watch | price root ∈ header (type, values)
                                                                     │ keccak
     seal ◀─ decision root ◀─ proof ─ Header(…, headerHash) ◀────────┘
 
 A decision needs no header: its leaf is under the decision root itself. Types are EIP-712 struct
-strings, so this file knows no struct by heart; only which header field a tree's root must be is
-fixed here. The seal's signature is checked by a function the caller brings.
+strings, so no struct layout is hard-coded. Only the header field that holds each tree's root is
+fixed here. The seal's signature is checked by a function that the caller supplies.
 """
 
 import json
@@ -45,7 +45,7 @@ class Struct:
         name, _, rest = self.type.partition("(")
         pairs = [tuple(part.split(" ")) for part in rest.removesuffix(")").split(",")]
         if not name or not rest.endswith(")") or any(len(pair) != 2 for pair in pairs):
-            raise ValueError(f"{self.type!r} is no struct type")
+            raise ValueError(f"{self.type!r} is not a struct type")
         if len(pairs) != len(self.values):
             raise ValueError(f"{name} has {len(pairs)} fields, not {len(self.values)}")
         return [(kind, field) for kind, field in pairs]
@@ -78,7 +78,7 @@ class Struct:
 
 @dataclass(frozen=True, slots=True)
 class SealedFact:
-    """A fact with its way to a seal.
+    """A fact with the Merkle proofs that link it to a seal.
 
     Args:
         tree: state, watch, price or decision.
@@ -110,7 +110,7 @@ SealCheck = Callable[[SealedFact], bool]
 
 
 def fault(fact: SealedFact, check_seal: SealCheck) -> str | None:
-    """Return what is wrong with a fact, in words, or None if it is proven."""
+    """Return the reason why a proof is invalid, or None if it is valid."""
     try:
         return _fault(fact, check_seal)
     except (ValueError, EncodingError, ParseError) as error:
@@ -119,7 +119,7 @@ def fault(fact: SealedFact, check_seal: SealCheck) -> str | None:
 
 def _fault(fact: SealedFact, check_seal: SealCheck) -> str | None:
     for struct in (fact.fact, fact.header_leaf):
-        if struct is not None and _elsewhere(struct, fact):
+        if struct is not None and _has_other_domain(struct, fact):
             return f"{struct.name} is of another network or epoch than the seal"
     if fact.tree == DECISION:
         if not verify_proof(fact.root, fact.fact.leaf(), fact.proof):
@@ -136,8 +136,8 @@ def _fault(fact: SealedFact, check_seal: SealCheck) -> str | None:
     return None if check_seal(fact) else "the seal is not the group's signature over the root"
 
 
-def _elsewhere(struct: Struct, fact: SealedFact) -> bool:
-    """Return whether a struct that names network and epoch names others than the seal's."""
+def _has_other_domain(struct: Struct, fact: SealedFact) -> bool:
+    """Return whether a struct names a different network or epoch than the seal."""
     placed = struct.fields()[:2] == [("bytes32", "network"), ("uint32", "epoch")]
     return placed and struct.values[:2] != (fact.network, fact.epoch)
 
@@ -168,7 +168,7 @@ def loads(text: str) -> SealedFact:
     """Return the fact of a file.
 
     Raises:
-        ValueError: it is no such file, or of another version.
+        ValueError: the text is not a proof file of this version.
     """
     try:
         body = json_of(text)
@@ -176,7 +176,7 @@ def loads(text: str) -> SealedFact:
             raise ValueError("another format or version")
         numbers = {name: body[name] for name in ("epoch", "view", "rx", "s", "group_key")}
         if not all(type(number) is int for number in numbers.values()):
-            raise ValueError("a number is no integer")
+            raise ValueError("a number is not an integer")
         return SealedFact(
             tree=str(body["tree"]),
             fact=_struct(body["fact"]),

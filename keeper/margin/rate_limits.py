@@ -8,11 +8,11 @@ from keeper.settings.parameters import BreakerParameters
 
 @dataclass(frozen=True, slots=True)
 class NetOutflow:
-    """One asset of one venue over a window. A window begins with the first flow after the last.
+    """One asset of one venue over a window. The first flow after a window ends starts the next.
 
     Args:
-        before: what was there when the window began, in the caller's unit.
-        left: what is there now.
+        before: the balance at the start of the window, in the caller's unit.
+        left: the current balance.
     """
 
     scope: bytes
@@ -28,6 +28,6 @@ class NetOutflow:
         return replace(state, left=state.left + amount)
 
     def reading(self, limits: BreakerParameters) -> OutflowReading:
-        """Return what the breaker judges."""
+        """Return the reading for the outflow breaker."""
         ends = self.began + limits.outflow_window_s
         return OutflowReading(self.scope, self.before, self.left, ends)

@@ -1,4 +1,4 @@
-"""What the breakers judge: facts that keepers agreed on at one tick. Money is µUSD, time s."""
+"""The inputs of the circuit breakers, agreed at one tick. Money is in µUSD and time in seconds."""
 
 from dataclasses import dataclass
 
@@ -26,7 +26,7 @@ class AgeReading:
 
 @dataclass(frozen=True, slots=True)
 class FinalityBroken:
-    """A chain replaced what it had called final, or attests two things that exclude each other."""
+    """A chain reorganized a finalized block, or attested to two conflicting blocks."""
 
     chain: ChainId
     what: str
@@ -41,7 +41,7 @@ class Lifted:
 
 @dataclass(frozen=True, slots=True)
 class Shortfall:
-    """What traders owe beyond all they have, when it was seen, and what insurance holds; µUSD."""
+    """Traders' debt beyond their collateral, when it was observed, and the insurance fund; µUSD."""
 
     chain: ChainId
     now: int
@@ -51,7 +51,7 @@ class Shortfall:
 
 @dataclass(frozen=True, slots=True)
 class ClockReading:
-    """The time in a chain's agreed block, as its contracts tell it."""
+    """The time of a chain's agreed block, in the unit that its contracts use."""
 
     chain: ChainId
     now: int
@@ -68,7 +68,7 @@ class CascadeReading:
 
 @dataclass(frozen=True, slots=True)
 class OutflowReading:
-    """An asset of a venue: what was there when the window began, and is now; when it ends."""
+    """A venue's balance of an asset at the start of the window and now, and the window's end."""
 
     scope: bytes
     before: int
@@ -85,14 +85,14 @@ class ExposureReading:
 
 @dataclass(frozen=True, slots=True)
 class Paused:
-    """Somebody in charge paused a scope."""
+    """Governance paused a scope."""
 
     scope: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Unpaused:
-    """Somebody in charge un-paused a scope."""
+    """Governance unpaused a scope."""
 
     scope: bytes
 

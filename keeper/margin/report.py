@@ -1,9 +1,9 @@
-"""The risk of a whole book in one value, for the table, the plot and the metrics.
+"""A risk report over all positions, for the table, the plot and the metrics.
 
     Book + Marks ─▶ report(…) ─▶ Report ─┬─ keeper risk (table, JSON, SVG)
                                          └─ export(report, metrics)
 
-Everything here is monitoring; the reading that breakers judge is made by the same `cascade`.
+The report is for monitoring only. It shares the `cascade` module with the circuit breakers.
 """
 
 from collections.abc import Sequence
@@ -50,7 +50,7 @@ STRESSES: dict[str, dict[int, int]] = {
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """One fall of the curve: ppm, and µUSD liquidated, µUSD of bad debt, where a cascade ends."""
+    """A point of the curve: price drop, µUSD liquidated, µUSD of bad debt, drop after a cascade."""
 
     fall_ppm: int
     liquidated: int
@@ -60,7 +60,7 @@ class Point:
 
 @dataclass(frozen=True, slots=True)
 class Stressed:
-    """A book under one scenario: unhealthy accounts, and µUSD below zero."""
+    """The result of one stress scenario: liquidatable accounts, and bad debt in µUSD."""
 
     name: str
     unhealthy: int
@@ -131,8 +131,8 @@ def report(
     chosen = engine or available()[0]
     margins = evaluate_book(book, marks, chosen)
     falling, rising = cascade.curves(margins)
-    sick = (margins.equity < margins.requirement) | ~margins.local
-    judged = cascade.reading((falling, rising), depth, limits, 0)
+    liquidatable = (margins.equity < margins.requirement) | ~margins.local
+    reading = cascade.reading((falling, rising), depth, limits, 0)
     var, shortfall = _tail(falling, rising, returns)
     equity, imr, mmr = margins.totals()
     edges = np.array(HEALTH_EDGES)
@@ -145,14 +145,14 @@ def report(
         imr=imr,
         mmr=mmr,
         gross=int(margins.gross.astype(object).sum()) if len(book) else 0,
-        unhealthy=int(sick.sum()),
+        unhealthy=int(liquidatable.sum()),
         watched=int((margins.health < marks.parameters.near_ppm).sum()),
         histogram=tuple(int(n) for n in bins),
         points=_points(falling, depth),
         rising=_points(rising, depth),
         stresses=tuple(_stressed(book, marks, name, chosen) for name in STRESSES),
-        multiplier_ppm=judged.multiplier_ppm,
-        probe_bad_debt=judged.bad_debt,
+        multiplier_ppm=reading.multiplier_ppm,
+        probe_bad_debt=reading.bad_debt,
         depth=depth,
         var=int(var),
         shortfall=int(shortfall),
@@ -163,7 +163,7 @@ def report(
 
 
 def cascade_reading(found: Report, insurance: int) -> CascadeReading:
-    """Return what the breakers judge."""
+    """Return the reading for the cascade breaker."""
     return CascadeReading(found.multiplier_ppm, found.probe_bad_debt, insurance)
 
 

@@ -1,14 +1,14 @@
-"""Liquidation-at-Risk: how much is liquidated if prices fall by x, and whether that feeds itself.
+"""Liquidation-at-Risk (LaR): the notional liquidated by a price drop x, and its feedback on prices.
 
-    account i is liquidated above a fall of   x_i = (E − R) / (D − R)    D: what falls with prices
-    account i is below zero above a fall of   y_i = E / D
+    account i is liquidated above a drop of   x_i = (E − R) / (D − R)    D: exposure to prices
+    account i is insolvent above a drop of    y_i = E / D
     sorted once, with prefix sums:            LaR(x) and bad debt(x) are binary searches
     cascade:                                  x = 1 − (1 − s) · exp(−LaR(x) / depth)
     multiplier:                               LaR′(x) / depth, stable while below one
 
-One factor moves everything but stable assets. For rising markets D turns its sign and R grows, so
-the slope is −D + R. Thresholds, sums and the multiplier are integers, since breakers are agreed on
-by them; cascades, VaR and ES are floats, for watching only.
+One factor moves all prices except those of stablecoins. For rising prices, D changes sign and R
+grows, so the slope is −D + R. Thresholds, sums and the multiplier are integers because the breakers
+need consensus on them. Cascades, VaR and ES are floats, and are used for monitoring only.
 """
 
 from collections.abc import Mapping
@@ -26,7 +26,7 @@ from keeper.margin.numpy_engine import health
 
 Floats = npt.NDArray[np.float64]
 STEPS = 64
-"""Iterations of a cascade before it is taken as total."""
+"""A cascade that has not converged after this many iterations counts as a 100 % drop."""
 WIDTH_PPM = 10_000
 """Move over which a slope is taken."""
 
@@ -54,18 +54,18 @@ class Curve:
         return int(self.notional[np.searchsorted(self.at, fall_ppm, side="right")])
 
     def bad_debt(self, fall_ppm: int) -> int:
-        """Return what accounts are below zero by after a fall, µUSD."""
+        """Return the total negative equity after a price drop, in µUSD."""
         count = np.searchsorted(self.zero, fall_ppm, side="right")
         lost = int(self.directions[count]) * fall_ppm // PPM
         return max(0, lost - int(self.equities[count]))
 
     def multiplier_ppm(self, fall_ppm: int, depth: int) -> int:
-        """Return LaR′ / depth after a fall, ppm: above one a cascade feeds itself."""
+        """Return LaR′ / depth after a drop, in ppm. Above one, a cascade is self-sustaining."""
         more = self.liquidated(fall_ppm + WIDTH_PPM) - self.liquidated(fall_ppm)
         return more * PPM * PPM // (WIDTH_PPM * depth)
 
     def cascade_ppm(self, shock_ppm: int, depth: int) -> int:
-        """Return where a shock ends after the liquidations that it sets off.
+        """Return the total price drop after the liquidations that a shock triggers.
 
         Args:
             shock_ppm: the first fall.
@@ -87,19 +87,19 @@ def curve(margins: Margins, falling: bool = True) -> Curve:
     directions = margins.direction if falling else -margins.direction
     slack = equity - requirement
     steep = directions - requirement if falling else directions + requirement
-    sick = slack < 0
-    at = np.where(sick, 0, health(slack, np.maximum(steep, 1)))
-    reached = np.flatnonzero((gross > 0) & (sick | ((steep > 0) & (at < PPM))))
+    liquidatable = slack < 0
+    at = np.where(liquidatable, 0, health(slack, np.maximum(steep, 1)))
+    reached = np.flatnonzero((gross > 0) & (liquidatable | ((steep > 0) & (at < PPM))))
     reached = reached[np.argsort(at[reached])]
     zero = np.where(equity < 0, 0, health(equity, np.maximum(directions, 1)))
-    broke = np.flatnonzero((equity < 0) | ((directions > 0) & (zero < PPM)))
-    broke = broke[np.argsort(zero[broke])]
+    insolvent = np.flatnonzero((equity < 0) | ((directions > 0) & (zero < PPM)))
+    insolvent = insolvent[np.argsort(zero[insolvent])]
     return Curve(
         at=at[reached],
         notional=_sums(gross[reached]),
-        zero=zero[broke],
-        directions=_sums(np.maximum(directions[broke], 0)),
-        equities=_sums(equity[broke]),
+        zero=zero[insolvent],
+        directions=_sums(np.maximum(directions[insolvent], 0)),
+        equities=_sums(equity[insolvent]),
     )
 
 
@@ -111,15 +111,15 @@ def _sums(values: Ints) -> Ints:
 
 
 def worst_multiplier_ppm(found: Curve, depth: int, to_ppm: int, steps: int = 60) -> int:
-    """Return the largest `multiplier_ppm` of so many falls up to one."""
+    """Return the largest `multiplier_ppm` over `steps` evenly spaced drops up to `to_ppm`."""
     falls = np.array([to_ppm * i // steps for i in range(steps)], np.int64)
     low, high = (found.at.searchsorted(falls + more, side="right") for more in (0, WIDTH_PPM))
-    most = int((found.notional[high] - found.notional[low]).max())
-    return most * PPM * PPM // (WIDTH_PPM * depth)
+    largest = int((found.notional[high] - found.notional[low]).max())
+    return largest * PPM * PPM // (WIDTH_PPM * depth)
 
 
 def value_at_risk(losses: Floats, level: float) -> tuple[float, float]:
-    """Return (VaR, expected shortfall) of losses at a level such as 0.99; for watching only.
+    """Return (VaR, expected shortfall) of losses at a level such as 0.99; for monitoring only.
 
     Raises:
         ValueError: there are no losses, or the level is not inside 0 … 1.

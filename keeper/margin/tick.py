@@ -1,13 +1,13 @@
-"""What a snapshot takes from one tick: exact totals, and the accounts below the watch line.
+"""Compute a snapshot's margin data: exact totals, and the accounts below the watch threshold.
 
     Book + Marks ──▶ Tick(count, Σ equity, Σ IMR, Σ MMR, exposure per bridge class, watched…)
 
-Every engine gives the same Tick. The Python engine screens: from sums it needs anyway it bounds the
-requirement from above,
+Every engine gives the same Tick. The Python engine first screens each account with an upper bound
+on its requirement, computed from sums that it needs anyway:
 
     R ≤ gross · max(largest ratio, half the largest divergence, largest shock) + costs + rounding
 
-and works out the whole model only where equity does not clear the watch line of that bound.
+It evaluates the full model only if equity / bound is below the watch threshold.
 """
 
 from bisect import bisect_right
@@ -35,13 +35,13 @@ from keeper.margin.positions import Positions
 from keeper.settings.parameters import MarginParameters
 
 ROUNDING = 4 * LEGS_LIMIT
-"""More µUSD than roundings up add to R for an account of at most so many legs."""
+"""An upper bound, in µUSD, on what rounding adds to R for up to `LEGS_LIMIT` legs."""
 NEVER = 1 << 256
 
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """An account below the watch line, or one that fails its local rule."""
+    """An account below the watch threshold, or one that fails a venue's local requirement."""
 
     index: int
     account: bytes
@@ -160,7 +160,7 @@ def watched_of(index: int, account: bytes, margin: AccountMargin) -> Watched:
 
 
 class _Spec(NamedTuple):
-    """What the screen needs of a rate; a perp's size outside ± `quiet` has concentration."""
+    """The rate fields that screening needs. Concentration applies to sizes outside ± `quiet`."""
 
     kind: int
     price: int
@@ -175,15 +175,15 @@ class _Spec(NamedTuple):
 def _spec(rate: Rate, scale: int) -> _Spec:
     if rate.kind != LegKind.PERP:
         return _Spec(rate.kind, rate.price, rate.divisor, rate.weight, scale, 0, 0, 0)
-    room = min(rate.maintenance - rate.maintenance_floor, rate.initial - rate.initial_floor)
-    root = room * CONCENTRATION_UNIT // max(1, rate.concentration)
+    headroom = min(rate.maintenance - rate.maintenance_floor, rate.initial - rate.initial_floor)
+    root = headroom * CONCENTRATION_UNIT // max(1, rate.concentration)
     quiet = root * root if rate.concentration else NEVER
     keep, open_ = rate.maintenance + rate.latency, rate.initial + rate.latency
     return _Spec(rate.kind, rate.price, rate.divisor, rate.funding, quiet, -quiet, keep, open_)
 
 
 def requirement_factor(parameters: MarginParameters) -> int:
-    """Return what bounds R by gross notional besides the legs' own ratios, ppm."""
+    """Return the minimum ratio, in ppm, for bounding R by gross notional."""
     shock = max((abs(s) for row in parameters.scenarios for s in row), default=0)
     basis = max((u.basis_ppm for u in parameters.underlyings), default=0)
     return max(shock, ceil_div(basis + max(parameters.bridge_class_ppm), 2))
@@ -224,14 +224,14 @@ class Screen:
     def __init__(self, rates: list[Rate], scales: list[int], parameters: MarginParameters) -> None:
         self._rates, self._cost = rates, parameters.leg_cost
         self._specs = [tuple(_spec(r, s)) for r, s in zip(rates, scales, strict=True)]
-        self._least = requirement_factor(parameters)
+        self._min_ratio = requirement_factor(parameters)
 
     def sums(self, legs: Iterable[tuple[int, int, int, int]]) -> tuple[int, int, int, int]:
         """Return equity, IMR, MMR and an upper bound of R of (key, size, quote, funding) legs.
 
         The inner loop of the Python engine: literals instead of names, and ⌈a/b⌉ = ⌊(a+b−1)/b⌋.
         """
-        specs, worst = self._specs, self._least
+        specs, worst = self._specs, self._min_ratio
         equity = imr = mmr = gross = count = 0
         for key, size, quote, paid in legs:
             kind, price, divisor, factor, quiet, least, keep, open_ = specs[key]

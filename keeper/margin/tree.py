@@ -81,28 +81,28 @@ def check_changes(
     known: set[bytes],
     leaf: Callable[[int], bytes],
 ) -> set[bytes]:
-    """Return the leaves that changes replace, or refuse the changes.
+    """Validate changes, and return the leaves that they replace.
 
     Args:
-        changes: leaves by index.
-        indices: the sorted indices of them.
-        count: leaves of the tree so far.
-        known: all its leaves but zero ones.
-        leaf: its leaf at an index.
+        changes: the new leaves by index.
+        indices: the sorted keys of `changes`.
+        count: the current number of leaves.
+        known: all non-zero leaves of the tree.
+        leaf: returns the current leaf at an index.
 
     Raises:
-        ValueError: an index leaves a gap, or a leaf is already there.
+        ValueError: an index leaves a gap, or a leaf is a duplicate.
     """
     new = [index for index in indices if index >= count]
     if indices[0] < 0 or new != list(range(count, count + len(new))):
         raise ValueError(f"a leaf would leave a gap after {count}")
-    going = {leaf(index) for index in indices if index < count}
-    coming = [change for change in changes.values() if change != ZERO]
-    if len(set(coming)) != len(coming):
+    removed = {leaf(index) for index in indices if index < count}
+    added = [change for change in changes.values() if change != ZERO]
+    if len(set(added)) != len(added):
         raise ValueError("a leaf occurs twice")
-    if any(one in known and one not in going for one in coming):
+    if any(one in known and one not in removed for one in added):
         raise ValueError("a leaf is already there")
-    return going
+    return removed
 
 
 class Tree:
@@ -138,14 +138,14 @@ class Tree:
         return self._levels[0][index]
 
     def copy(self) -> "Tree":
-        """Return a tree of the same leaves that changes by itself; nothing is hashed."""
-        twin = Tree()
-        twin.depth, twin._zeros = self.depth, self._zeros
-        twin._leaves, twin._levels = set(self._leaves), [list(level) for level in self._levels]
-        return twin
+        """Return an independent copy, without rehashing."""
+        clone = Tree()
+        clone.depth, clone._zeros = self.depth, self._zeros
+        clone._leaves, clone._levels = set(self._leaves), [list(level) for level in self._levels]
+        return clone
 
     def append(self, leaves: Iterable[bytes]) -> None:
-        """Add leaves behind the last; the capacity doubles as often as is needed."""
+        """Append leaves, doubling the capacity as often as needed."""
         start = len(self)
         self.update({start + i: leaf for i, leaf in enumerate(leaves)})
 

@@ -1,5 +1,5 @@
-"""The best way for funds between places, and a proof of how good it is.
+"""Optimal routing of funds across pools and bridges, with a verifiable optimality bound.
 
-Pure: no clock, no chance, no socket; floats live inside the optimisers only. Chains are read and
-money is moved by keeper/bridges.
+This package is pure: it uses no clock, randomness or sockets, and floats appear only inside the
+optimisers. keeper/bridges reads the chains and moves the funds.
 """

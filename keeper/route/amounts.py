@@ -1,10 +1,10 @@
-"""Whole amounts along flows: edge by edge in integers, and nothing that cannot go on.
+"""Convert the optimiser's flows into exact integer amounts that leave no funds stranded.
 
-    shares at a place ─▶ its funds are split ─▶ what each edge exactly gives ─▶ the next place
-    more comes to a place than leaves it ─▶ the dearest edges into it carry less, and again
+    shares at a place ─▶ split its funds ─▶ exact output of each edge ─▶ the next place
+    more enters a place than leaves it ─▶ cap the most expensive edges into it, and repeat
 
-Flows come from an optimiser: they say in which proportions a place's funds are split, and where
-funds are worth nothing, since more is held than fits through, they say nothing at all.
+The flows only give the proportions in which a place's funds are split. If a place holds more than
+its outgoing edges can take, the surplus has no value to the optimiser and its flows are arbitrary.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from keeper.common.units import PPM
 from keeper.route.graph import Edge, Lane, Place, free, gives
 
-CRUMBS = 10**6
-"""A place on the way may keep this part of what comes there, or what one unit more brought."""
+DUST_RATIO = 10**6
+"""An intermediate place may keep 1/DUST_RATIO of its inflow, or the output of one input unit."""
 _TRIES = 64
-"""Each makes some edge carry less; a way of so many bottlenecks is no way."""
+"""Each iteration caps at least one edge. A route with more bottlenecks is rejected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """An amount through one edge, and the least that comes out."""
+    """The input amount of one edge, and its minimum output."""
 
     edge: Edge
     amount: int
@@ -31,7 +31,7 @@ class Hop:
 
 @dataclass(frozen=True, slots=True)
 class SizedRoute:
-    """Hops in an order in which funds are there when they are needed, and their two ends."""
+    """The hops in execution order, with the total amounts sent and delivered."""
 
     delivered: int = 0
     sent: int = 0
@@ -44,26 +44,26 @@ def amounts(
     amount: int,
     exposure: Sequence[tuple[bytes, int]],
 ) -> SizedRoute:
-    """Return whole amounts along flows without cycles; nothing where too much would strand.
+    """Return integer amounts for acyclic flows, or an empty route if funds would be stranded.
 
     Args:
-        flows: what each edge takes, in proportion.
+        flows: the relative input of each edge.
         ends: origin and destination.
-        amount: what is at the origin.
-        exposure: most that the lanes of a verifier may carry.
+        amount: the amount at the origin.
+        exposure: the maximum that the lanes of each verifier may carry.
     """
-    most: dict[Edge, int] = {}
+    caps: dict[Edge, int] = {}
     for _ in range(_TRIES):
-        found = _filled(flows, ends, amount, dict(exposure), most)
+        found = _filled(flows, ends, amount, dict(exposure), caps)
         less = _cut(found.hops, ends[1])
         if not less:
             return found
-        most |= less
+        caps |= less
     return SizedRoute()
 
 
 def stranded(hops: Sequence[Hop], destination: Place) -> dict[Place, int]:
-    """Return what stays at places on the way, where it is more than crumbs."""
+    """Return the amounts above dust that remain at intermediate places."""
     came: dict[Place, int] = {}
     used: dict[Place, int] = {}
     for hop in hops:
@@ -74,7 +74,7 @@ def stranded(hops: Sequence[Hop], destination: Place) -> dict[Place, int]:
     return {
         at: left
         for at, left in rest.items()
-        if left > came[at] // CRUMBS and left > max(_unit(hop) for hop in _into(hops, at))
+        if left > came[at] // DUST_RATIO and left > max(_unit(hop) for hop in _into(hops, at))
     }
 
 
@@ -83,34 +83,34 @@ def _into(hops: Sequence[Hop], place: Place) -> list[Hop]:
 
 
 def _unit(hop: Hop) -> int:
-    """Return what the last unit that goes in brings: less than that cannot be kept from coming."""
+    """Return the output of the last input unit. A smaller leftover cannot be avoided."""
     return hop.least_out - gives(hop.edge, hop.amount - 1)
 
 
 def _cut(hops: Sequence[Hop], destination: Place) -> dict[Edge, int]:
-    """Return new bounds of edges into places where something would strand, the dearest first."""
-    most: dict[Edge, int] = {}
+    """Return new caps for edges into places with stranded funds, most expensive edge first."""
+    caps: dict[Edge, int] = {}
     for at, left in stranded(hops, destination).items():
-        for hop in sorted(_into(hops, at), key=_dearest):
+        for hop in sorted(_into(hops, at), key=_marginal_rate):
             part = min(left, hop.least_out)
             left -= part
             if part:
-                most[hop.edge] = _least(hop.edge, hop.least_out - part, hop.amount)
-    return most
+                caps[hop.edge] = _min_input(hop.edge, hop.least_out - part, hop.amount)
+    return caps
 
 
-def _dearest(hop: Hop) -> tuple[int, int, tuple[object, ...]]:
-    """Return an order of edges into one place: what gives least for one unit more comes first."""
+def _marginal_rate(hop: Hop) -> tuple[int, int, tuple[object, ...]]:
+    """Return a sort key that puts the edge with the lowest marginal output first."""
     way = hop.edge.way
     rate = hop.least_out * PPM // hop.amount
-    if isinstance(way, Lane):  # its fixed fee is paid whatever it carries
+    if isinstance(way, Lane):  # the fixed fee does not affect the margin
         rate = PPM - way.fee_ppm - (hop.amount * PPM // way.curvature if way.curvature else 0)
     return rate, -hop.edge.latency_ms, hop.edge.key()
 
 
-def _least(edge: Edge, wanted: int, most: int) -> int:
-    """Return the least amount up to `most`, which gives enough, that gives what is wanted."""
-    low, high = 0, most
+def _min_input(edge: Edge, wanted: int, cap: int) -> int:
+    """Return the smallest input that yields `wanted`. The input `cap` is known to be enough."""
+    low, high = 0, cap
     while low < high:
         middle = (low + high) // 2
         if gives(edge, middle) >= wanted:
@@ -125,9 +125,9 @@ def _filled(
     ends: tuple[Place, Place],
     amount: int,
     groups: dict[bytes, int],
-    most: Mapping[Edge, int],
+    caps: Mapping[Edge, int],
 ) -> SizedRoute:
-    """Return amounts place by place in the order of the flow."""
+    """Compute the amounts place by place, in topological order."""
     origin, destination = ends
     have: dict[Place, int] = {origin: amount}
     ready: dict[Place, int] = {}
@@ -141,24 +141,24 @@ def _filled(
         rest, total = have.get(place, 0), sum(share for share, _ in out)
         for share, edge in out:
             part = rest if share >= total else min(rest, int(rest * (share / total)))
-            part = min(part, free(edge, groups), most.get(edge, part))
+            part = min(part, free(edge, groups), caps.get(edge, part))
             total -= share
-            least = gives(edge, part)
-            if least <= 0:
+            min_out = gives(edge, part)
+            if min_out <= 0:
                 continue
             if isinstance(edge.way, Lane) and edge.way.verifier in groups:
                 groups[edge.way.verifier] -= part
             rest -= part
             sent += part if place == origin else 0
             done = ready.get(place, 0) + edge.latency_ms
-            hops.append(Hop(edge, part, least, done))
-            have[edge.destination] = have.get(edge.destination, 0) + least
+            hops.append(Hop(edge, part, min_out, done))
+            have[edge.destination] = have.get(edge.destination, 0) + min_out
             ready[edge.destination] = max(ready.get(edge.destination, 0), done)
     return SizedRoute(have.get(destination, 0), sent, tuple(hops))
 
 
 def _order(flows: Mapping[Edge, float], origin: Place) -> list[Place]:
-    """Return places so that all that flows into one comes before it."""
+    """Return the places in topological order."""
     waiting: dict[Place, int] = {}
     for edge in flows:
         waiting[edge.destination] = waiting.get(edge.destination, 0) + 1

@@ -1,12 +1,13 @@
-"""Best responses of many pools at once: given prices, what each pool would be traded for.
+"""Compute the best response of many pools at once: each pool's optimal trade at given prices.
 
     prices ν ──▶ one bank per kind of pool ──▶ flows f = Λ − Δ of every (pool, token)
                                                Σ ν·f is the profit: the pools' part of the dual
 
-A pool's best response is closed form. With D the log of how far the pool's price is from ν's, and
-the fee's g = −ln γ, a pool stands still while |D| ≤ g: the soft threshold S = sign(D)·max(|D|−g, 0)
-says which way and how far. `Curves` do it with one square root instead (x = √(kν₂/ν₁), clipped).
-A tick range is a product over shifted reserves whose path ends where the range is empty.
+A pool's best response has a closed form. Let D be the log distance between the pool's price and
+that of ν, and g = −ln γ the fee. The pool does not trade while |D| ≤ g, and the soft threshold S =
+sign(D)·max(|D|−g, 0) gives the direction and size of the trade. `Curves` use one square root
+instead (x = √(kν₂/ν₁), clipped). A tick range is a constant product over virtual reserves, clipped
+to where the range runs out.
 """
 
 import math
@@ -66,7 +67,7 @@ class Curves:
 class Pairs:
     """Weighted pools of two tokens.
 
-    `powers` are (w₂, −w₁), `spot` the log of what the pool asks, `still` −ln γ, `fee` 1/γ − 1.
+    `powers` are (w₂, −w₁), `spot` the log spot price, `still` −ln γ, `fee` 1/γ − 1.
     """
 
     tokens: Places
@@ -80,7 +81,7 @@ class Pairs:
     fee: Floats
 
     def respond(self, prices: Floats, loads: Floats) -> Floats:
-        """Return the best flows; pools within their fee stand still exactly."""
+        """Return the best flows, which are exactly zero for pools within their fee band."""
         del loads
         logs = np.log(prices)
         far = logs.take(self.tokens[1])
@@ -137,7 +138,7 @@ class WeightedPools:
 
 @dataclass(frozen=True, slots=True)
 class ConstantSumPools:
-    """Constant sums: all of the dearer token, or nothing."""
+    """Constant-sum pools. The best response buys all of the more valuable token, or nothing."""
 
     tokens: Places
     pools: Places
@@ -158,7 +159,7 @@ class ConstantSumPools:
 
 @dataclass(frozen=True, slots=True)
 class Lanes:
-    """Bridges: as much as the marginal gain still pays for."""
+    """Bridge lanes. The best response sends while the marginal gain exceeds the cost."""
 
     tokens: Places
     pools: Places
@@ -184,7 +185,7 @@ class Lanes:
         return np.stack((-sent, self.carried(sent)))
 
     def carried(self, sent: Floats) -> Floats:
-        """Return what comes out."""
+        """Return the output for each input amount."""
         out: Floats = self.gain * sent - np.where(
             np.isinf(self.curvature), 0.0, sent * sent / (2.0 * self.curvature)
         )
@@ -274,9 +275,9 @@ def _ranges(place: int, pool: Concentrated) -> list[tuple[float, ...]]:
         if part.liquidity <= 0 or not 0 < part.low < part.high:
             continue
         now = math.sqrt(min(max(pool.price, part.low), part.high))
-        most = part.liquidity / math.sqrt(part.low)
-        least = part.liquidity / math.sqrt(part.high)
-        first = min(max(part.liquidity / now, least), most)
+        max_first = part.liquidity / math.sqrt(part.low)
+        min_first = part.liquidity / math.sqrt(part.high)
+        first = min(max(part.liquidity / now, min_first), max_first)
         rows.append(
             (
                 *pool.tokens,
@@ -284,8 +285,8 @@ def _ranges(place: int, pool: Concentrated) -> list[tuple[float, ...]]:
                 first,
                 part.liquidity * part.liquidity / first,
                 pool.gamma,
-                least,
-                most,
+                min_first,
+                max_first,
             )
         )
     return rows

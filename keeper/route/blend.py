@@ -1,10 +1,11 @@
-"""The best mixture of trades already found: what is left between two routers' answers.
+"""Find the best convex combination of trades that the routers have already found.
 
-    per pool: trades of the conic router, and best responses at each answer's prices
-    weights λ ≥ 0, Σ λ ≤ 1 per pool ─▶ linear programme: most worth, tokens and limits balanced
+    per pool: trades of the conic router, and best responses at each solution's prices
+    weights λ ≥ 0, Σ λ ≤ 1 per pool ─▶ linear programme: maximum value, tokens and limits balanced
 
-What a pool can do is convex, so every mixture of its trades is one of its trades. Each answer is a
-little off in another place; the mixture takes the best of each, and its error is the square.
+A pool's feasible set is convex, so every combination of its trades is feasible. The solutions have
+small errors in different pools. The combination takes the best part of each, and its error is of
+second order.
 """
 
 from collections.abc import Sequence
@@ -20,7 +21,7 @@ _TOLERANCE = 1e-10
 
 
 def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Floats, ...] | None:
-    """Return the best mixture of some answers' flows, or None if the solver finds none."""
+    """Return the best combination of several solutions' flows, or None if the solver fails."""
     pools = sum(bank.tokens.shape[1] for bank in market.banks)
     columns = pools * len(answers)
     entries: list[Floats] = []

@@ -1,11 +1,12 @@
-"""A bound that travels with a plan, and the one pass in which a peer checks it.
+"""The optimality certificate of a plan, which a peer verifies in one pass.
 
-    certificate = prices ν, loads θ, value ≤ what the plan delivers, bound ≥ g(ν, θ)
+    certificate = prices ν, loads θ, value ≤ the plan's output, bound ≥ g(ν, θ)
     peer:  ν ≥ c?  ─▶  one best response per pool  ─▶  bound ≥ g?  ─▶  bound − value ≤ allowed?
 
-Weak duality makes g(ν, θ) a bound for any prices, so the peer trusts neither the solver nor the
-proposer: wrong prices only make the bound loose, and a bound below g is refused. Prices are
-integers of 2**-96; evaluating g in floats errs by less than `ROUNDING` relative to its terms.
+By weak duality, g(ν, θ) is an upper bound for any prices, so the peer need not trust the solver or
+the proposer. Wrong prices only loosen the bound, and a bound below g is rejected. Prices are
+integers in units of 2**-96. The error of evaluating g in floats is below `ROUNDING`, relative to
+its terms.
 """
 
 from collections.abc import Sequence
@@ -25,13 +26,13 @@ PPB = 1_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class BoundProof:
-    """What a plan claims about its quality, in whole units of what it is worth in.
+    """A plan's claimed value and upper bound, in integer units of the target asset.
 
     Args:
         prices: ν of each token, 2**-96 units.
         loads: θ of each limit, 2**-96 units.
-        value: what the plan brings, rounded down.
-        bound: what no plan can exceed, rounded up.
+        value: the plan's output, rounded down.
+        bound: the upper bound on any plan's output, rounded up.
     """
 
     prices: tuple[int, ...]
@@ -41,14 +42,14 @@ class BoundProof:
 
     @property
     def gap_ppb(self) -> int:
-        """Return how far the value may be below the best, in 10**-9 of the bound, rounded up."""
+        """Return the optimality gap in 10**-9 of the bound, rounded up."""
         if self.bound <= 0:
             return 0
         return -(-(self.bound - self.value) * PPB // self.bound)
 
 
 def certify(problem: Problem, solution: Solution, value: int) -> BoundProof:
-    """Return the certificate of a plan that brings `value`, with the solution's prices."""
+    """Return the certificate of a plan whose output is `value`, using the solution's prices."""
     prices = tuple(
         max(ceil(price * ONE), ceil(worth * ONE), 1)
         for price, worth in zip(solution.prices.tolist(), problem.worth, strict=True)
@@ -59,12 +60,12 @@ def certify(problem: Problem, solution: Solution, value: int) -> BoundProof:
 
 
 def check_bound(problem: Problem, certificate: BoundProof, allowed_ppb: int = PPB) -> str | None:
-    """Return what is wrong with a certificate, or None.
+    """Return the reason why a certificate is invalid, or None.
 
     Args:
-        problem: as this peer sees it; never the proposer's copy.
-        certificate: what came with the plan.
-        allowed_ppb: largest gap to accept.
+        problem: this peer's own view of the problem, never the proposer's copy.
+        certificate: the certificate attached to the plan.
+        allowed_ppb: the largest acceptable gap.
     """
     if len(certificate.prices) != len(problem.worth) or len(certificate.loads) != len(
         problem.limits
@@ -88,7 +89,7 @@ def check_bound(problem: Problem, certificate: BoundProof, allowed_ppb: int = PP
 
 
 def _dual(market: PoolMarket, prices: Sequence[int], loads: Sequence[int]) -> tuple[float, float]:
-    """Return g and the most that floats may err in it."""
+    """Return g and an upper bound on its floating-point error."""
     nu: Floats = np.array([price / ONE for price in prices])
     theta: Floats = np.array([load / ONE for load in loads])
     value, *_ = market.dual(nu, theta)

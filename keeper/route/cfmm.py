@@ -1,11 +1,11 @@
-"""The dual router: one price per token decides every trade, and proves how good the trades are.
+"""The dual router: one price per token determines every trade and bounds the optimality gap.
 
     maximise c·Ψ, Ψ + h ≥ 0        g(ν, θ) = (ν − c)·h + θ·limits + Σ pools' best profit at ν
     ───────────── primal           ──────────────────────────── dual: any ν ≥ c, θ ≥ 0 bounds it
 
-L-BFGS-B walks g downhill; its gradient is h + Ψ(ν), the tokens left over, which is why the trades
-at the best prices balance. Kinks (linear lanes, constant sums) stop it: `keeper.route.conic`.
-Source: arXiv 2302.04938, sections 3 and 4; memory and stopping rule are scipy's.
+L-BFGS-B minimises g. The gradient is h + Ψ(ν), the leftover tokens, so the trades balance at the
+optimal prices. Linear lanes and constant sums make g non-smooth and need `keeper.route.conic`.
+Source: arXiv 2302.04938, sections 3 and 4. The memory and the stopping rule are scipy's.
 """
 
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ _WAVES = 12
 
 @dataclass(frozen=True, slots=True)
 class PoolMarket:
-    """A problem in columns; make it once, solve it often."""
+    """A problem in columnar form, which can be built once and solved repeatedly."""
 
     worth: Floats
     held: Floats
@@ -71,21 +71,21 @@ class PoolMarket:
         """Return g(ν, θ) and its gradient in ν and in θ."""
         flows = self.respond(prices, loads)
         slack = self.held + self.net(flows)
-        room = self.limits - self.carried(flows)
-        return float(prices @ slack - self.worth @ self.held + loads @ room), slack, room
+        headroom = self.limits - self.carried(flows)
+        return float(prices @ slack - self.worth @ self.held + loads @ headroom), slack, headroom
 
 
 @dataclass(frozen=True, slots=True)
 class Solution:
-    """Trades, and the prices that prove them.
+    """Trades, with the dual prices that bound their optimality.
 
     Args:
-        value: c·Ψ of the trades, what is short of h charged at the prices.
-        bound: g at the prices: no trade is worth more.
+        value: c·Ψ of the trades, less any overspending of h, charged at the prices.
+        bound: g at the prices, an upper bound on the value of any trades.
         prices, loads: ν and θ.
         flows: per bank, Λ − Δ in the shape of the bank's tokens.
-        shortfall: most that any token is overspent, relative to what is moved of it.
-        solver: which of the two found it.
+        shortfall: the largest overspending of any token, relative to its traded volume.
+        solver: the name of the router that found the trades.
     """
 
     value: float
@@ -105,7 +105,7 @@ class Solution:
 
     @property
     def gap(self) -> float:
-        """Return how far the value may be below the best, relative to the bound."""
+        """Return the optimality gap, relative to the bound."""
         return (self.bound - self.value) / max(abs(self.bound), 1e-300)
 
 
@@ -122,7 +122,7 @@ def market_of(problem: Problem) -> PoolMarket:
 def judge(
     market: PoolMarket, prices: Floats, loads: Floats, flows: tuple[Floats, ...], solver: str
 ) -> Solution:
-    """Return trades with their value, their bound and what they overspend."""
+    """Evaluate trades: compute their value, bound and overspending."""
     net = market.net(flows)
     short = np.maximum(-(net + market.held), 0.0)
     over = np.maximum(market.carried(flows) - market.limits, 0.0)
@@ -143,7 +143,7 @@ def judge(
 
 
 def first_prices(market: PoolMarket) -> Floats:
-    """Return prices to start from: worth where it is known, spot prices spreading from there."""
+    """Return initial prices: the known values, propagated to other tokens by spot prices."""
     prices = market.worth.copy()
     if (prices > 0).all():
         return prices
@@ -183,21 +183,21 @@ def _rates(bank: Bank) -> list[tuple[Places, Places, Floats]]:
 
 def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
     """Return the dual router's trades; look at `gap` before trusting them."""
-    from scipy.optimize import minimize  # when it is needed: 40 MB a keeper may do without
+    from scipy.optimize import minimize  # imported lazily to save 40 MB
 
     tokens = market.size
     scale = first_prices(market) if start is None else start
     loads = np.full(len(market.limits), max(float(scale.max(initial=0.0)), 1e-300))
     units = np.concatenate((scale, loads))
-    least = np.concatenate((np.maximum(market.worth / scale, 1e-9), np.zeros(len(loads))))
-    point = np.maximum(np.concatenate((np.ones(tokens), np.zeros(len(loads)))), least)
+    lower = np.concatenate((np.maximum(market.worth / scale, 1e-9), np.zeros(len(loads))))
+    point = np.maximum(np.concatenate((np.ones(tokens), np.zeros(len(loads)))), lower)
     value, *_ = market.dual(scale, np.zeros(len(loads)))
     size = max(abs(value), float(scale @ np.abs(market.held)), 1e-300)
 
     def dual(where: Floats) -> tuple[float, Floats]:
         full = where * units
-        found, slack, room = market.dual(full[:tokens], full[tokens:])
-        return found / size, np.concatenate((slack, room)) * units / size
+        found, slack, headroom = market.dual(full[:tokens], full[tokens:])
+        return found / size, np.concatenate((slack, headroom)) * units / size
 
     best: Solution | None = None
     for _ in range(_ROUNDS):
@@ -206,7 +206,7 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
             point,
             jac=True,
             method="L-BFGS-B",
-            bounds=list(zip(least, [None] * len(least), strict=True)),
+            bounds=list(zip(lower, [None] * len(lower), strict=True)),
             options={"maxcor": _MEMORY, "ftol": 1e-15, "gtol": 1e-11, "maxiter": 200},
         )
         point = result.x

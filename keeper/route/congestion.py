@@ -1,10 +1,10 @@
-"""What a lane is like now: quantiles of fees and latencies seen, and the queue ahead.
+"""Estimate a lane's current fee and latency from recent deliveries and its queue.
 
-    deliveries seen ──▶ the last `WINDOW` ──▶ nearest-rank quantiles ─┐
-    queue ahead, cleared per second ──▶ waiting time ─────────────────┴─▶ the lane, updated
+    observed deliveries ─▶ the last `WINDOW` ─▶ nearest-rank quantiles ─┐
+    queue, throughput per second ──▶ waiting time ──────────────────────┴─▶ the updated lane
 
-A lane not seen lately keeps its advertised figures. Quantiles are integers of what was observed,
-so every keeper with the same observations has the same estimates.
+A lane with too few observations keeps its advertised figures. Quantiles are observed integers, so
+keepers with the same observations have the same estimates.
 """
 
 from collections.abc import Sequence
@@ -14,14 +14,14 @@ from keeper.common.units import PPM, ceil_div
 from keeper.route.graph import Lane
 
 WINDOW = 256
-"""Deliveries remembered per lane: enough for a 95th percentile, young enough to follow a jam."""
-FEWEST = 8
-"""Below this many deliveries a quantile says nothing."""
+"""Deliveries kept per lane: enough for a 95th percentile, and few enough to track congestion."""
+MIN_DELIVERIES = 8
+"""Quantiles of fewer deliveries are not used."""
 
 
 @dataclass(frozen=True, slots=True)
 class SeenDelivery:
-    """One transfer that arrived: what it cost and how long it took."""
+    """The fee and latency of one completed transfer."""
 
     fee_ppm: int
     latency_ms: int
@@ -29,13 +29,13 @@ class SeenDelivery:
 
 @dataclass(frozen=True, slots=True)
 class LaneHistory:
-    """What was observed of a lane, oldest first, and the load on it.
+    """The observed state of a lane.
 
     Args:
-        deliveries: at most `WINDOW`.
-        queue: amount that waits.
-        cleared_per_s: amount the lane lets through in a second; 0 while nothing moves.
-        cursed: the bridge's own network stopped it.
+        deliveries: at most `WINDOW`, oldest first.
+        queue: the amount that is waiting.
+        cleared_per_s: the lane's throughput per second; 0 while it is stalled.
+        cursed: the bridge's own network has halted the lane.
     """
 
     deliveries: tuple[SeenDelivery, ...] = ()
@@ -44,7 +44,7 @@ class LaneHistory:
     cursed: bool = False
 
     def with_delivery(self, delivery: SeenDelivery) -> "LaneHistory":
-        """Return this with one more delivery, the oldest forgotten if there are too many."""
+        """Return a copy with one more delivery, dropping the oldest if the window is full."""
         return replace(self, deliveries=(*self.deliveries, delivery)[-WINDOW:])
 
 
@@ -68,10 +68,10 @@ def waiting_ms(seen: LaneHistory) -> int:
 
 
 def live(lane: Lane, seen: LaneHistory) -> Lane:
-    """Return the lane as it is now: never better than its queue lets it be."""
+    """Return the lane with its observed figures, and the queue's waiting time added."""
     wait = waiting_ms(seen)
     fee, p50, p95 = lane.fee_ppm, lane.p50_ms, lane.p95_ms
-    if len(seen.deliveries) >= FEWEST:
+    if len(seen.deliveries) >= MIN_DELIVERIES:
         latencies = [delivery.latency_ms for delivery in seen.deliveries]
         fee = quantile([delivery.fee_ppm for delivery in seen.deliveries], PPM // 2)
         p50, p95 = quantile(latencies, PPM // 2), quantile(latencies, 950_000)

@@ -1,4 +1,4 @@
-"""The conic router: Clarabel, for problems whose dual has kinks (linear lanes, constant sums).
+"""The conic router: Clarabel, for problems with a non-smooth dual (linear lanes, constant sums).
 
     per (token, pool)   tendered a ≥ 0, received b ≥ 0, as shares of the pool's reserve R
                         x = 1 + γa − b  in the pool's cone:  x₁x₂ ≥ 1 · Π xᵢ^wᵢ ≥ 1 · Σ Rᵢxᵢ ≥ ΣRᵢ
@@ -32,7 +32,8 @@ from keeper.route.best_response import (
 from keeper.route.cfmm import PoolMarket, Solution, judge
 
 REGULARISATIONS = (1e-10, 1e-12, 1e-8)
-"""To try in turn: the solver's own 1e-8 stalls where a price is almost zero, less rarely does."""
+"""Tried in order. Clarabel's default of 1e-8 stalls on near-zero prices; smaller values rarely do.
+"""
 _WORTHLESS = 1e-4
 _Term = tuple[NDArray[Any], NDArray[Any], NDArray[Any]]
 """Row within a block, column, entry."""
@@ -101,18 +102,18 @@ def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) 
     point = np.array(solution.x)
     theta = np.array(solution.z) * size
     prices = market.worth + np.maximum(theta[balance : balance + market.size], 0.0) / unit
-    room = np.maximum(theta[limits : limits + len(market.limits)], 0.0)
-    loads = room / np.maximum(market.limits, 1e-300)
+    multipliers = np.maximum(theta[limits : limits + len(market.limits)], 0.0)
+    loads = multipliers / np.maximum(market.limits, 1e-300)
     flows = tuple(_flows(block, point) for block in blocks)
     positive = np.maximum(prices, prices.max(initial=1.0) * 1e-30)
     return judge(market, _tightened(market, positive, loads), loads, flows, "conic")
 
 
 def _tightened(market: PoolMarket, prices: Floats, loads: Floats) -> Floats:
-    """Return the prices, with those that only the solver's tolerance keeps above zero lowered.
+    """Lower the prices that are above zero only because of the solver's tolerance.
 
-    A token that a limit or a full lane leaves worthless has a price of zero, which an interior
-    point method only approaches; together with it shrinks what the bound counts for nothing.
+    A token that a limit or a full lane makes worthless has a price of zero, which an interior point
+    method only approaches. Lowering that price tightens the bound.
     """
     low = (prices < _WORTHLESS * prices.max(initial=0.0)) & (market.worth <= 0)
     if not low.any():
@@ -142,15 +143,17 @@ def _run(model: _Model, cost: Floats, regularisation: float) -> clarabel.Default
 
 
 def _units(market: PoolMarket) -> Floats:
-    """Return a size for each token's row: the most that its pools hold of it."""
+    """Return the scale of each token's row: its largest reserve in any pool."""
     unit = np.abs(market.held).copy()
     for bank in market.banks:
-        most = np.stack((bank.capacity, bank.capacity)) if isinstance(bank, Lanes) else _kept(bank)
-        np.maximum.at(unit, bank.tokens.ravel(), most.ravel())
+        reserves = (
+            np.stack((bank.capacity, bank.capacity)) if isinstance(bank, Lanes) else _reserves(bank)
+        )
+        np.maximum.at(unit, bank.tokens.ravel(), reserves.ravel())
     return np.where(unit > 0, unit, 1.0)
 
 
-def _kept(bank: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats:
+def _reserves(bank: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats:
     if isinstance(bank, Curves):
         return np.stack((bank.first, bank.second))
     return bank.reserves
@@ -189,7 +192,7 @@ def _block(model: _Model, bank: Bank) -> _Block:
     every = np.concatenate((tendered.ravel(), received.ravel()))
     positive: list[object] = [clarabel.NonnegativeConeT(len(every))]
     model.add(positive, np.zeros(len(every)), (np.arange(len(every)), every, -np.ones(len(every))))
-    kept = _kept(bank)
+    kept = _reserves(bank)
     if isinstance(bank, Curves):
         _products(model, bank, tendered, received)
     elif isinstance(bank, ConstantSumPools):
@@ -217,9 +220,9 @@ def _products(model: _Model, bank: Curves, a: Places, b: Places) -> None:
     first = bank.low / bank.first
     second = bank.second * bank.first / bank.high / bank.second
     place = np.arange(many)
-    for slot, least in ((0, first), (1, second)):
+    for slot, lower in ((0, first), (1, second)):
         cone: list[object] = [clarabel.NonnegativeConeT(many)]
-        model.add(cone, 1.0 - least, *_after(place, a[slot], b[slot], 1.0))
+        model.add(cone, 1.0 - lower, *_after(place, a[slot], b[slot], 1.0))
 
 
 def _totals(model: _Model, bank: ConstantSumPools, a: Places, b: Places) -> None:

@@ -21,7 +21,7 @@ from keeper.route.ticks import TickBook
 from keeper.settings.parameters import BridgeClass
 
 MAX_BYTES = 1 << 26
-"""Of a graph file: some hundred thousand pools and lanes."""
+"""The size limit of a graph file, enough for several hundred thousand pools and lanes."""
 
 
 def read_graph(path: Path) -> Graph:

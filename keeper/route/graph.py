@@ -1,12 +1,12 @@
-"""The map a route is drawn on: places (chain, asset), venues' pools and bridges' lanes, live.
+"""The routing graph. Nodes are places (chain, asset); edges are pools and bridge lanes.
 
     (1, USDC) ──pool──▶ (1, WETH)
-        │ lane                 │ lane          a lane: fee, latency quantiles, queue, cap, curse,
-        ▼                      ▼                       security class, who verifies it
+        │ lane                 │ lane          a lane has a fee, latency quantiles, queue, cap,
+        ▼                      ▼               curse flag, security class and verifier
     (10, USDC) ─pool──▶ (10, WETH)
 
-All amounts are integers in 10**-decimals of their asset; what an edge gives for an amount is
-floored exactly as its contract floors it, or below that, so a plan never promises more.
+All amounts are integers in 10**-decimals of their asset. An edge's output is rounded down as in its
+contract, or further, so a plan never overstates it.
 """
 
 from collections.abc import Mapping
@@ -37,7 +37,7 @@ class Swap:
         chain, venue: where; the venue's address, 20 bytes.
         assets: 32-byte symbols.
         reserves: of each, both positive.
-        fee_ppm: taken from what goes in.
+        fee_ppm: deducted from the input.
         weights: relative, as integers.
         latency_ms: until the swap is final.
     """
@@ -63,7 +63,7 @@ class TickSwap:
 
     @property
     def fee_ppm(self) -> int:
-        """Return what is taken from what goes in."""
+        """Return the fee on the input."""
         return self.book.fee_ppm
 
 
@@ -73,12 +73,12 @@ class Lane:
 
     Args:
         bridge: address on the origin, 20 bytes.
-        fee_fixed, fee_ppm: taken from what goes in.
-        p50_ms, p95_ms: send to final delivery, quantiles of late.
-        capacity: most it takes now, the queue included.
-        queue: what already waits; it takes from the capacity.
+        fee_fixed, fee_ppm: deducted from the input.
+        p50_ms, p95_ms: recent quantiles of the time from sending to final delivery.
+        capacity: the current maximum input, including the queue.
+        queue: the amount already waiting, which uses up capacity.
         security: how it is verified.
-        verifier: who can break it; lanes that share a verifier fail together.
+        verifier: the party that could compromise it; lanes that share a verifier fail together.
         curvature: x²/(2·curvature) is lost to a large transfer; 0 is none.
         cursed: stopped by its network or by a breaker.
     """
@@ -100,7 +100,7 @@ class Lane:
 
     @property
     def room(self) -> int:
-        """Return what may still be sent."""
+        """Return the remaining capacity."""
         return max(self.capacity - self.queue, 0)
 
 
@@ -117,7 +117,7 @@ class Edge:
 
     @property
     def latency_ms(self) -> int:
-        """Return the time to count on: the 95th percentile."""
+        """Return the latency to plan with: the 95th percentile."""
         return self.way.p95_ms if isinstance(self.way, Lane) else self.way.latency_ms
 
     def key(self) -> tuple[object, ...]:
@@ -129,7 +129,7 @@ class Edge:
 
 @dataclass(frozen=True, slots=True)
 class Graph:
-    """What there is to route through."""
+    """The pools and lanes available for routing."""
 
     swaps: tuple[Swap | TickSwap, ...] = ()
     lanes: tuple[Lane, ...] = ()
@@ -152,12 +152,12 @@ def edges_of(way: Way) -> tuple[Edge, ...]:
 
 
 def fault_of(way: Way) -> str:
-    """Return why a way cannot be as it says it is, or cannot be used by anyone, or nothing."""
+    """Return why a pool or lane is invalid or unusable, or an empty string."""
     if not 0 <= way.fee_ppm < PPM:
-        return "its fee takes all, or pays"
+        return "its fee rate is negative or at least 100 %"
     if isinstance(way, Lane):
         if way.fee_fixed < 0 or way.curvature < 0:
-            return "its fee pays, or it gains by size"
+            return "its fixed fee or curvature is negative"
         return "no room left" if way.room <= way.fee_fixed else ""
     if isinstance(way, TickSwap):
         return "" if way.book.ranges() else "empty"
@@ -165,14 +165,14 @@ def fault_of(way: Way) -> str:
 
 
 def free(edge: Edge, groups: Mapping[bytes, int]) -> int:
-    """Return the most an edge takes, given what the verifiers' limits leave."""
+    """Return an edge's maximum input, given the verifiers' remaining limits."""
     if not isinstance(edge.way, Lane):
         return (1 << 255) - 1
     return min(edge.way.room, groups.get(edge.way.verifier, 1 << 255))
 
 
 def gives(edge: Edge, amount: int) -> int:
-    """Return what an edge gives for an amount, rounded down, never more than its contract does."""
+    """Return an edge's output for an input, rounded down and never above the contract's."""
     if amount <= 0:
         return 0
     way = edge.way
@@ -195,9 +195,10 @@ def gives(edge: Edge, amount: int) -> int:
 
 
 def shape_of(way: Way, index: dict[Place, int], group: int, room: int) -> shapes.Pool:
-    """Return the optimiser's form of a swap or a lane; a lane's fixed fee is left out.
+    """Return the optimiser's model of a swap or a lane, without the lane's fixed fee.
 
-    Leaving it out only raises the bound: a plan pays it when its amounts are worked out.
+    Omitting the fee only raises the bound. The fee is deducted when the integer amounts are
+    computed.
     """
     if isinstance(way, Lane):
         edge = edges_of(way)[0]

@@ -1,15 +1,15 @@
-"""The mixed-integer programme of a rebalancing, and HiGHS on it.
+"""Build the mixed-integer programme of a rebalancing, and solve it with HiGHS.
 
     columns   x per path ≥ 0 | u per lane ∈ {0, 1} | t | z per scenario ≥ 0
     minimise  Σ (1 − gain + failure)·x + Σ (fixed + gas)·u + price·(t + Σ pₛzₛ/(1 − α))
-    rows      Σ x on a lane ≤ room·u;  the same for its flow to each need and from each surplus
+    rows      Σ x on a lane ≤ capacity·u;  the same for its flow to each need and from each surplus
               at least k lanes into a need, where no k − 1 of them can carry it
               Σ gain·x ≥ need;  Σ x ≤ surplus;  a verifier's limit;  CVaR
 
-x is what a path carries after fixed fees, and the rows after the first are implied by it in whole
-numbers: they only cut off fractions, which is what a search spends its time on. The programme is a
-relaxation of the task, so its bound holds for every plan. Costs are scaled: HiGHS compares them
-with absolute tolerances, and at a millionth of what is moved it calls wrong answers optimal.
+x is a path's amount after fixed fees. The per-need, per-surplus and k-lane rows are cuts: they
+exclude only fractional solutions, on which the search spends most of its time. The programme is a
+relaxation of the task, so its bound holds for every plan. Costs are scaled up because HiGHS uses
+absolute tolerances, and reports wrong optima if costs are a millionth of the amounts.
 """
 
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ _SCALE = 1e6
 
 @dataclass(frozen=True, slots=True)
 class MilpSolution:
-    """What the search found.
+    """The result of the search.
 
     Args:
         status: "optimal", "limit" or "infeasible".
@@ -91,7 +91,7 @@ def search(paths: Sequence[Path], task: Rebalancing, nodes: int) -> MilpSolution
 
 
 def gain_of(path: Path) -> float:
-    """Return what arrives of a unit sent, before fixed fees."""
+    """Return a path's output per unit of input, before fixed fees."""
     gain = 1.0
     for lane in path:
         gain *= (PPM - fee_ppm(lane)) / PPM
@@ -115,7 +115,7 @@ def _model(
             through[lane].append(at)
             seen = guarded.setdefault(lane.verifier, {})
             seen[at] = seen.get(at, 0.0) + 1.0
-            seen[slot[lane]] = lane.fee_fixed / unit  # what pays the fee is on the lane as well
+            seen[slot[lane]] = lane.fee_fixed / unit  # the fee amount is also exposed
     carries: dict[Lane, float] = {}
     for lane in used:
         cost[slot[lane]] = (lane.fee_fixed + gas.get(lane.origin, 0)) / unit
@@ -151,36 +151,36 @@ def _linked(
     through: Sequence[int],
     unit: float,
 ) -> float:
-    """Add that a lane carries nothing unless it is paid for; return the most it can carry."""
+    """Add rows that forbid flow on a lane unless u = 1. Return the lane's maximum flow."""
     surplus, need = dict(task.surplus), dict(task.need)
     ending: dict[ChainId, list[int]] = {}
     starting: dict[ChainId, list[int]] = {}
     for at in through:
         ending.setdefault(paths[at][-1].destination, []).append(at)
         starting.setdefault(paths[at][0].origin, []).append(at)
-    most = min(float(lane.room - lane.fee_fixed), float(sum(surplus[one] for one in starting)))
-    # more than a need is never worth sending
+    max_flow = min(float(lane.room - lane.fee_fixed), float(sum(surplus[one] for one in starting)))
+    # Sending more than a need is never optimal.
     useful = {
         chain: need[chain] / min(gain_of(paths[at]) for at in group)
         for chain, group in ending.items()
     }
-    groups = [(through, min(most, sum(useful.values())))]
+    groups = [(through, min(max_flow, sum(useful.values())))]
     if len(ending) > 1:
-        groups += [(group, min(most, useful[chain])) for chain, group in ending.items()]
+        groups += [(group, min(max_flow, useful[chain])) for chain, group in ending.items()]
     if len(starting) > 1:
-        groups += [(group, min(most, surplus[chain])) for chain, group in starting.items()]
+        groups += [(group, min(max_flow, surplus[chain])) for chain, group in starting.items()]
     for group, limit in groups:
         rows.add([*((at, 1.0) for at in group), (slot, -limit / unit)], -highspy.kHighsInf, 0.0)
-    return most
+    return max_flow
 
 
 def _counted(rows: _Rows, into: dict[int, float], amount: int) -> None:
-    """Add how many lanes a need takes at least."""
+    """Add the cut on the minimum number of lanes that a need requires."""
     count, carried = 0, 0.0
-    for most in sorted(into.values(), reverse=True):
+    for max_flow in sorted(into.values(), reverse=True):
         if carried >= amount:
             break
-        carried += most
+        carried += max_flow
         count += 1
     rows.add([(slot, 1.0) for slot in into], float(count), highspy.kHighsInf)
 

@@ -1,7 +1,7 @@
-"""Moves of one asset over chains, in whole amounts: what is wanted, what arrives, what it costs.
+"""Convert a rebalancing solution into integer transfers, and compute their output and cost.
 
-programme's amounts ─▶ fixed fees added ─▶ capped by room, surplus, limits ─▶ topped up ─▶ Book
-still short, or too much tail: a tighter task ◀─┘
+MILP amounts ─▶ add fixed fees ─▶ cap by capacity, surplus, limits ─▶ top up ─▶ MoveStore
+                          if a need is unmet or CVaR is too high: a tighter task ◀─┘
 """
 
 from collections.abc import Sequence
@@ -16,15 +16,15 @@ Path = tuple[Lane, ...]
 
 @dataclass(frozen=True, slots=True)
 class Rebalancing:
-    """What to move, in units of one asset.
+    """A rebalancing task, in units of one asset.
 
     Args:
-        surplus: (chain, most that may leave).
-        need: (chain, least that must arrive).
-        deadline_ms: counted at the 95th percentile of each crossing; 0: none.
+        surplus: (chain, maximum that may leave).
+        need: (chain, minimum that must arrive).
+        deadline_ms: compared with the sum of the lanes' 95th percentiles; 0 for none.
         gas: (chain, cost of one send in the asset's unit).
-        exposure: (verifier, most in flight behind it).
-        cases, alpha_ppm, cvar_limit: the tail risk; a limit of 0 is none.
+        exposure: (verifier, maximum in flight that depends on it).
+        cases, alpha_ppm, cvar_limit: the tail risk; a limit of 0 means none.
         cvar_ppm: price of a unit of CVaR in the objective.
     """
 
@@ -50,14 +50,14 @@ class Move:
 
 
 def fee_ppm(lane: Lane) -> int:
-    """Return the fee with what a lane filled to its room loses, so that paths add up."""
+    """Return a linear fee that includes the lane's slippage at full capacity."""
     bend = ceil_div(lane.room * PPM, 2 * lane.curvature) if lane.curvature else 0
     return min(lane.fee_ppm + bend, PPM)
 
 
 @dataclass(slots=True)
 class MoveStore:
-    """Whole amounts on paths, always within rooms, surpluses and limits.
+    """Integer amounts per path, always within capacities, surpluses and exposure limits.
 
     A lane's fixed fee is paid once, by the first path that takes it.
     """
@@ -66,16 +66,16 @@ class MoveStore:
     limits: dict[bytes, int]
     sent: dict[Path, int] = field(default_factory=dict)
     payers: dict[Lane, Path] = field(default_factory=dict)
-    rooms: dict[Lane, int] = field(default_factory=dict)
+    capacities: dict[Lane, int] = field(default_factory=dict)
 
     def fixed(self, path: Path) -> int:
-        """Return about what a path pays in fixed fees; the rest is topped up."""
+        """Estimate a path's fixed fees. Any shortfall is topped up later."""
         return sum(lane.fee_fixed for lane in path if self.payers.get(lane, path) == path)
 
     def send(self, path: Path, amount: int) -> None:
-        """Send more on a path, as much of it as may be."""
+        """Add an amount to a path, capped by the remaining limits."""
         amount = min(amount, self.surplus.get(path[0].origin, 0))
-        amount = min([amount, *(self.rooms.get(lane, lane.room) for lane in path)])
+        amount = min([amount, *(self.capacities.get(lane, lane.room) for lane in path)])
         for verifier in {lane.verifier for lane in path} & set(self.limits):
             crossings = sum(lane.verifier == verifier for lane in path)
             amount = min(amount, self.limits[verifier] // crossings)
@@ -85,7 +85,7 @@ class MoveStore:
         self.surplus[path[0].origin] -= amount
         for lane in path:
             self.payers.setdefault(lane, path)
-            self.rooms[lane] = self.rooms.get(lane, lane.room) - amount
+            self.capacities[lane] = self.capacities.get(lane, lane.room) - amount
             if lane.verifier in self.limits:
                 self.limits[lane.verifier] -= amount
 
@@ -98,7 +98,7 @@ class MoveStore:
         return amount
 
     def short(self, chain: ChainId, amount: int) -> int:
-        """Return what a need still lacks."""
+        """Return the unmet part of a need."""
         return amount - sum(
             self.arrives(path) for path in self.sent if path[-1].destination == chain
         )
@@ -112,33 +112,33 @@ class MoveStore:
 
 
 def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) -> MoveStore:
-    """Return whole amounts within every limit, as near to a task's needs as these paths can come.
+    """Round to integer amounts that respect every limit and meet the needs as far as possible.
 
     Args:
         paths: cheapest first.
-        amounts: of each, after fixed fees; paths without any stay empty.
-        task: what is wanted.
+        amounts: the amount of each path after fixed fees. Paths without one stay unused.
+        task: the needs and limits.
     """
-    book = MoveStore(dict(task.surplus), dict(task.exposure))
+    store = MoveStore(dict(task.surplus), dict(task.exposure))
     taken = [
         (path, int(amount)) for path, amount in zip(paths, amounts, strict=True) if amount >= 1
     ]
     for path, amount in taken:
-        book.send(path, amount + book.fixed(path))
+        store.send(path, amount + store.fixed(path))
     for chain, amount in task.need:
         for path, _ in taken:
-            lacking = book.short(chain, amount)
+            lacking = store.short(chain, amount)
             if lacking > 0 and path[-1].destination == chain:
-                book.send(path, lacking + ceil_div(lacking, 100) + len(path))
-    return book
+                store.send(path, lacking + ceil_div(lacking, 100) + len(path))
+    return store
 
 
-def tighter(asked: Rebalancing, book: MoveStore, task: Rebalancing) -> Rebalancing | None:
-    """Return a task that asks for more than was asked where whole amounts missed one, or None."""
-    lacking = [max(book.short(chain, amount), 0) for chain, amount in task.need]
+def tighter(asked: Rebalancing, store: MoveStore, task: Rebalancing) -> Rebalancing | None:
+    """Return a stricter task if the integer amounts miss a need or the CVaR limit, else None."""
+    lacking = [max(store.short(chain, amount), 0) for chain, amount in task.need]
     over = 0
     if task.cvar_limit:
-        tail = cvar(exposure_of(book.moves()), task.cases, task.alpha_ppm)
+        tail = cvar(exposure_of(store.moves()), task.cases, task.alpha_ppm)
         over = max(tail - task.cvar_limit, 0)
     if not (any(lacking) or over):
         return None
@@ -151,7 +151,7 @@ def tighter(asked: Rebalancing, book: MoveStore, task: Rebalancing) -> Rebalanci
 
 
 def exposure_of(moves: Sequence[Move]) -> dict[bytes, int]:
-    """Return what each verifier guards while the moves are in flight."""
+    """Return the amount in flight that depends on each verifier."""
     exposed: dict[bytes, int] = {}
     for move in moves:
         for lane in move.path:

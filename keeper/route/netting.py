@@ -1,10 +1,12 @@
-"""Netting: intents that cancel are paid where they meet, and only the rest has to move.
+"""Net opposing intents against each other, so that only the remainder must be bridged.
 
-    intents (from, to, amount) ──▶ largest circulation ──▶ netted part of each + what is left
+    intents (from, to, amount) ──▶ largest circulation ──▶ netted part of each + remainder
+
     1→2: 10, 2→3: 8, 3→1: 9        8 round the cycle       1→2: 2, 3→1: 1
 
-A linear programme: maximise Σ y with 0 ≤ y ≤ amount and, at each chain, as much in as out. The
-matrix is a network's, so whole amounts have a whole answer; it is rounded and checked again.
+The linear programme maximises Σ y with 0 ≤ y ≤ amount and inflow equal to outflow at each chain. It
+is a network flow problem, so integer amounts have an integer optimum. The result is rounded and
+checked again.
 """
 
 from collections.abc import Sequence
@@ -19,7 +21,7 @@ from keeper.common.units import ChainId
 
 @dataclass(frozen=True, slots=True)
 class WantedMove:
-    """Somebody wants an amount of one asset moved."""
+    """A request to move an amount of one asset between chains."""
 
     origin: ChainId
     destination: ChainId
@@ -57,10 +59,10 @@ def net(intents: Sequence[WantedMove]) -> tuple[int, ...]:
 
 
 def _balanced(intents: Sequence[WantedMove], amounts: list[int]) -> tuple[int, ...]:
-    """Return amounts lowered until every chain's sum is exactly zero.
+    """Reduce the amounts until every chain's sum is exactly zero.
 
-    Rounding leaves single units over. A unit too much into a chain is taken from an intent into
-    it, which moves the surplus to that intent's origin; surpluses so travel until they cancel.
+    Rounding leaves imbalances of single units. An excess into a chain is deducted from an intent
+    into that chain, which moves the excess to the intent's origin, until it meets a deficit.
     """
     for _ in range(64 * len(amounts)):
         over: dict[ChainId, int] = {}

@@ -1,10 +1,10 @@
-"""The best single path, by exact arithmetic: what a plan must never be worse than.
+"""Find the best single path with exact arithmetic, as a baseline that every plan must match.
 
     origin ──gives──▶ places reached in one hop ──gives──▶ in two ──▶ … at most `MAX_HOPS`
-                      each keeps its best amount, and the path that brought it
+                      each keeps its best amount and the path to it
 
-The optimiser looks at all flows at once. Where the amount is small beside the arbitrage between
-pools, its flow is mostly cycles that are cut, and what is left may be nothing.
+The optimiser considers all flows at once. If the amount is small compared with the arbitrage
+between pools, its flow consists mostly of cycles, and removing them may leave no route at all.
 """
 
 from dataclasses import dataclass
@@ -39,7 +39,7 @@ def best_path(
     deadline_ms: int = 0,
     exposure: tuple[tuple[bytes, int], ...] = (),
 ) -> tuple[Edge, ...]:
-    """Return the path that delivers most of those found; empty where there is none in time."""
+    """Return the best path found, or an empty one if none meets the deadline."""
     origin, destination = ends
     out: dict[Place, list[Edge]] = {}
     for way in (*graph.swaps, *graph.lanes):

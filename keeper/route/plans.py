@@ -1,11 +1,11 @@
-"""A plan as JSON: what one keeper or payer shows another, read back against the reader's own graph.
+"""Exchange a route plan as JSON, and resolve it against the reader's own graph.
 
     Quote ─▶ plan_of ─▶ Plan ─▶ {request, hops, sent, delivered, certificate}
-                                    ─▶ read_plan ─▶ Plan ─▶ quote_of(own graph) ─▶ check_quote
+                                 ─▶ read_plan ─▶ Plan ─▶ quote_of(own graph) ─▶ check_quote
 
-Two readers' graphs differ, so a hop is named by its venue or bridge and its ends, a price by its
-place, a load by its verifier. What a way costs, takes and lasts is the reader's own: times are not
-in the plan. Reading believes nothing; whether a plan keeps what it says is for `check_quote`.
+Graphs differ between readers, so a hop is identified by its venue or bridge and its ends, a price
+by its place, and a load by its verifier. Fees, capacities and latencies come from the reader's
+graph and not from the plan. Parsing trusts nothing; `check_quote` verifies the plan's claims.
 """
 
 from collections.abc import Callable, Mapping
@@ -21,16 +21,16 @@ from keeper.route.graph import Edge, Graph, Lane, Place, edges_of
 from keeper.route.quote import Quote, RouteRequest, limits_of, priced, usable
 
 MAX_ROWS = 4_096
-"""Hops, prices, loads of a plan that is read, each: far more than any route has."""
-_MOST = 1 << 256
+"""The limit on each of a plan's hops, prices and loads: far more than any route has."""
+_WORD_LIMIT = 1 << 256
 Name = TypeVar("Name", bytes, Place)
 Ends = tuple[bytes, Place, Place]
-"""What names a way in one direction: venue or bridge, origin, destination."""
+"""Identifies a directed edge: venue or bridge, origin, destination."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedWay:
-    """One way of a plan: what goes in, and the least that comes out."""
+    """One hop of a plan, with its input and minimum output."""
 
     ends: Ends
     amount: int
@@ -39,14 +39,14 @@ class PlannedWay:
 
 @dataclass(frozen=True, slots=True)
 class ClaimedPlan:
-    """What a file claims; nothing of it is checked yet.
+    """The unverified contents of a plan file.
 
     Args:
-        request: what was asked.
-        steps: in an order in which funds are there when they are needed.
-        sent, delivered: what leaves the origin and what arrives.
+        request: the route request.
+        steps: the hops in execution order.
+        sent, delivered: the amounts that leave the origin and reach the destination.
         prices, loads: of the certificate, by place and by limited verifier; 2**-96 units.
-        bound: what no plan can exceed.
+        bound: the upper bound on any plan's output.
     """
 
     request: RouteRequest
@@ -60,7 +60,7 @@ class ClaimedPlan:
 
 def plan_of(graph: Graph, found: Quote) -> ClaimedPlan:
     """Return the plan of a quote over this graph."""
-    request, sealed = found.request, found.certificate
+    request, certificate = found.request, found.certificate
     fit, _ = usable(graph, request)
     verifiers = (verifier for verifier, _ in limits_of(request))
     return ClaimedPlan(
@@ -68,14 +68,14 @@ def plan_of(graph: Graph, found: Quote) -> ClaimedPlan:
         tuple(PlannedWay(_ends(hop.edge), hop.amount, hop.least_out) for hop in found.hops),
         found.sent,
         found.delivered,
-        tuple(zip(priced(fit, request), sealed.prices, strict=True)),
-        tuple(zip(verifiers, sealed.loads, strict=True)),
-        sealed.bound,
+        tuple(zip(priced(fit, request), certificate.prices, strict=True)),
+        tuple(zip(verifiers, certificate.loads, strict=True)),
+        certificate.bound,
     )
 
 
 def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
-    """Return the plan over the reader's own graph, or what it names or lacks that is there not."""
+    """Resolve a plan against the reader's graph, or describe the hop or price that is missing."""
     ways = (*graph.swaps, *graph.lanes)
     edges = {_ends(edge): edge for way in ways for edge in edges_of(way)}
     ready: dict[Place, int] = {}
@@ -94,8 +94,8 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
     if lacking:
         return f"its certificate has no price for {', '.join(lacking)}"
     ours, loads = tuple(prices[place] for place in places), tuple(load for _, load in plan.loads)
-    sealed = BoundProof(ours, loads, plan.delivered, plan.bound)
-    return Quote(plan.request, tuple(hops), plan.sent, plan.delivered, sealed, "", left_out)
+    certificate = BoundProof(ours, loads, plan.delivered, plan.bound)
+    return Quote(plan.request, tuple(hops), plan.sent, plan.delivered, certificate, "", left_out)
 
 
 def _ends(edge: Edge) -> Ends:
@@ -103,7 +103,7 @@ def _ends(edge: Edge) -> Ends:
     return venue, edge.origin, edge.destination
 
 
-# as a file
+# JSON format
 
 
 def plain_plan(plan: ClaimedPlan) -> dict[str, Any]:
@@ -143,13 +143,13 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
     """Return the plan of a JSON object.
 
     Raises:
-        ConfigError: it is no such object, or has a field too many.
+        ConfigError: the object is malformed or has an unknown field.
     """
     try:
         row = only(value, "request hops sent delivered certificate")
         request = _request(row["request"])
-        sealed = only(row["certificate"], "prices loads bound")
-        loads = _named(sealed["loads"], _verifier, _fraction)
+        certificate = only(row["certificate"], "prices loads bound")
+        loads = _named(certificate["loads"], _verifier, _fraction)
         if [name for name, _ in loads] != [name for name, _ in limits_of(request)]:
             raise ValueError("loads of other verifiers than are limited")
         return ClaimedPlan(
@@ -157,9 +157,9 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
             tuple(map(_step, _rows(row["hops"]))),
             amount(row["sent"], 0),
             amount(row["delivered"], 0),
-            _named(sealed["prices"], place_of, _fraction),
+            _named(certificate["prices"], place_of, _fraction),
             loads,
-            amount(sealed["bound"]),
+            amount(certificate["bound"]),
         )
     except (AttributeError, TypeError, ValueError, ConfigError) as error:
         raise ConfigError(
@@ -180,14 +180,14 @@ def only(value: object, names: str) -> Mapping[str, Any]:
     return value
 
 
-def amount(value: object, least: int = 1, most: int = _MOST) -> int:
+def amount(value: object, least: int = 1, most: int = _WORD_LIMIT) -> int:
     """Return an integer from `least` to below `most`.
 
     Raises:
         ValueError: it is something else.
     """
     if type(value) is not int or not least <= value < most:
-        raise ValueError(f"{str(value)[:80]!r} is no amount")
+        raise ValueError(f"{str(value)[:80]!r} is not a valid amount")
     return value
 
 
@@ -234,6 +234,6 @@ def _verifier(text: str) -> bytes:
 
 
 def _fraction(text: str) -> int:
-    if not text.isascii() or not text.isdecimal() or len(text) > len(str(_MOST)):
-        raise ValueError(f"{text[:80]!r} is no price or load")
+    if not text.isascii() or not text.isdecimal() or len(text) > len(str(_WORD_LIMIT)):
+        raise ValueError(f"{text[:80]!r} is not a valid price or load")
     return int(text)

@@ -1,4 +1,4 @@
-"""What a router may trade through: the feasible trades of one pool or one bridge lane.
+"""The routers' models of pools and bridge lanes, each defined by its set of feasible trades.
 
     a trade tenders Δ ≥ 0 and receives Λ ≥ 0; x = R + γΔ − Λ are the reserves after it
 
@@ -9,7 +9,7 @@
     Bridge         0 ≤ Δ ≤ C,  Λ ≤ g·Δ − Δ²/(2κ)                   a lane; κ may be infinite
 
 Tokens are positions in a problem's token list. Numbers are floats here and nowhere outside the
-optimiser: what leaves the room is made of integers again (`keeper.route.quote`).
+optimiser: results are converted back to integers (`keeper.route.quote`).
 Source: Diamandis, Resnick, Chitra, Angeris, "An Efficient Algorithm for Optimal Routing Through
 Constant Function Market Makers", arXiv 2302.04938.
 """
@@ -70,9 +70,9 @@ class BridgePool:
     """One direction of a bridge lane.
 
     Args:
-        tokens: what goes in, what comes out.
+        tokens: the input token and the output token.
         gain: out per in for the first unit.
-        capacity: most that goes in.
+        capacity: the maximum input.
         curvature: κ; the larger, the less a large transfer loses. Infinite: linear.
         group: which of the problem's limits it counts against, or -1.
         load: how much of that limit one unit in takes.
@@ -99,10 +99,10 @@ class Problem:
     """Maximise c·Ψ over the net trade Ψ, with Ψ + h ≥ 0 and every limit held.
 
     Args:
-        worth: c, what one unit of each token received counts.
+        worth: c, the value of one received unit of each token.
         held: h, how much of each token there is to spend.
-        pools: what may be traded through.
-        limits: most that the lanes of each group may carry together.
+        pools: the available pools and lanes.
+        limits: the maximum total that the lanes of each group may carry.
     """
 
     worth: tuple[float, ...]

@@ -1,12 +1,12 @@
-"""A quote: the best way from one place to another, in whole units, with its bound.
+"""Quote the best route between two places, in integer amounts and with an optimality bound.
 
-    graph ─▶ drop what is cursed, full or too late ─▶ solve ─▶ flows ─▶ a graph without cycles
-          ─▶ amounts in integers, edge by edge ─▶ longest path within the deadline? ─▶ Quote
-                                                  no: drop its slowest edge, again
+    graph ─▶ drop cursed, full and slow edges ─▶ solve ─▶ flows ─▶ remove cycles
+          ─▶ integer amounts, edge by edge ─▶ longest path within the deadline? ─▶ Quote
+                                              no: drop its slowest edge and repeat
 
-The flows only say in which proportions each place's funds are split; amounts come from exact
-integer arithmetic, so rounding, fixed fees and float noise end in less delivered, never in a
-promise that cannot be kept. A verifier's limit counts over all its lanes, not per bridge name.
+The flows only give the proportions in which each place's funds are split. Amounts come from exact
+integer arithmetic, so rounding, fixed fees and float noise can lower the quoted output but never
+overstate it. A verifier's limit applies to all its lanes, across bridges.
 """
 
 from dataclasses import dataclass
@@ -31,20 +31,21 @@ from keeper.route.pools import Problem
 from keeper.route.solve import solve
 
 DUST = 1e-6
-"""Less than this share of what leaves or reaches a place is the optimiser's noise."""
+"""Flows below this share of a place's inflow or outflow are treated as solver noise."""
 _TRIES = 64
-_ALONE_PPB = 1_000_000
-"""From this gap on the best single path is tried as well: cutting cycles may have cost more."""
+_SINGLE_PATH_PPB = 1_000_000
+"""Above this gap, the best single path is also tried, because removing cycles may have lost value.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RouteRequest:
-    """What is asked for.
+    """A request for a route.
 
     Args:
-        origin, destination, amount: move this much from there to there.
-        deadline_ms: everything must be delivered by then, counted at the 95th percentile; 0: none.
-        exposure: most that the lanes of a verifier may carry, in units of the moved asset.
+        origin, destination, amount: the transfer to make.
+        deadline_ms: the deadline for full delivery, at the 95th percentile; 0 for none.
+        exposure: the maximum that each verifier's lanes may carry, in units of the moved asset.
         exclude: bridge addresses not to use.
     """
 
@@ -58,14 +59,14 @@ class RouteRequest:
 
 @dataclass(frozen=True, slots=True)
 class Quote:
-    """The answer.
+    """A route with its amounts and certificate.
 
     Args:
-        request: what was asked.
-        hops: in an order in which funds are there when they are needed.
-        sent, delivered: of the origin's and the destination's asset.
+        request: the route request.
+        hops: in execution order.
+        sent, delivered: amounts of the origin's and the destination's asset.
         certificate: no plan over the same graph delivers more than its bound.
-        left_out: (edge, why) of what was not usable.
+        left_out: (edge, reason) for each unusable edge.
     """
 
     request: RouteRequest
@@ -144,7 +145,7 @@ def problem_of(graph: Graph, request: RouteRequest) -> Problem:
 
 
 def quote(graph: Graph, request: RouteRequest) -> Quote:
-    """Return the best plan for a request; it delivers 0 where there is no way.
+    """Return the best plan for a request. It delivers 0 if there is no route.
 
     Raises:
         ValueError: the amount is not positive, or both places are the same.
@@ -170,16 +171,16 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
         if other.delivered <= best.delivered:
             break
         fit, best = fewer, other
-    sealed = certify(whole, solution, best.delivered)
-    if sealed.gap_ppb > _ALONE_PPB:
-        alone = _alone(usable(graph, request)[0], request)
-        if alone.delivered > best.delivered:
-            best, sealed = alone, certify(whole, solution, alone.delivered)
-    return Quote(request, best.hops, best.sent, best.delivered, sealed, solution.solver, why)
+    certificate = certify(whole, solution, best.delivered)
+    if certificate.gap_ppb > _SINGLE_PATH_PPB:
+        single = _single_path(usable(graph, request)[0], request)
+        if single.delivered > best.delivered:
+            best, certificate = single, certify(whole, solution, single.delivered)
+    return Quote(request, best.hops, best.sent, best.delivered, certificate, solution.solver, why)
 
 
 def _timely(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
-    """Return the amounts of a solution, solving again without what makes a path late."""
+    """Size a solution. While a path misses the deadline, drop its slowest edge and solve again."""
     for _ in range(_TRIES):
         found = _whole(_acyclic(_shares(graph, request, solution), request), request)
         late = _slowest(found, request)
@@ -192,7 +193,7 @@ def _timely(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRou
     return SizedRoute()
 
 
-def _alone(graph: Graph, request: RouteRequest) -> SizedRoute:
+def _single_path(graph: Graph, request: RouteRequest) -> SizedRoute:
     """Return the amounts of the best single path."""
     ends = request.origin, request.destination
     path = best_path(graph, ends, request.amount, request.deadline_ms, request.exposure)
@@ -211,7 +212,7 @@ def _without(graph: Graph, way: Way) -> Graph:
 
 
 def _smallest(found: SizedRoute) -> Lane | None:
-    """Return the lane that carries least of those with a fixed fee, if there are two or more."""
+    """Return the least-used lane with a fixed fee, if the route has two or more lanes."""
     lanes = [(hop.amount, hop.edge.way) for hop in found.hops if isinstance(hop.edge.way, Lane)]
     paying = [(amount, lane) for amount, lane in lanes if lane.fee_fixed]
     if len(lanes) < 2 or not paying:
@@ -220,7 +221,7 @@ def _smallest(found: SizedRoute) -> Lane | None:
 
 
 def _shares(graph: Graph, request: RouteRequest, solution: Solution) -> dict[Edge, float]:
-    """Return what each edge takes in, without what is only noise."""
+    """Return the input of each edge, without solver noise."""
     ways: tuple[Way, ...] = (*graph.swaps, *graph.lanes)
     taken: dict[Edge, float] = {}
     given: dict[Edge, float] = {}
@@ -246,9 +247,9 @@ def _shares(graph: Graph, request: RouteRequest, solution: Solution) -> dict[Edg
 def _cheapest_first(
     graph: Graph, flows: dict[Edge, float], request: RouteRequest
 ) -> dict[Edge, float]:
-    """Return the flows with parallel straight lanes filled in the order of their fees.
+    """Redistribute the flows of parallel linear lanes so that the cheapest fills first.
 
-    An interior point method leaves a little on a lane that is dearer by next to nothing.
+    An interior point method leaves a small flow on a lane that is only slightly more expensive.
     """
     limited = {verifier for verifier, _ in request.exposure}
     groups: dict[tuple[Place, Place], list[Edge]] = {}
@@ -259,7 +260,7 @@ def _cheapest_first(
     sharp = dict(flows)
     for edges in groups.values():
         rest = sum(sharp.pop(edge, 0.0) for edge in edges)
-        for edge in sorted(edges, key=_dearness):
+        for edge in sorted(edges, key=_fee_order):
             part = min(rest, float(free(edge, {})))
             rest -= part
             if part > 0:
@@ -267,13 +268,13 @@ def _cheapest_first(
     return sharp
 
 
-def _dearness(edge: Edge) -> tuple[int, int, tuple[object, ...]]:
+def _fee_order(edge: Edge) -> tuple[int, int, tuple[object, ...]]:
     fee = edge.way.fee_ppm
     return fee, edge.latency_ms, edge.key()
 
 
 def _acyclic(flows: dict[Edge, float], request: RouteRequest) -> dict[Edge, float]:
-    """Return the edges on paths from origin to destination, each cycle cut at its least flow."""
+    """Return the edges on paths from origin to destination, cutting each cycle's smallest flow."""
     left = dict(flows)
     while cycle := _cycle(left):
         del left[min(cycle, key=lambda edge: (left[edge], edge.key()))]
@@ -324,7 +325,7 @@ def _cycle(flows: dict[Edge, float]) -> list[Edge]:
 
 
 def _slowest(found: SizedRoute, request: RouteRequest) -> Way | None:
-    """Return the slowest way of a path that is past the deadline, or None."""
+    """Return the slowest pool or lane of a path that misses the deadline, or None."""
     if not request.deadline_ms:
         return None
     late = [hop for hop in found.hops if hop.done_ms > request.deadline_ms]
@@ -344,15 +345,15 @@ def _slowest(found: SizedRoute, request: RouteRequest) -> Way | None:
 
 
 def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb: int) -> str | None:
-    """Return what is wrong with a peer's quote, or None.
+    """Return the reason why a peer's quote is invalid, or None.
 
-    One pass over the hops and one over the pools: nothing is solved again.
+    Verification takes one pass over the hops and one over the pools, without solving again.
 
     Args:
-        graph: as seen here.
-        request: as this keeper derives it; a plan for anything else is no answer.
-        answer: what the peer proposes.
-        allowed_ppb: largest gap to accept.
+        graph: this keeper's own graph.
+        request: the request as this keeper derives it. A quote for another request is rejected.
+        answer: the peer's quote.
+        allowed_ppb: the largest acceptable gap.
     """
     if answer.request != request:
         return "the plan answers another request"

@@ -4,13 +4,13 @@
 
     minimise  Σ (fees + expected loss)·x  +  Σ fixed·u  +  weight·CVaR
     so that   what leaves a chain ≤ its surplus          Σ gain·x ≥ need
-              Σ x on a lane ≤ room·u, u ∈ {0, 1}         a lane is paid for once
+              Σ x on a lane ≤ capacity·u, u ∈ {0, 1}     a lane is paid for once
               Σ x over a verifier's lanes ≤ its limit    lanes of one validator set count together
               t + Σ pₛzₛ/(1 − α) ≤ CVaR limit            zₛ ≥ loss(scenario s) − t ≥ 0
 
 A mixed-integer programme (`keeper.route.milp`: HiGHS, one thread, a bounded number of nodes
-and no clock), then whole amounts within every limit (`keeper.route.moves`). If fixed fees and
-rounding do not fit where the programme filled everything, it is asked again for as much more.
+and no clock), then integer amounts within every limit (`keeper.route.moves`). If fixed fees and
+rounding leave a need unmet, the programme is solved again with that need increased.
 Source: Rockafellar and Uryasev, "Optimization of Conditional Value-at-Risk", 2000, for the CVaR.
 """
 
@@ -35,11 +35,11 @@ from keeper.route.risk import failure_ppm
 __all__ = ["Move", "Rebalance", "Rebalancing", "cost_of", "exposure_of", "paths_of", "rebalance"]
 
 MAX_LANES = 2
-"""A third crossing costs another fee, hazard and wait, and paths grow with the power of lanes."""
+"""A third lane adds another fee, risk and delay, and the number of paths grows exponentially."""
 PER_PAIR = 8
 """Detours kept of each (surplus, need) pair, cheapest first; direct lanes are all kept."""
 NODES = 500
-"""Nodes of the search: problems of sixteen chains take at most a hundred."""
+"""The branch-and-bound node limit. Problems with sixteen chains need at most a hundred nodes."""
 _TRIES = 4
 
 
@@ -126,17 +126,17 @@ def rebalance(lanes: Sequence[Lane], task: Rebalancing, nodes: int = NODES) -> R
     for _ in range(_TRIES):
         if not found.amounts:
             return Rebalance((), 0, 0, found.status)
-        book = whole(offered, found.amounts, task)
-        more = tighter(asked, book, task)
+        store = whole(offered, found.amounts, task)
+        more = tighter(asked, store, task)
         if more is None:
-            moves = book.moves()
+            moves = store.moves()
             spent = cost_of(moves, task)
-            # the bound is of the task itself, not of one that asks for more
+            # Report the bound of the original task, not of a tightened one.
             return Rebalance(moves, spent, min(bound, spent), status)
-        chosen = {lane for path in book.sent for lane in path}
+        chosen = {lane for path in store.sent for lane in path}
         asked, offered = more, tuple(path for path in paths if chosen.issuperset(path))
         found = search(offered, asked, nodes)
-        if not found.amounts:  # not over the lanes chosen first
+        if not found.amounts:  # infeasible on the lanes chosen first
             offered = paths
             found = search(offered, asked, nodes)
     return Rebalance((), 0, 0, "infeasible")

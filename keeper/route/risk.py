@@ -1,12 +1,12 @@
-"""What can be lost on the way: hazards per verification class, correlated by shared verifier.
+"""Bridge failure risk: hazard rates per verification class, correlated by shared verifier.
 
-    canonical < optimistic < bonded < multisig      chance to fail, ppm per day (a proposal: such
-                                                    figures are judgement, so they are parameters)
+    canonical < optimistic < bonded < multisig      failure probability in ppm per day (these are
+                                                    estimates, so callers can override them)
     scenario = a set of verifiers fails             every lane that trusts one of them loses all
-                                                    that is in flight on it
+                                                    funds in flight
 
-Two bridges of one validator set are one risk: the name on the bridge counts for nothing.
-CVaR at α: the mean loss of the worst 1 − α of the scenarios, by probability.
+Two bridges with the same validator set are one risk, whatever their names. CVaR at α is the mean
+loss of the worst 1 − α of the scenarios, by probability.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -35,14 +35,14 @@ class Scenario:
 
 
 def failure_ppm(lane: Lane, hazards: Mapping[BridgeClass, int] = HAZARD_PPM_PER_DAY) -> int:
-    """Return the chance that the lane fails while funds are on it, in ppm, rounded up."""
+    """Return the probability that the lane fails during a transfer, in ppm, rounded up."""
     return min(ceil_div(hazards[lane.security] * max(lane.p95_ms, 1), DAY_MS), PPM)
 
 
 def hazards_of(
     lanes: Iterable[Lane], hazards: Mapping[BridgeClass, int] = HAZARD_PPM_PER_DAY
 ) -> tuple[tuple[bytes, int], ...]:
-    """Return each verifier's chance of failing within a day: the worst of its lanes, in ppm."""
+    """Return each verifier's daily failure probability in ppm: the worst of its lanes."""
     worst: dict[bytes, int] = {}
     for lane in lanes:
         worst[lane.verifier] = max(worst.get(lane.verifier, 0), hazards[lane.security])
@@ -50,23 +50,23 @@ def hazards_of(
 
 
 def scenarios(verifiers: Sequence[tuple[bytes, int]], together: int = 2) -> tuple[Scenario, ...]:
-    """Return the sets of up to `together` verifiers that fail, as if set by set independent.
+    """Return the failures of up to `together` verifiers, assuming that they are independent.
 
-    What is not listed (nobody fails) loses nothing.
+    The scenario in which no verifier fails has no loss and is omitted.
     """
     made = []
     for many in range(1, together + 1):
         for group in combinations(sorted(verifiers), many):
-            chance = 10**12
+            probability = 10**12
             for _, ppm in group:
-                chance = chance * ppm // PPM
-            if chance:
-                made.append(Scenario(frozenset(name for name, _ in group), chance))
+                probability = probability * ppm // PPM
+            if probability:
+                made.append(Scenario(frozenset(name for name, _ in group), probability))
     return tuple(made)
 
 
 def loss(exposure: Mapping[bytes, int], scenario: Scenario) -> int:
-    """Return what a scenario takes of what each verifier guards."""
+    """Return the loss in a scenario, given the exposure to each verifier."""
     return sum(amount for verifier, amount in exposure.items() if verifier in scenario.failed)
 
 
@@ -76,8 +76,10 @@ def cvar(exposure: Mapping[bytes, int], cases: Sequence[Scenario], alpha_ppm: in
     if tail <= 0:
         return max((loss(exposure, case) for case in cases), default=0)
     total = 0
-    for lost, chance in sorted((loss(exposure, case), case.chance_ppt) for case in cases)[::-1]:
-        part = min(chance, left)
+    for lost, probability in sorted((loss(exposure, case), case.chance_ppt) for case in cases)[
+        ::-1
+    ]:
+        part = min(probability, left)
         total += lost * part
         left -= part
         if not left:

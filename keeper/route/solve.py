@@ -1,10 +1,10 @@
-"""Which router solves a problem: the dual for pools, the conic one where the dual has kinks.
+"""Choose the router for a problem: the dual router, or the conic one if the dual is not smooth.
 
     linear lanes, constant sums, or many lanes ──▶ conic
-    otherwise ──▶ dual ──▶ gap ≤ 1e-7 ? take it : conic trades, the tighter bound of the two
-                           still more than 1e-7 ? the best mixture of all trades found
+    otherwise ──▶ dual ──▶ gap ≤ 1e-7 ? accept : conic trades, with the tighter of both bounds
+                           still above 1e-7 ? the best combination of all trades found
 
-Every answer carries prices whose dual value bounds every other answer (`keeper.route.bound`).
+Every solution includes prices whose dual value bounds all other solutions (`keeper.route.bound`).
 """
 
 from keeper.route.best_response import Floats
@@ -12,7 +12,8 @@ from keeper.route.cfmm import GAP, PoolMarket, Solution, judge, market_of, solve
 from keeper.route.pools import BridgePool, Problem, Total
 
 _BRIDGE_SHARE = 4
-"""From one lane in this many pools on, near-linear lanes slow the dual more than pools help it."""
+"""If over one in this many pools is a lane, near-linear lanes make the dual router the slower one.
+"""
 _SMALL = 500
 """Below this size the conic router is quick whatever the shape."""
 
@@ -40,14 +41,14 @@ def solve(problem: Problem) -> Solution:
         answers.append(solve_dual(market))
         if abs(answers[0].gap) <= GAP:
             return answers[0]
-    # the solvers are loaded where they are needed: 40 MB that a keeper may do without
+    # Imported lazily to save 40 MB.
     from keeper.route.blend import blend
     from keeper.route.conic import REGULARISATIONS, solve_conic
 
     for regularisation in REGULARISATIONS:
         try:
             answers.append(solve_conic(market, regularisation))
-        except ArithmeticError:  # another regularisation may do
+        except ArithmeticError:  # try the next regularisation
             continue
         best = _joined(market, answers, answers[-1].flows)
         if abs(best.gap) <= GAP:

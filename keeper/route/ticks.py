@@ -1,11 +1,12 @@
-"""A Uniswap v3 pool in integers: what a sale brings, to the wei.
+"""Simulate a Uniswap v3 swap in integers, exact to the wei.
 
-    price ──step──▶ next tick of the bitmap's word ──cross──▶ other liquidity ──step──▶ …
-            each step rounds what goes in up and what comes out down, as the pool does
+    price ──step──▶ next tick of the bitmap's word ──cross──▶ new liquidity ──step──▶ …
+            each step rounds the input up and the output down, as the pool does
 
-The pool looks for its next tick in words of 256, and rounds at every word's end even where no
-liquidity changes there: an exact amount needs the same stops. `sqrt_price` is √(token 1 per
-token 0) · 2**96. Source: the Uniswap v3 whitepaper, section 6; amounts equal QuoterV2's.
+The pool searches for its next tick in bitmap words of 256 ticks, and rounds at every word boundary
+even if liquidity does not change there. An exact result needs the same steps. `sqrt_price` is
+√(token 1 per token 0) · 2**96. Source: the Uniswap v3 whitepaper, section 6. The amounts equal
+QuoterV2's.
 """
 
 import math
@@ -23,7 +24,7 @@ MAX_CROSSINGS = 4_096
 """Ticks with liquidity kept per pool: the deepest pools have some two thousand."""
 _WORD = 256
 _ONE = 1 << 96
-_MOST = 1 << 256
+_WORD_LIMIT = 1 << 256
 _DIGITS = Context(prec=100)
 _STEPS = tuple(
     int(
@@ -50,7 +51,7 @@ def sqrt_ratio(tick: int) -> int:
         if abs(tick) >> bit & 1:
             ratio = ratio * step >> 128
     if tick > 0:
-        ratio = (_MOST - 1) // ratio
+        ratio = (_WORD_LIMIT - 1) // ratio
     return ceil_div(ratio, 1 << 32)
 
 
@@ -76,7 +77,7 @@ class TickBook:
 
     Args:
         spacing: of ticks that may hold liquidity.
-        fee_ppm: taken from what goes in.
+        fee_ppm: deducted from the input.
         sqrt_price, tick: now.
         liquidity: in the range the price is in.
         crossings: (tick, liquidity added when the price rises through it), rising.
@@ -97,9 +98,9 @@ class TickBook:
 
     def __post_init__(self) -> None:
         if self.spacing <= 0 or not 0 <= self.fee_ppm < PPM or len(self.crossings) > MAX_CROSSINGS:
-            raise ValueError("a pool has a spacing, a fee below one, and not that many ticks")
+            raise ValueError("invalid pool: bad tick spacing or fee, or too many ticks")
         at = tick_at(self.sqrt_price)
-        # a price that fell exactly to a tick has that tick behind it
+        # A price that fell exactly to a tick has already crossed it.
         if at != self.tick and (at - 1, sqrt_ratio(at)) != (self.tick, self.sqrt_price):
             raise ValueError(f"price {self.sqrt_price} is not in tick {self.tick}")
         ticks = [tick for tick, _ in self.crossings]
@@ -108,16 +109,16 @@ class TickBook:
             tick % self.spacing or tick not in inside or not MIN_TICK <= tick <= MAX_TICK
             for tick in ticks
         ):
-            raise ValueError("ticks rise, are multiples of the spacing, and were read")
+            raise ValueError("ticks must ascend, match the spacing and lie in the words read")
         if self.tick not in inside or any(amount < 0 for _, _, amount in self.spans()):
-            raise ValueError("liquidity is never negative, and the price is where it was read")
+            raise ValueError("liquidity is negative, or the price is outside the words read")
 
     def spans(self) -> list[tuple[int, int, int]]:
         """Return (lower tick, upper tick, liquidity) of every range read, rising."""
         edge = self.spacing * _WORD
         bottom = max(self.first * edge, MIN_TICK)
         top = min((self.last + 1) * edge, MAX_TICK)
-        here = bisect_right(self.crossings, (self.tick, _MOST))
+        here = bisect_right(self.crossings, (self.tick, _WORD_LIMIT))
         spans, upper, amount = [], self._next(here, top), self.liquidity
         for tick, net in self.crossings[:here][::-1]:
             spans.append((tick, upper, amount))
@@ -155,12 +156,12 @@ class TickBook:
         word = place // _WORD
         if down:
             end = word * _WORD * self.spacing
-            at = bisect_right(self.crossings, (tick, _MOST)) - 1
+            at = bisect_right(self.crossings, (tick, _WORD_LIMIT)) - 1
             if at >= 0 and self.crossings[at][0] >= end:
                 return self.crossings[at]
             return max(end, MIN_TICK), None
         end = (word * _WORD + _WORD - 1) * self.spacing
-        at = bisect_left(self.crossings, (place * self.spacing, -_MOST))
+        at = bisect_left(self.crossings, (place * self.spacing, -_WORD_LIMIT))
         if at < len(self.crossings) and self.crossings[at][0] <= end:
             return self.crossings[at]
         return min(end, MAX_TICK), None
@@ -173,7 +174,7 @@ class TickBook:
 
 @dataclass(frozen=True, slots=True)
 class Sale:
-    """What an exact input did: `paid` is less than was offered where the known pool ends."""
+    """The result of an exact-input swap. `paid` is below the input if the known ticks run out."""
 
     paid: int
     brought: int
@@ -182,10 +183,10 @@ class Sale:
 
 
 def sell(book: TickBook, amount: int, down: bool) -> Sale:
-    """Return what selling an amount does: of token 0 if `down`, or of token 1.
+    """Simulate selling an amount of token 0 if `down`, otherwise of token 1.
 
     Raises:
-        ValueError: the amount is not one that a pool takes.
+        ValueError: the amount is outside the range that a pool accepts.
     """
     if not 0 < amount < 1 << 255:
         raise ValueError(f"{amount} cannot be sold")
@@ -211,7 +212,7 @@ def sell(book: TickBook, amount: int, down: bool) -> Sale:
 
 
 def _step(price: int, target: int, liquidity: int, left: int, fee_ppm: int) -> tuple[int, int, int]:
-    """Return the price after a step within one range, what went in with its fee, and came out."""
+    """Swap within one range. Return the new price, the input including its fee, and the output."""
     down = price >= target
     useful = left * (PPM - fee_ppm) // PPM
     needed = _amount0(target, price, liquidity) if down else _amount1(price, target, liquidity)
@@ -220,7 +221,7 @@ def _step(price: int, target: int, liquidity: int, left: int, fee_ppm: int) -> t
         paid = needed + ceil_div(needed * fee_ppm, PPM - fee_ppm)
     else:
         after = _moved(price, liquidity, useful, down)
-        paid = left  # what does not move the price is the fee's
+        paid = left  # the remainder is taken as the fee
     if down:
         return after, paid, liquidity * (price - after) // _ONE
     return after, paid, (liquidity << 96) * (after - price) // after // price
@@ -237,10 +238,10 @@ def _amount1(low: int, high: int, liquidity: int) -> int:
 
 
 def _moved(price: int, liquidity: int, amount: int, down: bool) -> int:
-    """Return the price after an input, rounded against who pays it in."""
+    """Return the price after an input, rounded against the trader."""
     if not down:
         return price + (amount << 96) // liquidity
     whole = liquidity << 96
-    if amount * price < _MOST and whole + amount * price < _MOST:
+    if amount * price < _WORD_LIMIT and whole + amount * price < _WORD_LIMIT:
         return ceil_div(whole * price, whole + amount * price)
-    return ceil_div(whole, whole // price + amount)  # the pool's way around an overflow
+    return ceil_div(whole, whole // price + amount)  # the pool's overflow fallback

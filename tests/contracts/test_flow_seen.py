@@ -28,7 +28,7 @@ from keeper.flows import lane_history as flow_seen
 from keeper.flows.lane_statistics import MOST_FLOWS, Passage, deliveries, passages
 from keeper.flows.lanes import Condition, MakerOffer, lane_of
 from keeper.flows.payments import payments
-from keeper.route.congestion import FEWEST, WINDOW, SeenDelivery
+from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
 from keeper.route.graph import edges_of, gives
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.decisions import CutBlock
@@ -284,7 +284,7 @@ def test_an_endpoint_can_only_lie_about_when(net: LoggedNet) -> None:
 def test_only_the_newest_count_and_every_lane_has_enough_of_them(
     net: LoggedNet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for number in range(FEWEST + 1):
+    for number in range(MIN_DELIVERIES + 1):
         commit(net, pair(net, 10, 10 - number % 2, number=number))
     whole = seen(net, lane(net))[0]
     assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # a unit of ten is no tenth

@@ -26,7 +26,7 @@ from keeper.devnet.cluster import patient
 from keeper.devnet.control import Control, read
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.traders import FIRST_ACCOUNT
-from keeper.flows.standing.margin_table import LEAST
+from keeper.flows.standing.margin_table import MIN_OWNERS
 from keeper.settings import keys, network
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.web.client import get_json
@@ -119,7 +119,7 @@ async def states_that_it_stands_well(control: Control, folder: Path) -> None:
     vault, token = hub.contract("Vault"), hub.tokens[0].address
     assert vault is not None
     rpc = HttpRpc(control.chains[str(hub.id)])
-    secrets = [mnemonic_key(FIRST_ACCOUNT + at) for at in range(LEAST + 1)]
+    secrets = [mnemonic_key(FIRST_ACCOUNT + at) for at in range(MIN_OWNERS + 1)]
 
     async def deposit(secret: bytes) -> None:
         wallet = BatchSender(rpc, hub.id, secret)
@@ -138,7 +138,7 @@ async def states_that_it_stands_well(control: Control, folder: Path) -> None:
 
     async def asked() -> bool:
         made = await keeper("ask", str(folder), *claim, "--json")
-        return not made.returncode and json.loads(made.stdout)["stand so well"] >= LEAST
+        return not made.returncode and json.loads(made.stdout)["stand so well"] >= MIN_OWNERS
 
     await until("the owners' keys", asked, 120)
     typed = json.loads((folder / "sign.json").read_text())

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
-from keeper.route.amounts import CRUMBS, amounts, stranded
+from keeper.route.amounts import DUST_RATIO, amounts, stranded
 from keeper.route.graph import Graph, Lane, Place, Swap, edges_of, gives
 from keeper.route.quote import Quote, RouteRequest, check_quote, quote
 from keeper.route.rebalance import Rebalancing, rebalance
@@ -78,7 +78,7 @@ def test_a_plan_brings_what_its_bound_says_and_leaves_nothing_on_its_way(
         came[origin] = came.get(origin, 0) - hop.amount
         came[end] = came.get(end, 0) + hop.least_out
     rest = {place: left for place, left in came.items() if place not in (START, END)}
-    assert all(0 <= left <= amount // CRUMBS for left in rest.values())
+    assert all(0 <= left <= amount // DUST_RATIO for left in rest.values())
     assert check_quote(graph, request, found, 10**9) is None
 
 

@@ -12,8 +12,8 @@ import pytest
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
 from keeper.chain.bitcoin.ledger import (
-    Asked,
     CoinLedger,
+    HubEvent,
     NewKey,
     NewOwner,
     WithdrawalRequest,
@@ -72,7 +72,7 @@ class Coins:
         self.ledger = CoinLedger(self.network, VAULT, TOKEN, SPEC.finality_depth)
         self.table: Table = first_table(folds=True)
         self.heads: dict[int, tuple[bytes, Table]] = {}
-        self.asked: list[Asked] = []
+        self.asked: list[HubEvent] = []
         self.waiting: list[Transaction] = []
         self.fees = self.paid = 0
 

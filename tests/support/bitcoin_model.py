@@ -12,11 +12,11 @@ from types import SimpleNamespace
 from typing import cast
 
 from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
-from keeper.chain.bitcoin.ledger import Asked, Coin, CoinLedger, NewKey, NewOwner, decode_coins
+from keeper.chain.bitcoin.ledger import Coin, CoinLedger, HubEvent, NewKey, NewOwner, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
 from keeper.chain.bitcoin.payments import CoinPayment, Spend, spends
 from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
-from keeper.chain.bitcoin.vault import Home, home
+from keeper.chain.bitcoin.vault import VaultAddress, home
 from keeper.chain.index.table import IndexedLog, first_table
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import LEAF_USED
@@ -64,7 +64,7 @@ class CoinWorld:
         asked = [NewOwner(*pair) for pair in zip(ACCOUNTS, OWNERS, strict=True)]
         self.block(asked=[NewKey(1, KEYS[0]), *asked])
 
-    def home(self, account: int, committee: int = 0) -> Home:
+    def home(self, account: int, committee: int = 0) -> VaultAddress:
         return home(self.network, self.keys[committee], ACCOUNTS[account], OWNERS[account])
 
     def key(self, committee: bytes) -> None:
@@ -72,7 +72,7 @@ class CoinWorld:
         self.keys[0] = committee
         self.block(asked=[NewKey(9, committee)])
 
-    def at(self, coin: Coin) -> tuple[Coin, Home]:
+    def at(self, coin: Coin) -> tuple[Coin, VaultAddress]:
         """Return a coin and where it lies."""
         account = self.ledger._coins[coin.outpoint].account
         return coin, home(self.network, coin.committee, account, coin.owner)
@@ -84,7 +84,7 @@ class CoinWorld:
         return Transaction((stranger(self.paid),), tuple(made))
 
     def block(
-        self, *transactions: Transaction, asked: Sequence[Asked] = (), passed: int = 0
+        self, *transactions: Transaction, asked: Sequence[HubEvent] = (), passed: int = 0
     ) -> None:
         """Add a final block, so many seconds after the last one."""
         self.height += 1

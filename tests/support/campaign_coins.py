@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING
 
 from keeper.chain.bitcoin.ledger import (
     COINS,
-    Asked,
     CoinLedger,
+    HubEvent,
     NewKey,
     NewOwner,
     WithdrawalRequest,
@@ -49,7 +49,7 @@ class Coins:
         self.blocks: list[tuple[CutBlock, Table]] = []
         self.height, self.epoch, self.nonce = 0, 0, 0
         owners = (NewOwner(run.id(who), _x_only(1_000 + at)) for at, who in enumerate(HOLDERS))
-        self.asked: list[Asked] = list(owners)
+        self.asked: list[HubEvent] = list(owners)
         self.deposits: list[tuple[bytes, int]] = []
         self.mined_at: dict[bytes, int] = {}
 

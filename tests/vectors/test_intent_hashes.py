@@ -128,7 +128,7 @@ def test_the_abi_is_that_of_the_standard() -> None:
 
 def test_order_data_reads_back_and_other_data_is_refused() -> None:
     assert decode_order(ORDER.encode()) == ORDER
-    with pytest.raises(ValueError, match="no Order"):
+    with pytest.raises(ValueError, match="not an Order"):
         decode_order(ORDER.encode()[:-32])
     foreign = OnchainOrder(2_000, ORDER.encode(), W[5])
     with pytest.raises(ValueError, match="another order type"):

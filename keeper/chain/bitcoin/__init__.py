@@ -1,4 +1,4 @@
-"""Ledgers of the Bitcoin family: coins at taproot addresses under the committee's key.
+"""Custody on Bitcoin-family chains: UTXOs at taproot addresses under the committee's key.
 
-Start at `vault.py` for the addresses and at `ledger.py` for what the agreed state sees of them.
+Start with `vault.py` for the addresses, and `ledger.py` for how they enter the consensus state.
 """

@@ -1,10 +1,10 @@
-"""A ledger of coins behind the port of every other chain: final blocks and the vault's records.
+"""Adapt a Bitcoin-family chain to the common `Chain` interface: final blocks and vault records.
 
     Daemons ─ proven headers ─▶ Follower ─▶ Advance, Retract, Finalized (`finality_depth` on top)
-    Scan ◀─ whole final blocks, what the hub said until then ─▶ logs of a vault that is no contract
+    Scan ◀─ full final blocks and the hub's events up to then ─▶ the logs of an emulated vault
 
-There are no contracts to call. `call` answers one question, what the vault holds of its coin, so
-that the sums over all ledgers can be checked; `submit` brings a transaction to every daemon.
+There are no contracts. `call` supports only `balanceOf(vault)`, so that totals can be checked
+across all chains. `submit` broadcasts a transaction to every daemon.
 """
 
 import time
@@ -48,12 +48,12 @@ from keeper.settings.network import ChainSpec
 
 BALANCE_OF = keccak(b"balanceOf(address)")[:4]
 POLL_S = 1.0
-"""Between two looks at a daemon of our own: it costs it nothing."""
+"""The polling interval. Polling a self-hosted daemon is free."""
 RETRY_S = 2.0
 
 
 def network_of(spec: ChainSpec) -> CoinNetwork:
-    """Return the rules of a ledger.
+    """Return the consensus rules of a chain.
 
     Raises:
         ConfigError: this release does not know it.
@@ -68,15 +68,15 @@ def network_of(spec: ChainSpec) -> CoinNetwork:
 
 
 def new_ledger(spec: ChainSpec) -> CoinLedger:
-    """Return a ledger's vault before its first block.
+    """Return the vault's state before the chain's first block.
 
     Raises:
-        ConfigError: it is described wrongly, or this release does not know it.
+        ConfigError: the descriptor is invalid, or this release does not know the chain.
     """
     vault = spec.contract("Vault")
     if vault is None or len(spec.tokens) != 1:
         raise ConfigError(
-            f"the coins' ledger {spec.id} needs one vault and one token",
+            f"the Bitcoin-family chain {spec.id} needs one vault and one token",
             where="the network descriptor",
         )
     return CoinLedger(network_of(spec), vault, spec.tokens[0].address, spec.finality_depth)
@@ -92,14 +92,14 @@ def table_at(store: Store, spec: ChainSpec, height: int) -> Table:
 
 
 class CoinChain:
-    """One ledger of the Bitcoin family, seen by one keeper.
+    """One keeper's client of a Bitcoin-family chain.
 
     Args:
-        spec: its part of the descriptor, with one vault and one token.
+        spec: the chain's entry in the descriptor, with one vault and one token.
         urls: the daemons.
         store: the node's database.
-        hub, hub_spec: where owners and committees speak.
-        clock: unix seconds.
+        hub, hub_spec: the chain on which owners post requests and committees install keys.
+        clock: returns unix seconds.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class CoinChain:
         self._headers = HeaderStore(store, spec.id)
         resume = self.scan.hub
         first = hub_spec.start_block if resume is None else resume
-        self._words = HubEvents(hub, hub_spec, self.token, first)
+        self._hub_events = HubEvents(hub, hub_spec, self.token, first)
         self._reading = trio.Lock()
         self._scanning_to: int | None = None
         stall_s = 20.0 * self.network.spacing_s
@@ -155,7 +155,7 @@ class CoinChain:
         await self._follower.run(emit)
 
     async def _open(self) -> Daemons:
-        """Return the proven headers, begun at the pinned block or where the last life ended."""
+        """Return the daemon client, starting at the pinned block or resuming from the database."""
         while self.daemons is None:
             try:
                 start, pin = self.spec.start_block, self.spec.pin
@@ -177,17 +177,17 @@ class CoinChain:
             )
 
     async def aclose(self) -> None:
-        """Close the links to the daemons."""
+        """Close the connections to the daemons."""
         if self.daemons is not None:
             await self.daemons.endpoints.aclose()
 
     def poke(self) -> None:
-        """Look for a new head now."""
+        """Poll for a new head immediately."""
         self._follower.poke()
 
     # headers ---------------------------------------------------------------------------------
 
-    def _shown(self, height: int, header: CoinHeader) -> Header:
+    def _as_header(self, height: int, header: CoinHeader) -> Header:
         ref = BlockRef(self.id, BlockNumber(height), header.id[::-1])
         return Header(
             ref, header.parent[::-1], Timestamp(header.time), header.root, bytes(32), Wei(0), 0, 0
@@ -200,16 +200,16 @@ class CoinChain:
         height = daemons.branch.height
         if level is not Level.UNSAFE:
             height = max(self.spec.start_block, height - self.spec.finality_depth)
-        return self._shown(height, daemons.branch.at(height))
+        return self._as_header(height, daemons.branch.at(height))
 
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash, if it is on the present branch."""
         daemons = await self._open()
         height = daemons.height_of(block_hash[::-1])
         if height is not None:
-            return self._shown(height, daemons.branch.at(height))
+            return self._as_header(height, daemons.branch.at(height))
         height = self.scan.find(block_hash[::-1])
-        return None if height is None else self._shown(height, self.scan.header(height))
+        return None if height is None else self._as_header(height, self.scan.header(height))
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights of the present branch."""
@@ -220,7 +220,7 @@ class CoinChain:
                 raise RemoteFault(f"chain {self.id}", Reason.MISSING_BLOCK, f"block {height}")
             old = height < branch.first
             header = self.scan.header(height) if old else branch.at(height)
-            found.append(self._shown(height, header))
+            found.append(self._as_header(height, header))
         return found
 
     async def ancestors(self, last: BlockRef, first: int) -> tuple[Header, ...]:
@@ -233,7 +233,7 @@ class CoinChain:
     # the vault's records ---------------------------------------------------------------------
 
     async def _read_to(self, last: BlockRef) -> None:
-        """Scan the blocks up to a final one; one after the other, for each builds on the last."""
+        """Scan the blocks up to a final one, in order, because each builds on the previous."""
         daemons = await self._open()
         async with self._reading:
             if self.scan.height >= last.number:
@@ -243,14 +243,14 @@ class CoinChain:
             for height in range(start, last.number + 1):
                 self._scanning_to = last.number if last.number - height > STRIDE else None
                 block = await daemons.block(height)
-                asked = await self._words.until(block.header.time)
+                hub_events = await self._hub_events.until(block.header.time)
                 rate = _rate(self.network, height, block)
-                self.scan.take(height, block, rate, asked, self._words.resume)
+                self.scan.take(height, block, rate, hub_events, self._hub_events.resume)
             daemons.forget(last.number)
             self._headers.prune(last.number)
 
     def _check_branch(self, daemons: Daemons) -> None:
-        """Forget what was read of blocks that are no longer on the present branch."""
+        """Drop scanned blocks that are no longer on the current branch."""
         height = self.scan.height
         while height >= max(self.spec.start_block, daemons.branch.first):
             if self.scan.header(height).id == daemons.branch.at(height).id:
@@ -259,9 +259,9 @@ class CoinChain:
         if height < self.scan.height:
             self.scan.drop(height + 1)
             hub = self.scan.hub
-            words = self._words
-            first = words.spec.start_block if hub is None else hub
-            self._words = HubEvents(words.hub, words.spec, words.token, first)
+            events = self._hub_events
+            first = events.spec.start_block if hub is None else hub
+            self._hub_events = HubEvents(events.hub, events.spec, events.token, first)
 
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
@@ -305,74 +305,76 @@ class CoinChain:
         return (await self.span(addresses, first, last, topics))[1]
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        """Return how many coins the vault holds at a final block: the one question there is."""
+        """Return the vault's balance at a final block. No other call is supported."""
         total = self.scan.total(at.number)
         if to != self.token or data[:4] != BALANCE_OF or data[-20:] != self.vault or total is None:
-            self._refuse("no contract answers here")
+            self._refuse("it has no contracts")
         return total.to_bytes(32, "big")
 
     # transactions ----------------------------------------------------------------------------
 
     async def submit(self, raw: bytes) -> bytes:
-        """Give a signed transaction to every daemon and return the hash of its bytes."""
+        """Broadcast a signed transaction to every daemon and return the hash of its bytes."""
         await (await self._open()).send(raw)
         return sha256d(raw)
 
     async def is_waiting(self, txid: bytes) -> bool:
-        """Return whether a daemon holds a transaction that is not mined yet."""
+        """Return whether a transaction is in a daemon's mempool."""
         return await (await self._open()).is_waiting(txid)
 
     async def is_spent(self, coin: Outpoint) -> bool:
-        """Return whether a block has spent a coin."""
+        """Return whether a mined transaction has spent an output."""
         return await (await self._open()).is_spent(coin)
 
-    # what a ledger of coins does not have ----------------------------------------------------
+    # unsupported EVM operations ---
 
     def _refuse(self, why: str) -> NoReturn:
-        raise RemoteFault(f"chain {self.id}", Reason.REVERTED, f"a ledger of coins: {why}")
+        raise RemoteFault(
+            f"chain {self.id}", Reason.REVERTED, f"unsupported on a UTXO chain: {why}"
+        )
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
-        """Answer that there are no contracts."""
+        """Return a failure for each call, because there are no contracts."""
         return tuple(Simulation(False, b"", reason="no contract") for _ in calls)
 
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
-        """Answer that there are no contracts."""
+        """Return a failure, because there are no contracts."""
         return Simulation(False, b"", reason="no contract")
 
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
-        """Refuse: blocks are proven whole, and there is no state."""
+        """Raise: blocks are verified in full, and there is no state trie."""
         self._refuse("it proves blocks, not accounts")
 
     async def fees(self) -> Fees:
-        """Refuse: fees here are none per gas."""
+        """Raise: there is no gas."""
         self._refuse("it has no gas")
 
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
-        """Refuse: there are no accounts with nonces."""
+        """Raise: there are no account nonces."""
         self._refuse("it has no nonces")
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Refuse: there are no accounts with balances."""
+        """Raise: there are no account balances."""
         self._refuse("it has no accounts")
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
-        """Refuse: the vault's records say what became of a payment."""
-        self._refuse("its records say what was paid")
+        """Raise: the outcome of a payment is in the vault's records."""
+        self._refuse("payments appear in the vault's records")
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
-        """Refuse: there are no receipts."""
+        """Raise: there are no receipts."""
         self._refuse("it has no receipts")
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
-        """Refuse: there are no receipts."""
+        """Raise: there are no receipts."""
         self._refuse("it has no receipts")
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Refuse: its inputs are signed by scripts."""
+        """Raise: inputs are authorized by scripts and have no signer address."""
         self._refuse("its inputs have scripts")
 
 
 def _rate(network: CoinNetwork, height: int, block: CoinBlock) -> int:
-    """Return what a block paid on average, in units per 1,000 virtual bytes."""
+    """Return a block's average fee rate, in base units per 1,000 virtual bytes."""
     earned = sum(output.value for output in block.transactions[0][1].outputs)
     return 1000 * max(0, earned - network.subsidy(height)) // block.vsize

@@ -40,17 +40,17 @@ def _bytes(rpc: Rpc, text: Any) -> bytes:
 
 
 def amount_of(value: Any) -> int:
-    """Return the units of an amount as daemons write it: coins, with eight decimals."""
+    """Convert a daemon's decimal amount, with eight decimals, to base units."""
     return int(Decimal(str(value)) * 10**8)
 
 
 class Daemons:
-    """The proven headers of a ledger, and its blocks.
+    """The validated headers of a chain, and access to its blocks.
 
     Args:
-        network: its rules.
-        urls: one daemon at least.
-        trusted: headers to begin with and the height of the first; None for the genesis.
+        network: the consensus rules.
+        urls: at least one daemon.
+        trusted: the height of the first trusted header and the headers; None for genesis.
         clock: returns unix seconds.
         on_adopted: receives the first height and the headers that replace the branch from there.
     """
@@ -163,7 +163,7 @@ class Daemons:
         """Return the verified block at a height of the current branch.
 
         Raises:
-            RemoteFault: no daemon has it, or what they have is not this block.
+            RemoteFault: no daemon has it, or the returned block is invalid.
         """
         header = self.branch.at(height)
 
@@ -177,10 +177,10 @@ class Daemons:
         return await self.endpoints.ask(fetch)
 
     async def is_waiting(self, txid: bytes) -> bool:
-        """Return whether a daemon holds a transaction that is not mined yet.
+        """Return whether a transaction is in a daemon's mempool.
 
         Raises:
-            RemoteFault: none answers.
+            RemoteFault: no daemon responds.
         """
 
         async def look(rpc: Rpc) -> bool:
@@ -195,7 +195,7 @@ class Daemons:
         return await self.endpoints.ask(look)
 
     async def is_spent(self, coin: Outpoint) -> bool:
-        """Return whether a block has spent a coin that there was.
+        """Return whether a mined transaction has spent an output that is known to have existed.
 
         Raises:
             RemoteFault: no daemon answers.
@@ -207,23 +207,23 @@ class Daemons:
         return await self.endpoints.ask(look)
 
     async def send(self, raw: bytes) -> None:
-        """Give a transaction to every daemon.
+        """Broadcast a transaction to every daemon.
 
         Raises:
-            RemoteFault: TX_REFUSED, with what the last one said.
+            RemoteFault: TX_REFUSED with the last error, if no daemon accepts it.
         """
-        taken, said = False, ""
+        accepted, last_error = False, ""
         for endpoint in self.endpoints.health:
             try:
                 with trio.fail_after(ATTEMPT_S):
                     await endpoint.rpc.call("sendrawtransaction", [raw.hex()])
-                taken = True
+                accepted = True
             except RpcError as error:
-                taken, said = taken or error.code == _ALREADY, error.message
+                accepted, last_error = accepted or error.code == _ALREADY, error.message
             except (RemoteFault, trio.TooSlowError) as error:
-                said = str(error)
-        if not taken:
-            raise RemoteFault("daemons", Reason.TX_REFUSED, said)
+                last_error = str(error)
+        if not accepted:
+            raise RemoteFault("daemons", Reason.TX_REFUSED, last_error)
 
 
 async def _all(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
@@ -238,16 +238,16 @@ async def _all(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[
 async def trusted_headers(
     network: CoinNetwork, urls: Sequence[str], height: int, pin: str
 ) -> tuple[int, list[BitcoinHeader]]:
-    """Return the header that a descriptor pins with the one before it, and that one's height.
+    """Return the height of the pinned header's parent, and both headers.
 
     Raises:
         RemoteFault: no daemon has this block.
-        ValueError: the height begins no period.
+        ValueError: the height is not the start of a difficulty period.
     """
     if height == 0:
         return 0, [BitcoinHeader.of(network.genesis)]
     if height % PERIOD:
-        raise ValueError(f"start block {height} is no multiple of {PERIOD}")
+        raise ValueError(f"start block {height} is not a multiple of {PERIOD}")
     endpoints = Endpoints([HttpRpc(url) for url in urls], attempt_s=ATTEMPT_S)
 
     async def fetch(rpc: Rpc) -> list[BitcoinHeader]:

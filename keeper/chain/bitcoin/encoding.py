@@ -1,7 +1,4 @@
-"""Bytes of the Bitcoin family: sizes, scripts, and segwit addresses (BIP173, BIP350).
-
-Nothing here knows what an address is for.
-"""
+"""Bitcoin serialization: CompactSize integers, scripts and segwit addresses (BIP173, BIP350)."""
 
 import hashlib
 from typing import Final
@@ -36,17 +33,17 @@ class Reader:
         return int.from_bytes(self.take(size), "little")
 
     def compact(self) -> int:
-        """Return an integer of varying size."""
+        """Read a CompactSize integer."""
         first = self.number(1)
         return first if first < 253 else self.number(1 << first - 252)
 
     def sized(self) -> bytes:
-        """Return bytes that follow their size."""
+        """Read bytes with a CompactSize length prefix."""
         return self.take(self.compact())
 
 
 def compact(number: int) -> bytes:
-    """Return an integer in as few bytes as the format has for it."""
+    """Encode a CompactSize integer."""
     if number < 253:
         return bytes([number])
     size = 2 if number < 1 << 16 else 4 if number < 1 << 32 else 8
@@ -54,7 +51,7 @@ def compact(number: int) -> bytes:
 
 
 def sized(data: bytes) -> bytes:
-    """Return bytes behind their size."""
+    """Prefix bytes with their CompactSize length."""
     return compact(len(data)) + data
 
 
@@ -65,7 +62,7 @@ def tagged(tag: str, data: bytes) -> bytes:
 
 
 def script_number(number: int) -> bytes:
-    """Return what pushes a positive number onto the stack."""
+    """Return the script that pushes a positive number onto the stack."""
     if number <= 16:
         return bytes([0x50 + number])
     return sized(number.to_bytes(number.bit_length() // 8 + 1, "little"))
@@ -82,13 +79,13 @@ def pay_to_key_hash(key_hash: bytes) -> bytes:
 
 
 def remark(data: bytes) -> bytes:
-    """Return the locking script of an output that only says something; at most 80 bytes."""
+    """Return the script of an OP_RETURN output with at most 80 bytes of data."""
     push = bytes([len(data)]) if len(data) < 76 else bytes([76, len(data)])
     return bytes([OP_RETURN]) + push + data
 
 
 def remarked(locking: bytes) -> bytes | None:
-    """Return what such an output says, or None if it is another."""
+    """Return the data of an OP_RETURN output, or None for any other script."""
     if len(locking) < 2 or locking[0] != OP_RETURN:
         return None
     data = locking[3:] if locking[1] == 76 else locking[2:]
@@ -115,7 +112,7 @@ def address(network: CoinNetwork, locking: bytes) -> str:
     """Return the address of a segwit locking script.
 
     Raises:
-        ValueError: the script is no witness program.
+        ValueError: the script is not a witness program.
     """
     version, program = locking[0] and locking[0] - 0x50, locking[2:]
     if not 0 <= version <= 16 or len(program) != locking[1] or not 2 <= len(program) <= 40:
@@ -139,12 +136,12 @@ def locking_script(network: CoinNetwork, text: str) -> bytes:
     text = text.strip()
     prefix, _, digits = text.lower().rpartition("1")
     if prefix != network.prefix:
-        raise ValueError(f"{text!r} is no {network.name} address: those begin {network.prefix}1")
+        raise ValueError(f"{text!r} is not a {network.name} address ({network.prefix}1…)")
     if text.lower() != text and text.upper() != text:
-        raise ValueError("an address is written in one case")
+        raise ValueError("an address must not mix upper and lower case")
     data = [_CHARS.find(c) for c in digits]
     if -1 in data or len(data) < 8:
-        raise ValueError(f"{text!r} has a character that no address has")
+        raise ValueError(f"{text!r} is too short or has an invalid character")
     version, values = data[0], data[1:-6]
     if _checksum(_head(prefix) + data) != (_BECH32M if version else _BECH32):
         raise ValueError(f"{text!r} is mistyped: its checksum is wrong")
@@ -153,8 +150,8 @@ def locking_script(network: CoinNetwork, text: str) -> bytes:
         number = number << 5 | value
     size, pad = divmod(len(values) * 5, 8)
     if pad > 4 or number & (1 << pad) - 1 or version > 16 or not 2 <= size <= 40:
-        raise ValueError(f"{text!r} is no address")
+        raise ValueError(f"{text!r} is not a valid segwit address")
     if version == 0 and size not in (20, 32):
-        raise ValueError(f"{text!r} is no address")
+        raise ValueError(f"{text!r} is not a valid segwit address")
     program = (number >> pad).to_bytes(size, "big")
     return bytes([version and version + 0x50, size]) + program

@@ -1,9 +1,9 @@
-"""The owner's way out: coins that lay still for 90 days leave with the owner's key alone.
+"""The unilateral exit: an owner's key alone can spend outputs that have not moved for 90 days.
 
-    tr(I,and_v(v:pk(OWNER),older(N)))  ─▶ address, script      what an owner keeps, one line
-    its coins, its key, an address     ─▶ a signed transaction that any node relays
+    tr(I,and_v(v:pk(OWNER),older(N)))  ─▶ address, script      the descriptor that an owner keeps
+    its UTXOs, its key, an address     ─▶ a signed transaction that any node relays
 
-No keeper is asked, and none could refuse.
+No keeper is involved, and none can prevent it.
 """
 
 import re
@@ -24,12 +24,12 @@ _LINE: Final = re.compile(
     r"tr\(([0-9a-f]{64}),and_v\(v:pk\(([0-9a-f]{64})\),older\((\d+)\)\)\)(?:#[a-z0-9]{8})?"
 )
 MAX_COINS: Final = 500
-"""Inputs of one transaction: 30,000 virtual bytes, a third of what nodes relay."""
+"""The input limit of one transaction: 30,000 virtual bytes, a third of the relay limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class ExitPath:
-    """What an owner's line says."""
+    """The keys of a deposit address's output descriptor."""
 
     inner: bytes
     owner: bytes
@@ -42,14 +42,14 @@ class ExitPath:
 
 
 def read_line(text: str) -> ExitPath:
-    """Return what an owner's line says.
+    """Parse the output descriptor of a deposit address.
 
     Raises:
-        ValueError: it is another descriptor.
+        ValueError: the text is not such a descriptor.
     """
     found = _LINE.fullmatch("".join(text.lower().replace("'", "").replace('"', "").split()))
     if found is None or int(found[3]) != EXIT_AFTER:
-        raise ValueError("this is no line of a deposit address: it begins tr( and has older( in it")
+        raise ValueError("not the descriptor of a deposit address: expected tr(… older(…))")
     inner, owner = bytes.fromhex(found[1]), bytes.fromhex(found[2])
     tweak = tap_tweak(inner, leaf_hash(exit_script(owner)))
     output = tweaked_key(TR, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,))
@@ -59,21 +59,21 @@ def read_line(text: str) -> ExitPath:
 def leave(
     way: ExitPath, coins: Sequence[tuple[Outpoint, int]], secret: bytes, to: bytes, rate: int
 ) -> Transaction:
-    """Return the signed transaction that takes coins out.
+    """Return the signed exit transaction.
 
     Args:
-        way: of their address.
+        way: the exit path of the address.
         coins: (output, amount) pairs.
         secret: the owner's key, 32 bytes.
-        to: locking script that gets all but the fee.
-        rate: units per virtual byte.
+        to: the locking script that receives everything but the fee.
+        rate: the fee rate in base units per virtual byte.
 
     Raises:
-        ValueError: the key is another one, or the coins are not worth the fee.
+        ValueError: the key is not the owner's, or the outputs are not worth the fee.
     """
     key = PrivateKey(secret)
     if key.public_key.format()[1:] != way.owner:
-        raise ValueError("this key is not the one that the line names")
+        raise ValueError("this key is not the owner's key in the descriptor")
     if not 0 < len(coins) <= MAX_COINS:
         raise ValueError(f"{len(coins)} coins; one transaction takes out 1 to {MAX_COINS}")
     script = exit_script(way.owner)

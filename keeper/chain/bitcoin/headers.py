@@ -98,9 +98,9 @@ class BitcoinHeader:
 
 
 class Branch:
-    """Headers one after the other, each checked against those before it.
+    """A chain of headers, each validated against its ancestors.
 
-    Invariants: `headers[0]` has the height `first`; all after the trusted ones keep the rules.
+    Invariants: `headers[0]` has the height `first`; all headers after the trusted ones are valid.
     """
 
     def __init__(self, network: CoinNetwork, first: int, trusted: Sequence[BitcoinHeader]) -> None:
@@ -112,7 +112,7 @@ class Branch:
             trusted: enough for the next change of the difficulty: two, or the genesis alone.
 
         Raises:
-            ValueError: they begin elsewhere.
+            ValueError: they start at any other height.
         """
         if first and ((first + 1) % PERIOD or len(trusted) < 2):
             raise ValueError("trusted headers begin with the last block of a period and the next")
@@ -135,10 +135,10 @@ class Branch:
         return self.headers[height - self.first]
 
     def median_time(self) -> int:
-        """Return the time that every next block must be later than.
+        """Return the median time past, which the next block's timestamp must exceed.
 
-        It is not known behind a trusted header until eleven others follow: blocks' times may go
-        back, and the median of fewer is later than the one that miners went by.
+        After a trusted start it is 0 until eleven headers are known. Timestamps can decrease, and
+        the median of fewer headers may be later than the one that miners used.
         """
         recent = sorted(header.time for header in self.headers[-MEDIAN_OF:])
         if self.first and len(recent) < MEDIAN_OF:

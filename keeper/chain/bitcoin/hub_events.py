@@ -1,21 +1,21 @@
-"""What owners and committees say on the hub, in time for the coins' ledger.
+"""Read the hub's events that concern a Bitcoin-family vault, and order them against its blocks.
 
-    Vault of the hub       WithdrawRequested(account, coin, amount, key hash)      ─▶ Wish
-                           WithdrawRequested(account, EXIT_KEY_TOKEN, key, …)      ─▶ NewOwner
-    Committee of the hub   EpochInstalled(epoch, key, …)                           ─▶ NewKey
+    hub Vault       WithdrawRequested(account, token, amount, key hash)   ─▶ WithdrawalRequest
+                    WithdrawRequested(account, EXIT_KEY_TOKEN, key, …)    ─▶ NewOwner
+    hub Committee   EpochInstalled(epoch, key, …)                         ─▶ NewKey
 
-The hub's vault takes a request for any token, and answers none that it does not hold. So owners
-need no contract beside the one they have.
+The hub's vault logs a request for any token and never pays one that it does not hold, so owners
+need no additional contract.
 
-A word counts in the first block of the coins' ledger whose time is not before that of its block on
-the hub. Both are final, so every keeper finds the same, whenever it looks.
+An event applies in the first Bitcoin block whose timestamp is not before that of its hub block.
+Both blocks are final, so every keeper derives the same order, whenever it reads them.
 """
 
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from keeper.chain.bitcoin.ledger import Asked, NewKey, NewOwner, WithdrawalRequest
+from keeper.chain.bitcoin.ledger import HubEvent, NewKey, NewOwner, WithdrawalRequest
 from keeper.chain.port import Chain, Level, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -26,7 +26,7 @@ from keeper.contracts.records.vault import WITHDRAW_REQUESTED
 from keeper.settings.network import ChainSpec
 
 EXIT_KEY_TOKEN: Final = keccak(b"flowkeeper/exit-key")[12:]
-"""The "token" by which an owner names its key; the amount is the key's x coordinate."""
+"""The pseudo-token with which an owner registers its exit key. The amount is the x coordinate."""
 
 
 @dataclass(slots=True)
@@ -36,7 +36,7 @@ class HubEvents:
     Args:
         hub: the chain.
         spec: its contracts.
-        token: address that stands for the coin.
+        token: the address that represents the chain's native token.
         first: block to read from.
     """
 
@@ -44,33 +44,33 @@ class HubEvents:
     spec: ChainSpec
     token: bytes
     first: int
-    _read: deque[tuple[int, int, Asked]] = field(default_factory=deque)
-    """(time, block, word) of what is not due yet."""
+    _read: deque[tuple[int, int, HubEvent]] = field(default_factory=deque)
+    """(time, block, event) of the events that are not due yet."""
 
     @property
     def resume(self) -> int:
-        """The block from which to read after a restart; what is due again is told again."""
+        """The block to read from after a restart. Some events may then be returned again."""
         return self._read[0][1] if self._read else self.first
 
-    async def until(self, time: int) -> list[Asked]:
-        """Return what was said since the last time, up to a time.
+    async def until(self, time: int) -> list[HubEvent]:
+        """Return the events since the previous call, up to a timestamp.
 
         Raises:
             RemoteFault: the hub has no final block after that time yet, or cannot be read.
         """
         final = await self.hub.head(Level.FINAL)
         if final.timestamp <= time:
-            detail = f"its final block is older than {time}, which the coins' ledger waits for"
+            detail = f"its final block is older than {time}, which a Bitcoin-family chain waits for"
             raise RemoteFault(f"chain {self.spec.id}", Reason.MISSING_BLOCK, detail)
         contracts = [at for name, at in self.spec.contracts if name in ("Vault", "Committee")]
         topics = (WITHDRAW_REQUESTED, EPOCH_INSTALLED)
         while self.first <= final.ref.number and not self._is_past(time):
             until, logs = await self.hub.span(contracts, self.first, final.ref, topics)
-            words = [(log.block.number, said) for log in logs if (said := self._said(log))]
-            numbers = sorted({number for number, _ in words})
+            events = [(log.block.number, event) for log in logs if (event := self._decode(log))]
+            numbers = sorted({number for number, _ in events})
             headers = await self.hub.by_number(numbers) if numbers else []
             times = {header.ref.number: header.timestamp for header in headers}
-            self._read.extend([(times[number], number, said) for number, said in words])
+            self._read.extend([(times[number], number, event) for number, event in events])
             self.first = until + 1
         due = []
         while self._read and self._read[0][0] <= time:
@@ -80,7 +80,7 @@ class HubEvents:
     def _is_past(self, time: int) -> bool:
         return bool(self._read) and self._read[-1][0] > time
 
-    def _said(self, log: Log) -> Asked | None:
+    def _decode(self, log: Log) -> HubEvent | None:
         if log.topics[0] == EPOCH_INSTALLED and log.address == self.spec.contract("Committee"):
             return NewKey(int.from_bytes(log.topics[1], "big"), log.data[:32])
         if log.topics[0] != WITHDRAW_REQUESTED or log.address != self.spec.contract("Vault"):

@@ -3,7 +3,7 @@
     blocks ───────────────┐                       Balance, WithdrawRequested, LeafUsed
     requests on the hub ──┴─▶ CoinLedger.take ─▶  and its own records: Coins, Held and the keys
 
-Margins, credits, releases and transfers therefore need not know about coins. The records follow
+Margins, credits, releases and transfers therefore need not know about UTXOs. The records follow
 from final blocks alone: a request or key applies from the first block that is not older than it.
 
 A deposit counts by its depth (`CoinNetwork.credit_step`), less the fee to spend it at the highest
@@ -39,20 +39,20 @@ VAULT_KEY = type_hash("VaultKey(bytes32,uint32)")
 FEE_RATE = type_hash("FeeRate(uint256)")
 
 KEYS_KEPT: Final = 2
-"""Committees whose addresses are watched: the present one, and the one before."""
+"""The number of committees whose addresses are watched: the current and the previous one."""
 AGED_S: Final = 75 * 86_400
-"""A coin that has lain still so long counts for nothing."""
+"""An output that has not moved for this long no longer counts as collateral."""
 INPUT_VSIZE, SPEND_VSIZE = 58, 240
 """Virtual bytes of one further input, and of a payment with one input."""
 RULES_2: Final = 1
 """Lock time of payments under rule set 2. It is a block height long past, so it locks nothing."""
 RATES: Final = 6
 """Blocks whose median gives the fee rate."""
-LEAST_RATE: Final = 1000
-"""Units per 1,000 virtual bytes that every node relays."""
+MIN_RATE: Final = 1000
+"""The minimum relay fee rate, in base units per 1,000 virtual bytes."""
 
 Record = tuple[bytes, tuple[bytes, ...], bytes]
-"""(transaction, topics, data) of one event; the transaction is empty where none made it."""
+"""(transaction ID, topics, data) of one event. The ID is empty if no transaction caused it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Coin:
 
     Args:
         outpoint, value: the output.
-        committee, owner: the keys its address was made of.
+        committee, owner: the keys from which its address is derived.
         time: of its block, unix seconds.
     """
 
@@ -104,7 +104,7 @@ class NewKey:
 
 @dataclass(frozen=True, slots=True)
 class NewOwner:
-    """An account names the key that may leave alone; the first one stands for ever."""
+    """An account registers its exit key. The first registration is permanent."""
 
     account: bytes
     key: bytes
@@ -112,7 +112,7 @@ class NewOwner:
 
 @dataclass(frozen=True, slots=True)
 class WithdrawalRequest:
-    """An account asks for coins, to be paid to a key hash; an amount of 0 cancels it."""
+    """An account requests a withdrawal to a key hash. An amount of 0 cancels the request."""
 
     account: bytes
     amount: int
@@ -120,17 +120,17 @@ class WithdrawalRequest:
     nonce: int
 
 
-Asked = NewKey | NewOwner | WithdrawalRequest
+HubEvent = NewKey | NewOwner | WithdrawalRequest
 
 
 @dataclass(frozen=True, slots=True)
 class Remark:
-    """The data output by which a payment of the vault names its decision.
+    """The OP_RETURN data with which a vault payment identifies its decision.
 
     Args:
-        leaf: the decision it carries out.
-        to: the account that its first output is for; zeros where that leaves the vault.
-        nonce: of the request that it serves.
+        leaf: the decision that it executes.
+        to: the account that receives the first output; zeros for a withdrawal.
+        nonce: the nonce of the request that it serves.
     """
 
     leaf: bytes
@@ -153,7 +153,7 @@ class Remark:
 
 @dataclass(slots=True)
 class _Held:
-    """A coin, whose it is, and the block of its deposit; None where it came from our own coins."""
+    """A UTXO, its account and its deposit height, which is None for outputs of vault payments."""
 
     coin: Coin
     account: bytes
@@ -163,14 +163,14 @@ class _Held:
 
 @dataclass(slots=True)
 class CoinLedger:
-    """The vault after the newest block taken.
+    """The vault's state after the last applied block.
 
     Args:
-        network: the ledger's rules.
-        vault, token: addresses that stand for the vault and the coin in the records.
-        depth: blocks on top of every block that is taken.
+        network: the consensus rules.
+        vault, token: the addresses that represent the vault and its token in the records.
+        depth: the number of blocks on top of every applied block.
 
-    Invariants: the sum of all balances is never more than the coins; coins are in order of age.
+    Invariants: the sum of all balances never exceeds that of the UTXOs; UTXOs are ordered by age.
     """
 
     network: CoinNetwork
@@ -179,7 +179,7 @@ class CoinLedger:
     depth: int
     keys: list[bytes] = field(default_factory=list)
     owners: dict[bytes, bytes] = field(default_factory=dict)
-    _homes: dict[bytes, tuple[bytes, bytes, bytes]] = field(default_factory=dict)
+    _addresses: dict[bytes, tuple[bytes, bytes, bytes]] = field(default_factory=dict)
     """Locking script → (committee, account, owner)."""
     _coins: dict[Outpoint, _Held] = field(default_factory=dict)
     _of: dict[bytes, dict[Outpoint, _Held]] = field(default_factory=dict)
@@ -189,7 +189,7 @@ class CoinLedger:
     """Block → the accounts of those deposits."""
     _immature: dict[int, Counter[bytes]] = field(default_factory=dict)
     """Block → account → deposits of that block that our payments spent before they matured."""
-    _wishes: dict[bytes, WithdrawalRequest] = field(default_factory=dict)
+    _requests: dict[bytes, WithdrawalRequest] = field(default_factory=dict)
     _balances: dict[bytes, int] = field(default_factory=dict)
     _rates: list[int] = field(default_factory=list)
 
@@ -203,17 +203,17 @@ class CoinLedger:
         height: int,
         time: int,
         rate: int,
-        asked: Sequence[Asked],
+        asked: Sequence[HubEvent],
         transactions: Iterable[tuple[bytes, Transaction]],
     ) -> tuple[list[Record], list[tuple[bytes, Transaction]]]:
-        """Take the next block.
+        """Apply the next block.
 
         Args:
-            height: of the block.
-            time: of the block, unix seconds.
-            rate: what it paid on average, in units per 1,000 virtual bytes.
-            asked: what was said on the hub since the block before, in order.
-            transactions: ids and transactions without the coinbase; those that do not touch the
+            height: the block's height.
+            time: the block's timestamp in unix seconds.
+            rate: the block's average fee rate, in base units per 1,000 virtual bytes.
+            asked: the hub's events since the previous block, in order.
+            transactions: IDs and transactions without the coinbase. Those that do not touch the
                 vault change nothing.
 
         Returns:
@@ -221,7 +221,7 @@ class CoinLedger:
         """
         records: list[Record] = []
         for one in asked:
-            records += self._hear(one)
+            records += self._apply_hub_event(one)
         records += self._rate(rate)
         touched, concerned = set[bytes](), []
         for txid, transaction in transactions:
@@ -234,13 +234,13 @@ class CoinLedger:
 
     # ---- the hub
 
-    def _hear(self, asked: Asked) -> Iterator[Record]:
+    def _apply_hub_event(self, asked: HubEvent) -> Iterator[Record]:
         match asked:
             case NewKey(epoch, key):
                 if is_key(key) and key not in self.keys:
                     self.keys = [*self.keys, key][-KEYS_KEPT:]
-                    self._homes = {
-                        at: one for at, one in self._homes.items() if one[0] in self.keys
+                    self._addresses = {
+                        at: one for at, one in self._addresses.items() if one[0] in self.keys
                     }
                     for account in self.owners:
                         self._watch(key, account)
@@ -252,19 +252,19 @@ class CoinLedger:
                         self._watch(committee, account)
                     yield b"", (EXIT_KEY, account), key
             case WithdrawalRequest(account, amount, to, nonce):
-                self._wishes[account] = asked
+                self._requests[account] = asked
                 data = amount.to_bytes(32, "big") + word(to) + nonce.to_bytes(32, "big")
                 yield b"", (WITHDRAW_REQUESTED, account, word(self.token)), data
 
     def _watch(self, committee: bytes, account: bytes) -> None:
         owner = self.owners[account]
         made = home(self.network, committee, account, owner)
-        self._homes[made.locking] = (committee, account, owner)
+        self._addresses[made.locking] = (committee, account, owner)
 
     def _rate(self, rate: int) -> Iterator[Record]:
         self._rates = [*self._rates, rate][-RATES:]
         middle = sorted(self._rates)[len(self._rates) // 2]
-        usual = min(max(middle, LEAST_RATE), 1000 * self.network.stress_rate)
+        usual = min(max(middle, MIN_RATE), 1000 * self.network.stress_rate)
         yield b"", (FEE_RATE,), usual.to_bytes(32, "big")
 
     # ---- transactions
@@ -272,7 +272,7 @@ class CoinLedger:
     def _spend(
         self, height: int, time: int, txid: bytes, transaction: Transaction, records: list[Record]
     ) -> set[bytes]:
-        """Take a transaction; return the accounts whose coins it changed."""
+        """Apply a transaction, and return the accounts whose UTXOs it changed."""
         spent = [
             (held, input_.sequence)
             for input_ in transaction.inputs
@@ -293,9 +293,9 @@ class CoinLedger:
             records.append((txid, (LEAF_USED, remark.leaf), b""))
             receivers.update({remark.to} - {NOBODY})
             records += self._served(touched, remark, txid)
-        own = self._homes_of(receivers)
+        own = self._addresses_of(receivers)
         for index, output in enumerate(transaction.outputs):
-            found = own.get(output.locking) or self._homes.get(output.locking)
+            found = own.get(output.locking) or self._addresses.get(output.locking)
             if found is None or (not ours and output.value < self.network.least):
                 continue
             committee, account, owner = found
@@ -310,7 +310,7 @@ class CoinLedger:
             touched.add(account)
         return touched
 
-    def _homes_of(self, accounts: set[bytes]) -> dict[bytes, tuple[bytes, bytes, bytes]]:
+    def _addresses_of(self, accounts: set[bytes]) -> dict[bytes, tuple[bytes, bytes, bytes]]:
         """Return every address that a payment of ours may use for these accounts."""
         return {
             home(self.network, committee, account, owner).locking: (committee, account, owner)
@@ -322,16 +322,16 @@ class CoinLedger:
     def _served(self, payers: set[bytes], remark: Remark, txid: bytes) -> Iterator[Record]:
         """Clear the request that a payment served; a later request stays open."""
         for account in payers:
-            wish = self._wishes.get(account)
-            if wish is not None and remark.nonce and wish.nonce == remark.nonce:
-                del self._wishes[account]
-                data = bytes(64) + wish.nonce.to_bytes(32, "big")
+            request = self._requests.get(account)
+            if request is not None and remark.nonce and request.nonce == remark.nonce:
+                del self._requests[account]
+                data = bytes(64) + request.nonce.to_bytes(32, "big")
                 yield txid, (WITHDRAW_REQUESTED, account, word(self.token)), data
 
     # ---- balances
 
     def _count(self, height: int, time: int, touched: set[bytes]) -> Iterator[Record]:
-        """Yield what changed of coins and balances."""
+        """Yield the records of changed UTXOs and balances."""
         for account in sorted(touched):
             coins = sorted((held.coin for held in self._of.get(account, {}).values()), key=_place)
             yield b"", (COINS, account), b"".join([coin.encode() for coin in coins])
@@ -352,13 +352,13 @@ class CoinLedger:
         """Return accounts with deposits that did not count in full until now."""
         waits = set[bytes]().union(*self._depositors.values())
         for at, total in list(self._deposits.items()):
-            if self._sure(height, at) >= total:
+            if self._matured(height, at) >= total:
                 del self._deposits[at], self._depositors[at]
                 self._immature.pop(at, None)
         return waits
 
-    def _sure(self, height: int, deposited: int) -> int:
-        """Return how much of a block's deposits counts by now."""
+    def _matured(self, height: int, deposited: int) -> int:
+        """Return how much of a block's deposits has matured by now."""
         depth = height - deposited + self.depth + 1
         if depth < self.network.credit_from:
             return 0
@@ -373,11 +373,13 @@ class CoinLedger:
             value = token.coin.value
             total = self._deposits.get(token.deposited or 0, 0)
             if token.deposited is not None and total:
-                value = value * min(total, self._sure(height, token.deposited)) // total
+                value = value * min(total, self._matured(height, token.deposited)) // total
             worth += max(0, value - INPUT_VSIZE * rate)
         for at, spent in self._immature.items():
             total = self._deposits[at]
-            worth -= spent[account] - spent[account] * min(total, self._sure(height, at)) // total
+            worth -= (
+                spent[account] - spent[account] * min(total, self._matured(height, at)) // total
+            )
         return max(0, worth - SPEND_VSIZE * rate)
 
 

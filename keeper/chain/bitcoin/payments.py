@@ -1,11 +1,11 @@
-"""What a payment of the vault looks like: one pure rule, so that every member signs the same bytes.
+"""Build a vault payment deterministically, so that every member signs the same bytes.
 
-    coins of one account under one key ─▶ payout in full ─┬─ rest ─▶ the account's newest address
-                                                          └─ remark: which decision this carries out
+    UTXOs of one account under one key ─▶ payout in full ─┬─ change ─▶ the account's newest address
+                                                          └─ OP_RETURN: the decision it executes
 
-A payment keeps its coins and its payout for ever. Where it is not mined, its fee is raised: nodes
-that take replacements get a version with a smaller rest, of which only one can be mined; others get
-a child that spends the rest back to the account.
+A payment's inputs and payout never change. If it is not mined, its fee is bumped. With
+replace-by-fee, a new version has less change, and only one version can be mined. Otherwise a child
+transaction spends the change back to the account (child pays for parent).
 """
 
 from collections.abc import Sequence
@@ -13,33 +13,34 @@ from dataclasses import dataclass
 from typing import Final
 
 from keeper.chain.bitcoin.encoding import remark
-from keeper.chain.bitcoin.ledger import INPUT_VSIZE, LEAST_RATE, RULES_2, Coin, Remark
+from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2, Coin, Remark
 from keeper.chain.bitcoin.networks import CoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
-from keeper.chain.bitcoin.vault import Home, home
+from keeper.chain.bitcoin.vault import VaultAddress, home
 from keeper.common.codec import Later
 
 MAX_COINS: Final = 32
-"""Coins of one payment: they are signed in one go."""
+"""The input limit of one payment. All inputs are signed in one session."""
 MAX_RAISES: Final = 12
-"""1.5¹² is 130: from the least rate beyond that of the worst day."""
+"""The limit on fee bumps: 1.5¹² is 130, which raises the minimum rate above that of the worst day.
+"""
 _SIGNATURE: Final = (bytes(64),)
 
 
 @dataclass(frozen=True, slots=True)
 class CoinPayment:
-    """Coins that serve one decision, or that move to their account's newest address.
+    """A payment that executes one decision, or moves UTXOs to their account's newest address.
 
     Args:
-        leaf: the decision; for a move the hash of its coins.
-        account: whose coins they are.
-        coins: by outpoint, all under one committee's key.
-        payout: amount and locking script of what is paid, or None.
+        leaf: the decision; for a move, the hash of its inputs.
+        account: the account that owns the inputs.
+        coins: the inputs, sorted by outpoint and all under one committee's key.
+        payout: the amount and locking script of the payout, or None.
         remark: encoded `Remark`; empty for a move.
-        committee, owner: keys of the address that the rest goes to.
-        rate: fee rate at first, units per 1,000 virtual bytes.
-        raised: how often it was raised.
-        since: block of the ledger at which that was decided last.
+        committee, owner: the keys of the change address.
+        rate: the initial fee rate, in base units per 1,000 virtual bytes.
+        raised: the number of fee bumps.
+        since: the block height at which the latest version was decided.
         rule_set: the rule set under which it was decided; it keeps that for all its versions.
     """
 
@@ -63,25 +64,25 @@ class CoinPayment:
 
 @dataclass(frozen=True, slots=True)
 class Spend:
-    """A transaction to be signed, and the homes and amounts of what it spends, in order."""
+    """An unsigned transaction, with the address and amount of each input in order."""
 
     transaction: Transaction
-    spent: tuple[tuple[Home, int], ...]
+    spent: tuple[tuple[VaultAddress, int], ...]
 
     @property
     def outputs(self) -> list[CoinOutput]:
-        """What is spent, as signatures cover it."""
+        """The spent outputs, which the signatures cover."""
         return [CoinOutput(value, at.locking) for at, value in self.spent]
 
     @property
     def fee(self) -> int:
-        """What the miner gets."""
+        """The transaction fee."""
         paid = sum(output.value for output in self.transaction.outputs)
         return sum(value for _, value in self.spent) - paid
 
 
 def name_of_move(coins: Sequence[Coin]) -> bytes:
-    """Return what names a move of these coins."""
+    """Return the ID of a payment that moves these UTXOs."""
     return sha256d(b"move" + b"".join([coin.outpoint.encode() for coin in coins]))
 
 
@@ -102,13 +103,13 @@ def rate_of(network: CoinNetwork, first: int, raised: int, rule_set: int = 1) ->
         return min(raised_rate, cap)
     rate = first
     for _ in range(raised):
-        if rate + LEAST_RATE <= cap:
-            rate = min(cap, max(rate * 3 // 2, rate + LEAST_RATE))
+        if rate + MIN_RATE <= cap:
+            rate = min(cap, max(rate * 3 // 2, rate + MIN_RATE))
     return rate
 
 
 def spends(network: CoinNetwork, payment: CoinPayment) -> tuple[Spend, ...]:
-    """Return the transactions of a payment, each needing the one before; none if it cannot pay."""
+    """Return a payment's chain of transactions, or none if it cannot pay its fee."""
     raised = payment.raised if network.replaces else 0
     first = _payment(network, payment, rate_of(network, payment.rate, raised, payment.rule_set))
     if first is None:
@@ -141,14 +142,14 @@ def _payment(network: CoinNetwork, payment: CoinPayment, rate: int) -> Spend | N
     )
     inputs = tuple(Input(coin.outpoint) for coin in payment.coins)
     paid = [] if payment.payout is None else [payment.payout]
-    said = [CoinOutput(0, remark(payment.remark))] if payment.remark else []
+    data_outputs = [CoinOutput(0, remark(payment.remark))] if payment.remark else []
     back = home(network, payment.committee, payment.account, payment.owner).locking
     left = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
-    rest = left - _fee(_size(inputs, [*paid, CoinOutput(0, back), *said]), rate)
-    if rest >= max(network.dust, _fee(INPUT_VSIZE, rate)):
-        outputs = [*paid, CoinOutput(rest, back), *said]
-    elif paid and left >= _fee(_size(inputs, [*paid, *said]), rate):
-        outputs = [*paid, *said]  # the rest would cost more than it is worth: it goes to the fee
+    change = left - _fee(_size(inputs, [*paid, CoinOutput(0, back), *data_outputs]), rate)
+    if change >= max(network.dust, _fee(INPUT_VSIZE, rate)):
+        outputs = [*paid, CoinOutput(change, back), *data_outputs]
+    elif paid and left >= _fee(_size(inputs, [*paid, *data_outputs]), rate):
+        outputs = [*paid, *data_outputs]  # uneconomical change goes to the fee
     else:
         return None
     return Spend(Transaction(inputs, tuple(outputs), lock_time=payment.lock_time), spent)
@@ -157,7 +158,7 @@ def _payment(network: CoinNetwork, payment: CoinPayment, rate: int) -> Spend | N
 def _child(
     network: CoinNetwork, payment: CoinPayment, before: Sequence[Spend], rate: int
 ) -> Spend | None:
-    """Return what spends the last rest back to the account and pays for all of them."""
+    """Return a child that spends the last change output and pays the fee of the whole package."""
     at = home(network, payment.committee, payment.account, payment.owner)
     parent = before[-1].transaction
     places = [place for place, one in enumerate(parent.outputs) if one.locking == at.locking]
@@ -169,17 +170,17 @@ def _child(
     whole = size + sum(
         _size(spend.transaction.inputs, spend.transaction.outputs) for spend in before
     )
-    rest = value - max(_fee(size, 1000), _fee(whole, rate) - sum(spend.fee for spend in before))
-    if rest < network.dust:
+    change = value - max(_fee(size, 1000), _fee(whole, rate) - sum(spend.fee for spend in before))
+    if change < network.dust:
         return None
-    child = Transaction(inputs, (CoinOutput(rest, at.locking),), lock_time=payment.lock_time)
+    child = Transaction(inputs, (CoinOutput(change, at.locking),), lock_time=payment.lock_time)
     return Spend(child, ((at, value),))
 
 
 def choose(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:
-    """Return which coins of an account a payment spends: all that bear their fee, by outpoint.
+    """Select a payment's inputs: all UTXOs that are worth their fee, sorted by outpoint.
 
-    Above `MAX_COINS` it takes the largest. So small coins are gathered on the way.
+    This consolidates small UTXOs. If there are more than `MAX_COINS`, the largest are selected.
     """
     worth = [coin for coin in coins if coin.value > _fee(INPUT_VSIZE, rate)]
     largest = sorted(worth, key=lambda coin: (-coin.value, coin.outpoint))[:MAX_COINS]

@@ -1,10 +1,10 @@
-"""Every final block of a coins' ledger, read once: what touched the vault stays on disk.
+"""Scan each final block of a Bitcoin-family chain once, and store the data that affects the vault.
 
-    block, what the hub said ─▶ CoinLedger ─▶ records          a row a block: its header, the words
-                                                               and the transactions that mattered
+    block, hub events ─▶ CoinLedger ─▶ records      one row per block: its header, the hub's events
+                                                    and the relevant transactions
 
-A restart folds the rows again, which costs next to nothing where nothing happened; so the records
-of any block can be told again, and are kept nowhere.
+A restart replays the rows, which is cheap for blocks without activity. The records of any block can
+be recomputed in this way, so they are not stored.
 """
 
 from collections import OrderedDict
@@ -16,8 +16,8 @@ from keeper.chain.bitcoin.blocks import CoinBlock
 from keeper.chain.bitcoin.encoding import Reader
 from keeper.chain.bitcoin.headers import BitcoinHeader
 from keeper.chain.bitcoin.ledger import (
-    Asked,
     CoinLedger,
+    HubEvent,
     NewKey,
     NewOwner,
     Record,
@@ -27,20 +27,20 @@ from keeper.chain.bitcoin.transactions import Transaction, read_transaction
 from keeper.common.store import Store
 
 RECENT = 64
-"""Blocks whose records are held ready: more than are asked for at once."""
-_WORDS = (NewKey, NewOwner, WithdrawalRequest)
+"""The number of blocks whose records are cached, which is more than one request covers."""
+_EVENT_TYPES = (NewKey, NewOwner, WithdrawalRequest)
 
-Told = tuple[int, list[Record], int]
-"""(height, records, all coins of the vault after it)."""
+ScannedBlock = tuple[int, list[Record], int]
+"""(height, records, the vault's total after the block)."""
 
 
 class Scan:
-    """The blocks of one ledger that were read.
+    """The scanned blocks of one chain.
 
     Args:
         store: the node's database.
-        chain: id of the ledger.
-        fresh: makes the ledger's state before its first block.
+        chain: the chain's ID.
+        fresh: creates the vault's state before the first block.
     """
 
     def __init__(self, store: Store, chain: int, fresh: Callable[[], CoinLedger]) -> None:
@@ -60,20 +60,20 @@ class Scan:
     def _load(self) -> None:
         self.state, self.height = self._fresh(), -1
         self._recent.clear()
-        for told in self._fold(self.state):
-            self._remember(*told)
+        for scanned in self._fold(self.state):
+            self._remember(*scanned)
 
-    def _fold(self, state: CoinLedger) -> Iterator[Told]:
+    def _fold(self, state: CoinLedger) -> Iterator[ScannedBlock]:
         rows = self._store.read(
             "SELECT height, header, seen FROM coin_blocks WHERE chain = ? ORDER BY height",
             (self._chain,),
         )
         for height, header, seen in rows:
             rate, asked, raws = msgpack.unpackb(seen)
-            words = [_WORDS[kind](*fields) for kind, *fields in asked]
+            events = [_EVENT_TYPES[kind](*fields) for kind, *fields in asked]
             transactions = [_read(raw) for raw in raws]
             time = BitcoinHeader.of(header).time
-            records, _ = state.take(height, time, rate, words, transactions)
+            records, _ = state.take(height, time, rate, events, transactions)
             yield height, records, state.total
 
     def _remember(self, height: int, records: list[Record], total: int) -> None:
@@ -114,14 +114,14 @@ class Scan:
         return rows[0][0] if rows else None
 
     def take(
-        self, height: int, block: CoinBlock, rate: int, asked: Sequence[Asked], hub: int
+        self, height: int, block: CoinBlock, rate: int, asked: Sequence[HubEvent], hub: int
     ) -> None:
-        """Take the next block; if the disk loses it, it is read again."""
-        words = [[_WORDS.index(type(one)), *_fields(one)] for one in asked]
+        """Apply and store the next block. If the write is lost, the block is scanned again."""
+        events = [[_EVENT_TYPES.index(type(one)), *_fields(one)] for one in asked]
         records, seen = self.state.take(
             height, block.header.time, rate, asked, block.transactions[1:]
         )
-        packed = msgpack.packb([rate, words, [one.encode(witness=False) for _, one in seen]])
+        packed = msgpack.packb([rate, events, [one.encode(witness=False) for _, one in seen]])
         with self._store.cached() as rows:
             rows.execute(
                 "INSERT INTO coin_blocks VALUES (?, ?, ?, ?, ?, ?)",
@@ -130,7 +130,7 @@ class Scan:
         self._remember(height, records, self.state.total)
 
     def drop(self, height: int) -> None:
-        """Forget a block and all after it: the ledger broke its finality."""
+        """Delete a block and all later ones, after a reorganization of final blocks."""
         with self._store.durable() as rows:
             rows.execute(
                 "DELETE FROM coin_blocks WHERE chain = ? AND height >= ?", (self._chain, height)
@@ -153,8 +153,8 @@ class Scan:
         return None if found is None else found[1]
 
 
-def _fields(word: Asked) -> list[object]:
-    return [getattr(word, name) for name in word.__slots__]
+def _fields(event: HubEvent) -> list[object]:
+    return [getattr(event, name) for name in event.__slots__]
 
 
 def _read(raw: bytes) -> tuple[bytes, Transaction]:

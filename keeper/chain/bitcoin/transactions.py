@@ -1,4 +1,4 @@
-"""Transactions of the Bitcoin family: read, write, and what a taproot signature covers (BIP341).
+"""Parse and serialize Bitcoin transactions, and compute taproot signature hashes (BIP341).
 
 version ‖ [0 flags] ‖ inputs ‖ outputs ‖ [witnesses] ‖ [extension] ‖ lock time
           flag 1: witnesses          flag 8: Litecoin's extension block, cut before hashing
@@ -14,14 +14,15 @@ from keeper.chain.bitcoin.encoding import Reader, compact, sized, tagged
 from keeper.chain.bitcoin.networks import sha256d
 
 REPLACEABLE: Final = 0xFFFFFFFD
-"""A sequence that lets fees be raised; it also forbids every path with a relative lock time."""
+"""A sequence that signals replace-by-fee and disables every script path with a relative lock time.
+"""
 LEAF_VERSION: Final = 0xC0
 _WITNESS, _EXTENSION = 1, 8
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Outpoint:
-    """An output by its transaction (as hashed) and its place there."""
+    """A transaction ID in hashing byte order, and an output index."""
 
     txid: bytes
     index: int
@@ -36,7 +37,7 @@ class Outpoint:
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """What is spent, with the sequence; `script` is empty where a witness opens it."""
+    """A transaction input. `script` is empty for a segwit spend."""
 
     outpoint: Outpoint
     sequence: int = REPLACEABLE
@@ -61,7 +62,7 @@ class CoinOutput:
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """See the drawing; `witnesses` is empty, or has one stack an input."""
+    """A transaction. `witnesses` is empty or has one stack per input."""
 
     inputs: tuple[Input, ...]
     outputs: tuple[CoinOutput, ...]
@@ -87,19 +88,19 @@ class Transaction:
 
     @property
     def vsize(self) -> int:
-        """The size that fees are paid for."""
+        """The virtual size, on which the fee is based."""
         return -(-(3 * len(self.encode(witness=False)) + len(self.encode())) // 4)
 
     def signed(self, witnesses: Sequence[tuple[bytes, ...]]) -> "Transaction":
-        """Return it with a stack for every input."""
+        """Return a copy with a witness stack for every input."""
         return replace(self, witnesses=tuple(witnesses))
 
     def sighashes(self, spent: Sequence[CoinOutput], leaf: bytes = b"") -> list[bytes]:
-        """Return what is signed for each input (SIGHASH_DEFAULT).
+        """Return the signature hash of each input (SIGHASH_DEFAULT).
 
         Args:
             spent: the outputs that the inputs spend, in order.
-            leaf: hash of the script by which they are spent; empty by the key (BIP342).
+            leaf: the leaf hash for a script-path spend (BIP342); empty for a key-path spend.
         """
         outpoints = b"".join([input_.outpoint.encode() for input_ in self.inputs])
         sequences = b"".join([input_.sequence.to_bytes(4, "little") for input_ in self.inputs])
@@ -121,10 +122,10 @@ class Transaction:
 def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
     """Return the next transaction, its id, and its size without witnesses.
 
-    What comes after it stays in the reader.
+    The reader is left at the end of the transaction.
 
     Raises:
-        ValueError: the bytes are no transaction.
+        ValueError: the bytes are not a valid transaction.
     """
     begin = reader.at
     head = reader.take(4)

@@ -1,12 +1,12 @@
-"""The vault: a taproot address for each account, derived alike by every keeper and by the owner.
+"""The vault: a taproot address for each account, which keepers and the owner can all derive.
 
     P  committee's key      a = H(ledger ‖ P ‖ account)          I = even(P) + a·G
     exit = <owner> CHECKSIGVERIFY <90 days> CHECKSEQUENCEVERIFY
                             t = H(I ‖ hash of exit)              Q = even(I) + t·G   the address
 
-The committee opens Q by its key (`p2p.frost.tweak`). Coins that have not moved for 90 days the
-owner takes alone, by the script. An account without an owner's key (a venue's house, a winner that
-never registered one) has no script: there t = H(I), as BIP341 wants it, so nothing is hidden.
+The committee spends Q by the key path (`p2p.frost.tweak`). After 90 days without a move, the owner
+can spend by the script path. An account without an owner's key (a liquidity pool, a winner that
+never registered one) has no script: then t = H(I), as in BIP341, which rules out a hidden script.
 """
 
 from dataclasses import dataclass
@@ -21,19 +21,19 @@ from p2p.frost.suite import TR
 from p2p.frost.tweak import tweaked_key
 
 EXIT_AFTER: Final = 0x400000 | -(-90 * 86_400 // 512)
-"""90 days in units of 512 s (BIP68): alike on every ledger."""
+"""90 days in units of 512 s (BIP68), the same on every chain."""
 NOBODY: Final = bytes(32)
-"""Instead of an owner's key, where there is none."""
+"""The placeholder for a missing owner key."""
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class VaultAddress:
     """An account's address under one committee's key.
 
     Args:
         committee: that key, x-only.
         account: 32-byte account id.
-        owner: key that may leave alone, x-only, or `NOBODY`.
+        owner: the owner's exit key, x-only, or `NOBODY`.
         inner: I, x-only.
         output: Q, 33 bytes with its parity.
         tweaks: a and t.
@@ -53,25 +53,25 @@ class Home:
 
     @property
     def exit(self) -> bytes:
-        """The script by which the owner leaves."""
+        """The script of the owner's unilateral exit."""
         return exit_script(self.owner)
 
     @property
     def control(self) -> bytes:
-        """What shows that `exit` belongs to the address."""
+        """The control block, which proves that the address commits to `exit`."""
         return bytes([LEAF_VERSION | self.output[0] & 1]) + self.inner
 
     @property
     def descriptor(self) -> str:
-        """The output descriptor (BIP386) from which a wallet makes the owner's way out."""
+        """The output descriptor (BIP386) from which a wallet builds the unilateral exit."""
         if self.owner == NOBODY:
             return f"tr({self.inner.hex()})"
-        way_out = f"and_v(v:pk({self.owner.hex()}),older({EXIT_AFTER}))"
-        return f"tr({self.inner.hex()},{way_out})"
+        exit_path = f"and_v(v:pk({self.owner.hex()}),older({EXIT_AFTER}))"
+        return f"tr({self.inner.hex()},{exit_path})"
 
 
 def exit_script(owner: bytes) -> bytes:
-    """Return `and_v(v:pk(owner),older(EXIT_AFTER))` as it stands in the tree."""
+    """Return the tapscript `and_v(v:pk(owner),older(EXIT_AFTER))`."""
     return sized(owner) + b"\xad" + script_number(EXIT_AFTER) + b"\xb2"
 
 
@@ -81,7 +81,7 @@ def leaf_hash(script: bytes) -> bytes:
 
 
 def tap_tweak(inner: bytes, root: bytes) -> int:
-    """Return the number that binds a key to the root of its scripts (BIP341)."""
+    """Return the tweak that commits a key to the root of its script tree (BIP341)."""
     return int.from_bytes(tagged("TapTweak", inner + root), "big") % SECP256K1_GROUP.order
 
 
@@ -95,11 +95,13 @@ def is_key(raw: bytes) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def home(network: CoinNetwork, committee: bytes, account: bytes, owner: bytes = NOBODY) -> Home:
-    """Return an account's address; all of it follows from public facts of fixed length.
+def home(
+    network: CoinNetwork, committee: bytes, account: bytes, owner: bytes = NOBODY
+) -> VaultAddress:
+    """Derive an account's address from public, fixed-length inputs.
 
     Raises:
-        ValueError: `committee` is no key.
+        ValueError: `committee` is not a valid key.
     """
     order = SECP256K1_GROUP.order
     about = network.genesis_id + committee + account
@@ -109,4 +111,4 @@ def home(network: CoinNetwork, committee: bytes, account: bytes, owner: bytes = 
     root = b"" if owner == NOBODY else leaf_hash(exit_script(owner))
     second = tap_tweak(inner, root)
     output = tweaked_key(TR, key, (first, second))
-    return Home(committee, account, owner, inner, output.raw, (first, second))
+    return VaultAddress(committee, account, owner, inner, output.raw, (first, second))

@@ -1,4 +1,4 @@
-"""The events of our contracts at each final block, and the observation made of them.
+"""Index our contracts' events at each final block, and build a keeper's observation from them.
 
-What a record means is said in keeper/contracts/records.
+keeper/contracts/records interprets the records.
 """

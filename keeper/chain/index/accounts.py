@@ -2,15 +2,14 @@
 
     block 7 ──▶ Table ──▶ block 8 ──▶ Table ──▶ block 9 ──▶ Table      the last `WINDOW` are kept
 
-Only final blocks enter, in order, so nothing is ever taken back. Tables share their unchanged
-buckets: a kept block costs what it changed. Beside the newest blocks stay those that the next view
-may still be cut at, however long the agreement stands while the chain goes on. Once an agreed state
-has taken in a block, what was over up to there is forgotten, if the network's tables fold
-(`table.py`).
+Only final blocks are added, in order, so nothing is ever rolled back. Tables share their unchanged
+buckets, so a block costs memory only for its changes. The index also keeps the blocks at which the
+next view may be cut, however long consensus stalls while the chain advances. If the network's
+tables fold (`table.py`), finished records are pruned once an agreed state includes their block.
 
-On a sampled chain most blocks enter without their hash, because each header is a billed call. If a
-caller needs such a block, it gets None, as from a keeper that lags, and the block's number goes
-into `wanted`. The watcher then fetches the header.
+On a sampled chain most blocks are added without their hash, because each header is a billed call. A
+caller that needs such a block gets None, as if this keeper were lagging, and the block's number
+goes into `wanted`. The watcher then fetches the header.
 """
 
 from collections import OrderedDict
@@ -22,16 +21,16 @@ from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.units import ChainId
 
 WINDOW = 1024
-"""Blocks kept: a keeper that is a quarter of an hour behind on one-second blocks still follows."""
+"""Blocks kept: enough for a keeper that lags by 15 minutes on a chain with one-second blocks."""
 
 
 PINNED = 256
-"""Blocks kept from the newest agreed cut on: views that were agreed after it lie close above."""
+"""Blocks kept from the latest agreed cut on, because the next views are cut shortly after it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Indexed:
-    """One final block and the table after it, whose root is made once; `hash` may be empty."""
+    """A final block, the table after it and that table's cached root. `hash` may be empty."""
 
     number: int
     hash: bytes
@@ -52,7 +51,7 @@ class AccountIndex:
     def __init__(self, chain: ChainId, *, folds: bool = False) -> None:
         self.chain = chain
         self.distrusted = False
-        """Set once its records were disproven: nothing is said or signed by it any more."""
+        """Set if a state proof contradicts the records. The keeper then stops using the index."""
         self.wanted: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
         self._first = first_table(folds=folds)
@@ -68,7 +67,7 @@ class AccountIndex:
         return next(reversed(self._blocks.values())) if self._blocks else None
 
     def begin(self, number: int, block_hash: bytes, timestamp: int, table: Table) -> None:
-        """Take a final block with the table after it, whatever lies between it and the newest.
+        """Add a final block with the table after it, skipping any blocks in between.
 
         Raises:
             ValueError: the block lies below the newest one.
@@ -83,7 +82,7 @@ class AccountIndex:
     def append(
         self, number: int, block_hash: bytes, timestamp: int, logs: Iterable[IndexedLog]
     ) -> None:
-        """Take the next final block with the logs of all watched contracts, in order.
+        """Add the next final block with the logs of all watched contracts, in order.
 
         Raises:
             ValueError: the block does not follow the newest one.
@@ -103,7 +102,7 @@ class AccountIndex:
                 self._old[old] = gone
 
     def agree(self, number: int) -> None:
-        """Take note that an agreed state has taken in a block."""
+        """Record that an agreed state includes this block."""
         self._agreed = self._cut = max(self._agreed, number)
         for old in [old for old in self._old if old < self._cut]:
             del self._old[old]
@@ -123,14 +122,14 @@ class AccountIndex:
         self.wanted.discard(number)
 
     def at(self, number: int, block_hash: bytes, account_root: bytes) -> Table | None:
-        """Return the table after exactly this block, or None where we hold none or another."""
+        """Return the table after a block, or None unless its hash and root match the index."""
         found = None if self.distrusted else self._find(number)
         if found is None or found.hash != block_hash or found.root != account_root:
             return None
         return found.table
 
     def hash_at(self, number: int) -> bytes | None:
-        """Return the hash of a final block, or None where we do not hold it (any more)."""
+        """Return the hash of a final block, or None if it is not in the index."""
         found = self._find(number)
         return None if found is None else found.hash
 

@@ -1,12 +1,12 @@
-"""Whether an index made of logs says what the chain's state says: proven, a share at a time.
+"""Check the log-based index against state proofs, one batch of storage slots at a time.
 
-    table at a final block ─▶ records that are money ─▶ contract, slot, value
-                                a share of them each time ─▶ state proof under that block's root
-                                                               └▶ sentences about what differs
+    table at a final block ─▶ monetary records ─▶ contract, slot, expected value
+                              one batch per check ─▶ state proof under that block's root
+                                                                 └▶ descriptions of mismatches
 
-Endpoints can agree on logs that never were; none can forge a proof. What is made up, or an account
-whose last event was hidden, is found when its turn comes; an account that is hidden altogether is
-not, which is what proven logs are for. The positions are those the compiler gives our contracts.
+Endpoints can agree on false logs, but cannot forge a proof. A fabricated record, or an account
+whose last event was withheld, is detected when its batch is checked. An account that is withheld
+entirely is not; proven logs cover that case. The slot numbers are those that the compiler assigns.
 """
 
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ _WORD = 1 << 256
 
 @dataclass(frozen=True, slots=True)
 class AuditEntry:
-    """A record of the index and where the contract keeps it."""
+    """A record of the index, and its storage slot in the contract."""
 
     what: str
     contract: bytes
@@ -39,20 +39,20 @@ class AuditEntry:
 
 @dataclass(slots=True)
 class Auditor:
-    """Goes round the records of one chain.
+    """Audits the records of one chain in rotation.
 
     Args:
-        spec: which contracts.
-        chain: who gives the proofs.
+        spec: the chain's contracts.
+        chain: the source of the proofs.
     """
 
     spec: ChainSpec
     chain: Chain
     _turn: int = 0
     _round: object = None
-    """The records with which the round began."""
+    """The records at the start of the current round."""
     _proven: object = None
-    """Those that were the same through a whole round."""
+    """The records that passed a whole round without changing."""
     _places: dict[bytes, int] = field(default_factory=dict)
 
     def has_proven(self, records: Table) -> bool:
@@ -60,32 +60,32 @@ class Auditor:
         return records.events is self._proven
 
     async def check(self, records: Table, at: Header) -> tuple[str, ...]:
-        """Return what the next share of records has otherwise than the state at their block.
+        """Check the next batch of records against the state at their block, and return mismatches.
 
         Raises:
-            RemoteFault: no endpoint gives a proof that holds.
+            RemoteFault: no endpoint returns a valid proof.
         """
         await self._learn_places(records, at)
-        share = list(islice(self._entries(records), self._turn, self._turn + MAX_SLOTS))
+        batch = list(islice(self._entries(records), self._turn, self._turn + MAX_SLOTS))
         if self._turn == 0:
             self._round = records.events
         wrong: list[str] = []
-        for contract in sorted({entry.contract for entry in share}):
-            entries = {entry.slot: entry for entry in share if entry.contract == contract}
+        for contract in sorted({entry.contract for entry in batch}):
+            entries = {entry.slot: entry for entry in batch if entry.contract == contract}
             expected = {slot: entry.value for slot, entry in entries.items()}
             for mismatch in await audit(self.chain, contract, expected, at):
                 what = entries[mismatch.slot].what
                 wrong.append(
                     f"{what} is {mismatch.proven:#x} by proof, {mismatch.expected:#x} by logs"
                 )
-        # not before: a share that could not be proven has its turn again
-        self._turn = self._turn + len(share) if len(share) == MAX_SLOTS else 0
+        # Advance only now, so that a batch whose proof failed is retried.
+        self._turn = self._turn + len(batch) if len(batch) == MAX_SLOTS else 0
         if self._turn == 0 and self._round is records.events:
             self._proven = records.events
         return tuple(wrong)
 
     async def _learn_places(self, records: Records, at: Header) -> None:
-        """Prove where the venue keeps each market; a place is given once and for all."""
+        """Fetch and verify each market's storage index in the venue, which never changes."""
         venue = self.spec.contract("Perps")
         held = {market for (_, market), _ in rows(records, venue, POSITION, 2, 3)}
         unknown = sorted(held - self._places.keys())[:MAX_SLOTS]
@@ -110,7 +110,7 @@ class Auditor:
             )
         for (account, market), data in rows(records, venue, POSITION, 2, 3):
             assert venue is not None
-            if market in self._places:  # one that the venue does not have is at place 0
+            if market in self._places:  # a market unknown to the venue has index 0
                 index = (self._places[market] - 1) % _WORD
                 slot = vyper_slot(PERPS_HOLDINGS, account, index)
                 yield AuditEntry(f"the position of 0x{account.hex()}", venue, slot, _packed(data))

@@ -1,13 +1,13 @@
-"""What one keeper saw in one tick: the body of a signed observation.
+"""The body of a signed observation: the data that one keeper saw in one tick.
 
     heads    recent finalised blocks per chain, newest last, with the account root at each
     prices   per market the price, and when its feed published it
-    seen     what came in by gossip: bid commitments and hashes of reveals
-    next     how the key ceremony of the next committee goes, while there is one
-    rules    the newest set of rules that the keeper's release has, while an older one is in force
+    seen     bid commitments and hashes of reveals received by gossip
+    next     the progress of the next committee's key generation, if one is running
+    rules    the newest rule set of the keeper's release, while an older one is in force
 
-The bytes are canonical msgpack, so the three roots that the signature covers are recomputed from
-the body by whoever checks it. A head alone can be shown on its own chain: it is a Merkle leaf.
+The bytes are canonical msgpack, so a verifier can recompute the three signed roots from the body.
+Each head is a Merkle leaf, so it can be proven individually on its own chain.
 """
 
 from collections.abc import Sequence
@@ -27,13 +27,13 @@ MAX_PRICES = 256
 MAX_SEEN = 128
 """Commitments or reveals one observation may list: four rounds of 31 bidders, and a spare."""
 SEEN_BYTES = 102
-"""What a commitment and a reveal take in an observation, at most."""
+"""The maximum encoded size of one commitment and one reveal."""
 
 SIGHTS_HELD = 64
 BODIES_HELD = 256
-"""Bodies read and kept: each is asked for when it comes, in a proposal, and once it is final."""
+"""Cache size for decoded bodies. Each is needed on arrival, in a proposal, and on finalization."""
 MAX_ABSENT = 64
-"""Members of a committee, all of them absent."""
+"""The limit on absent members, which allows for a whole committee."""
 
 HEAD_TYPE = "Head(uint64 chain,uint64 number,bytes32 hash)"
 PRICE_TYPE = "Price(bytes32 market,uint256 price,uint64 publishedAt)"
@@ -41,7 +41,7 @@ PRICE_TYPE = "Price(bytes32 market,uint256 price,uint64 publishedAt)"
 
 @dataclass(frozen=True, slots=True, order=True)
 class SeenHead:
-    """A finalised block and what its accounts hash to.
+    """A finalised block and its account root.
 
     Args:
         chain: chain id.
@@ -78,12 +78,12 @@ class SeenCommitment:
 
 @dataclass(frozen=True, slots=True)
 class NextKey:
-    """What a keeper knows of the ceremony of the next committee.
+    """A keeper's view of the next committee's key generation.
 
     Args:
         config: digest of that committee, 32 bytes.
         group_key: x coordinate of the key its members generated; 0 while they have not.
-        absent: addresses of those members whose word is missing or was wrong, sorted.
+        absent: addresses of those members whose message is missing or was invalid, sorted.
     """
 
     config: bytes
@@ -93,7 +93,7 @@ class NextKey:
 
 @dataclass(frozen=True, slots=True)
 class ObservationBody:
-    """Everything one keeper says about one tick; every sequence is sorted and free of repeats."""
+    """One keeper's observation of one tick. Every sequence is sorted and has no duplicates."""
 
     tick: int
     heads: tuple[SeenHead, ...] = ()
@@ -108,7 +108,7 @@ class ObservationBody:
         return _heads_root(self.heads), _prices_root(self.prices), keccak(encode(self))
 
 
-# Members see the same, tick after tick.
+# Cached, because members usually observe the same heads and prices.
 
 
 @lru_cache(maxsize=SIGHTS_HELD)

@@ -1,9 +1,8 @@
-"""The records of one event in order, as a value: pieces that versions share.
+"""The sorted records of one event, as a persistent list whose versions share unchanged pieces.
 
-    (topics, data) … │ (topics, data) … │ …       a change copies the pieces it falls into
+    (topics, data) … │ (topics, data) … │ …       a change copies only the pieces that it touches
 
-So a reader of one event pays for that event's rows only, and a version that is kept pays for what
-its block changed.
+Reading one event costs only that event's rows, and keeping a version costs only its changes.
 """
 
 from bisect import bisect_left, bisect_right
@@ -38,14 +37,14 @@ class Rows:
                     return
 
     def changed(self, before: "Rows") -> set[Topics]:
-        """Return the topics whose row is not what it was; pieces that both have are passed over."""
+        """Return the topics whose rows differ from `before`, skipping shared pieces."""
         known, now = {id(piece) for piece in before.pieces}, {id(piece) for piece in self.pieces}
-        gone = (row for piece in before.pieces if id(piece) not in now for row in piece)
-        come = (row for piece in self.pieces if id(piece) not in known for row in piece)
-        return {topics for topics, _ in set(gone).symmetric_difference(come)}
+        removed = (row for piece in before.pieces if id(piece) not in now for row in piece)
+        added = (row for piece in self.pieces if id(piece) not in known for row in piece)
+        return {topics for topics, _ in set(removed).symmetric_difference(added)}
 
     def updated(self, changes: Mapping[Topics, bytes | None]) -> "Rows":
-        """Return the rows with these added or replaced, or taken out where there is no data."""
+        """Return a copy with these rows added or replaced, or removed if their data is None."""
         if not changes:
             return self
         pieces = list(self.pieces) or [()]

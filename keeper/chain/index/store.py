@@ -1,11 +1,11 @@
 """The index on disk: the events of one chain's contracts, up to the last block that was read.
 
-    span ─▶ rows ─▶ span ─▶ rows ─▶ …        a restart goes on after the last span
-                     └▶ fold: what a later record replaced, and what is done, is dropped
+    span ─▶ rows ─▶ span ─▶ rows ─▶ …        a restart resumes after the last span
+                  └▶ fold: delete superseded and finished records
 
-So a long history is read once, and what is held grows with the records, not with their changes. A
-table can be made at any block not below the one that was folded to: rows are folded up to blocks
-that the agreed state has taken in, and no table below those is asked for again.
+History is read only once, and storage grows with the number of records and not with their updates.
+A table can be rebuilt at any block from `folded_to` on. Rows are folded only up to blocks that the
+agreed state includes, and no earlier table is needed again.
 """
 
 from collections.abc import Iterable, Iterator
@@ -21,20 +21,22 @@ from keeper.settings.network import ChainSpec
 EVERY_BLOCKS = 600
 """Blocks between two foldings."""
 QUIET_BLOCKS = 64
-"""Blocks without events whose number need not be written: the root of the newest agreed block tells
-a start that there were none."""
+"""Progress is not written for up to this many blocks without events.
+
+At startup, the root of the latest agreed block confirms that they had none.
+"""
 _WORD, _ADDRESS = 32, 20
 
 
 class IndexStore:
-    """The rows of one chain.
+    """The stored events of one chain.
 
-    Invariants: every event of the contracts from their first block to `until` is here, but for
-    those that were folded. `hash` is that block's, or empty where a span ended at it.
+    Invariants: every event from the contracts' first block to `until` is stored, unless it was
+    folded. `hash` is the hash of block `until`, or empty if a span ended there.
     """
 
     def __init__(self, store: Store, spec: ChainSpec) -> None:
-        """Go on with what the store holds of these contracts, or begin anew."""
+        """Resume from the stored events of these contracts, or start from the first block."""
         self._store, self._chain, self._first = store, int(spec.id), spec.start_block
         self._made_of = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
         self._empty = first_table(folds=spec.folds)
@@ -63,7 +65,7 @@ class IndexStore:
             self.forget(self._first)
 
     def add(self, until: int, logs: Iterable[ChainLog], block_hash: bytes = b"") -> None:
-        """Take the events of the blocks after `until` of before, up to this one."""
+        """Add the events of the blocks after the previous `until`, up to the new one."""
         rows = [
             (
                 self._chain,
@@ -82,7 +84,7 @@ class IndexStore:
             write.execute(*self._note())
 
     def reach(self, number: int, block_hash: bytes) -> None:
-        """Take note that there are no events up to a block that are not here."""
+        """Record that the stored events are complete up to a block."""
         if number > self.until:
             self.until, self.hash = number, block_hash
 
@@ -93,7 +95,7 @@ class IndexStore:
         return statement, (self._chain, self._made_of, *state)
 
     def forget(self, first: int) -> None:
-        """Drop what was read from a block on; all of it, if some of that was folded already."""
+        """Delete the events from a block on, or all events if that block was already folded."""
         if first <= max(self.folded_to, self._first):
             first, self._folded, self.folded_to = self._first, self._empty.folded, -1
         self.until, self.hash = first - 1, b""
@@ -104,11 +106,11 @@ class IndexStore:
             write.execute(*self._note())
 
     def is_due(self, number: int) -> bool:
-        """Return whether folding up to a block is worth its while."""
+        """Return whether enough blocks have passed to fold up to this one."""
         return self.folded_to + EVERY_BLOCKS <= number <= self.until
 
     def fold(self, number: int) -> None:
-        """Drop records that later ones up to a block replaced, and those of what is done."""
+        """Delete the records that are superseded or finished as of a block."""
         rows = self._store.read(
             "SELECT block, position, key, data FROM index_logs"
             " WHERE chain = ? AND block > ? AND block <= ? ORDER BY block, position",
@@ -164,5 +166,5 @@ def _log(block: int, key: bytes, data: bytes) -> IndexedLog:
 
 
 def _after(first: bytes) -> bytes:
-    """Return the least key beyond all that begin with these bytes."""
+    """Return the smallest key above all keys with this prefix."""
     return (int.from_bytes(first, "big") + 1).to_bytes(len(first), "big")

@@ -2,25 +2,23 @@
 
     log(address, topics, data)   key = address ‖ topics     value = data      last one wins
 
-Contracts emit absolute values, so the table at a block is a fold over logs and nothing else. The
-root hashes 256 buckets, so a block that changes a few keys re-hashes a few buckets:
+Contracts emit absolute values, so the table at a block depends only on the logs. The root hashes
+256 buckets, so a block that changes a few keys re-hashes a few buckets:
 
     root = keccak(b₀ ‖ … ‖ b₂₅₅)      bᵢ = keccak of bucket i's leaves in the order of keys, or 0
     leaf = keccak(len ‖ key ‖ value)  kept beside its value, so an unchanged record is hashed once
 
-A table is a value: `apply` returns a new one that shares every untouched bucket. Beside the buckets
-it holds the same records by event, in order (`rows.py`): reading one event does not pass over the
-others.
+A table is immutable: `apply` returns a new one that shares every untouched bucket. It also holds
+the records sorted by event (`rows.py`), so reading one event does not scan the others.
 
-What is over would fill it for ever: headers that were posted, decisions that were used, orders and
-flows that ended. So a table that folds (`FOLDING`) holds a running hash of the events that say so
-(`records/terminal_events.py`), takes out the records that end with them, and under its root the
-hash stands for them all:
+Finished records, such as posted headers, used decisions and closed orders and flows, would grow the
+table without bound. A table that folds (`FOLDING`) therefore removes them. It keeps a running hash
+of their terminal events (`records/terminal_events.py`), which is part of its root:
 
     root = keccak(b₀ ‖ … ‖ b₂₅₅ ‖ f)      f = keccak(f before ‖ leaf)
 
-What was taken out is read like any record until the agreed state has taken it in; `forget` then
-drops it, and the root stays as it is. Who asks for all that ever was forgets nothing.
+A removed record stays readable until the agreed state includes its block. `forget` then drops it
+without changing the root. A caller that needs the full history does not call `forget`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -42,9 +40,9 @@ _NONE = Rows()
 
 @dataclass(frozen=True, slots=True)
 class IndexedLog:
-    """One event as a chain returns it: 20-byte address, 32-byte topics, data, number of its block.
+    """One log: a 20-byte address, 32-byte topics, data and the block number.
 
-    The block matters where the table forgets.
+    The block number is used only for pruning.
     """
 
     address: bytes
@@ -54,7 +52,7 @@ class IndexedLog:
 
     @property
     def event(self) -> bytes:
-        """Whose event it is, and which: address and first topic."""
+        """The event's identity: the contract address and first topic."""
         return self.address + b"".join(self.topics[:1])
 
     @property
@@ -84,9 +82,9 @@ def _bucket_hash(bucket: Bucket) -> bytes:
 
 
 Over = Mapping[bytes, Mapping[Topics, tuple[int, bytes]]]
-"""Event → arguments → (block in which that was over, data)."""
+"""Event → arguments → (block in which the record finished, data)."""
 _Changes = dict[bytes, dict[Topics, bytes | None]]
-"""Event → arguments → data, None where the record is taken out."""
+"""Event → arguments → data, or None if the record is removed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,10 +92,10 @@ class Table:
     """Records of one chain at one block; build it with `EMPTY.apply(logs)`.
 
     Args:
-        buckets, hashes, events: see the drawing.
-        folded: hash of the folded events; empty where the table folds none.
-        over: what is over and not forgotten yet.
-        complete_after: nothing that was over in a later block is missing in `over`.
+        buckets, hashes, events: see the module docstring.
+        folded: hash of the folded events; empty if the table does not fold.
+        over: finished records that are not pruned yet.
+        complete_after: `over` has every record that finished after this block.
     """
 
     buckets: tuple[Bucket, ...]
@@ -109,7 +107,7 @@ class Table:
 
     @property
     def root(self) -> bytes:
-        """The account root: 32 bytes that name the whole table."""
+        """The account root, a 32-byte commitment to the whole table."""
         return keccak(b"".join(self.hashes) + self.folded)
 
     def apply(self, logs: Iterable[IndexedLog]) -> "Table":
@@ -155,12 +153,12 @@ class Table:
         return [(one, data) for one, data in rows.items() if data is not None]
 
     def forget(self, number: int) -> "Table":
-        """Return the table without what was over up to a block."""
+        """Return the table with the records that finished up to a block pruned."""
         left = self.since(number)
         return self if left is self else replace(left, complete_after=number)
 
     def since(self, number: int) -> "Table":
-        """Return the table with only that of what is over which was so in a later block."""
+        """Return the table with only those finished records that finished after a block."""
         if all(block > number for rows in self.over.values() for block, _ in rows.values()):
             return self
         left = {
@@ -170,7 +168,7 @@ class Table:
         return replace(self, over={event: rows for event, rows in left.items() if rows})
 
     def with_folded(self, folded: bytes, number: int) -> "Table":
-        """Return the table with what was folded up to a block, all of it forgotten."""
+        """Return the table with this fold hash, treating records up to a block as pruned."""
         return replace(self, folded=folded, complete_after=number) if folded else self
 
     def _changed(self, changes: _Changes) -> "Table":
@@ -208,12 +206,12 @@ class Table:
         return merge(rows, sorted((topics, data) for topics, (_, data) in over.items()))
 
     def pieces(self, address: bytes, topic: bytes) -> Iterable[Sequence[Row]]:
-        """Return the same in pieces, which versions share: what is made of one can be kept."""
+        """Return `records` in pieces that versions share, so results can be cached per piece."""
         rows, over = self.events.get(address + topic, _NONE), self.over.get(address + topic)
         return (tuple(self.records(address, topic)),) if over else rows.pieces
 
     def starting(self, address: bytes, topic: bytes, first: Topics) -> Iterator[Row]:
-        """Yield the records of one event whose arguments begin with these, but for what is over."""
+        """Yield the unfinished records of one event whose arguments start with this prefix."""
         return self.events.get(address + topic, _NONE).starting(first)
 
     def __len__(self) -> int:

@@ -1,17 +1,16 @@
-"""The watcher of one chain: final blocks into the index, feeds into prices.
+"""Follow one chain: add its final blocks to the index, and read its price feeds.
 
-    history ─▶ span by span ─▶ disk (`store.py`) ─▶ the table where the newest archived view was cut
+    history ─▶ span by span ─▶ disk (`store.py`) ─▶ the table at the newest archived view's cut
     Chain.run ─▶ Finalized(ref) ─▶ headers back to the newest indexed block, by parent hash
-                                ├▶ their logs, a stretch at a time ─▶ AccountIndex, disk
-                                └▶ another block at its height: finality is broken, say so and stop
+                                 ├▶ their logs, a range at a time ─▶ AccountIndex, disk
+                                 └▶ a different block at that height: report it and stop
     refresh ─▶ latestRoundData of every feed at a new head ─▶ prices
+    periodically ─▶ audit a batch of the index (`audit.py`) ─▶ distrust the index on a mismatch
 
-    now and then ─▶ a share of the index, proven (`audit.py`) ─▶ distrusted where it is wrong
-
-An index begins at the cut of the newest archived view, where there is one: a view that was agreed
-but not archived before a stop can still be derived, and where the disk holds the events up to that
-cut, no endpoint is needed for it. A price carries the time it was published, so an old answer is no
-lie: whoever cannot wait for a read takes the last one, and the read goes on.
+The index starts at the cut of the newest archived view, if there is one. A view that was agreed but
+not archived before a shutdown can then still be derived, without any endpoint if the events up to
+that cut are on disk. A price includes its publication time, so a caller that cannot wait for a read
+can safely use the previous price while the read continues.
 """
 
 import math
@@ -53,11 +52,11 @@ log = structlog.get_logger(__name__)
 LATEST_ROUND = keccak(b"latestRoundData()")[:4]
 DECIMALS = keccak(b"decimals()")[:4]
 AUDIT_S = 10.0
-"""Between two shares of the index that are proven: a proof of 256 slots is a heavy question."""
+"""The interval between audit batches. A proof of 256 slots is an expensive request."""
 AGAIN_S = 60.0
-"""The same while all of it was proven and nothing has changed: only what was hidden is left."""
+"""The audit interval while the index is fully proven and unchanged, to detect withheld events."""
 _FAR = 8 * WINDOW
-"""Blocks behind the final one from which on most are passed over: more than any rollup's lag."""
+"""A lag of more blocks than this skips most of them. It exceeds any rollup's finality lag."""
 _WANTED_AT_ONCE = 10
 """Headers fetched on demand in one request, which every provider accepts as a batch."""
 
@@ -99,47 +98,47 @@ class Watcher:
         if sample and isinstance(chain, SampledChain):
             chain.allow_sampling()
         self.spec, self.chain, self._cut = spec, chain, cut
-        self._kept = kept or IndexStore(Store(":memory:"), spec)
+        self._store = kept or IndexStore(Store(":memory:"), spec)
         self._to_fold, self._due = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         self.prices: tuple[SeenPrice, ...] = ()
         self._wanted, self._read = trio.Event(), trio.Event()
         self._auditor = Auditor(spec, chain)
-        self._pulse = ChainHealth(chain, self._heard)
+        self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampled = trio.Event(), trio.Event()
         self._priced: BlockRef | None = None
         self._wrong, self._broken, self.unproven = "", "", ""
-        self._index_trouble, self._feed_trouble = "", ""
+        self._index_error, self._feed_error = "", ""
         self._decimals: dict[bytes, int] = {}
-        self._addresses = self._contracts(self._kept)
+        self._addresses = self._contracts(self._store)
 
     @property
     def time(self) -> int:
         """The chain's clock: unix seconds of the newest block seen, final or not."""
-        return self._pulse.time or (self.index.newest.timestamp if self.index.newest else 0)
+        return self._health.time or (self.index.newest.timestamp if self.index.newest else 0)
 
     @property
     def head(self) -> BlockRef | None:
         """The newest block, or None until there is one that is part of the chain."""
-        return self._pulse.head
+        return self._health.head
 
     @property
     def trouble(self) -> str:
-        """What an operator should know, or nothing."""
+        """The current error for the operator, or an empty string."""
         return (
             self._wrong
             or self._broken
-            or self._index_trouble
-            or self._pulse.stopped
-            or self._pulse.unfinal
-            or self._feed_trouble
+            or self._index_error
+            or self._health.stopped
+            or self._health.unfinal
+            or self._feed_error
             or ("" if self.index.newest else "no final block is read yet")
         )
 
     def tell_unreached(self, why: str) -> None:
-        """Take note of why the chain cannot be followed yet; an empty text once it can."""
-        self._pulse.stopped = why
+        """Record why the chain cannot be followed yet. An empty string clears the error."""
+        self._health.stopped = why
 
     async def run(self) -> None:
         """Follow the chain and its feeds until cancelled."""
@@ -147,27 +146,27 @@ class Watcher:
         async with trio.open_nursery() as nursery:
             for task in (self._follow_finals, self._follow_feeds, self._audit, self._fold):
                 nursery.start_soon(task)
-            nursery.start_soon(self._pulse.run)
+            nursery.start_soon(self._health.run)
             nursery.start_soon(self._identify)
 
-    def _heard(self, event: ChainEvent) -> None:
+    def _on_event(self, event: ChainEvent) -> None:
         if isinstance(event, Finalized):
             self._finalized.set()
 
     # the index -------------------------------------------------------------------------------
 
     async def _follow_finals(self) -> None:
-        """Take every final block, asking again until an endpoint answers."""
+        """Index every final block, retrying until an endpoint responds."""
         while not self._broken:
             await self._finalized.wait()
             self._finalized = trio.Event()
-            final = self._pulse.final
+            final = self._health.final
             if final is not None and not await self._indexed(final):
                 self._finalized.set()
                 await trio.sleep(RETRY_S)
 
     async def _indexed(self, ref: BlockRef) -> bool:
-        """Take the final blocks up to `ref`; return whether that was possible now."""
+        """Index the final blocks up to `ref`, and return whether that succeeded."""
         try:
             newest = self.index.newest or await self._first(ref)
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
@@ -179,7 +178,7 @@ class Watcher:
                         return True
                     newest = await self._append_without_headers(newest, ref)
             if ref.number - newest.number > _FAR:
-                newest = await self._leap(newest, ref)
+                newest = await self._skip_ahead(newest, ref)
             if ref.number > newest.number:
                 first, *following = await self.chain.ancestors(ref, newest.number)
                 if first.ref.hash != newest.hash:
@@ -187,25 +186,25 @@ class Watcher:
                     return True
                 await self._append(self.index, following)
         except RemoteFault as fault:
-            if self._index_trouble != str(fault):
+            if self._index_error != str(fault):
                 log.warning("index_waits", chain=self.spec.id, error=str(fault))
-            self._index_trouble = str(fault)
+            self._index_error = str(fault)
             return False
-        self._index_trouble = ""
+        self._index_error = ""
         return True
 
     def _resume(self) -> None:
-        """Begin at the cut of the newest archived view, if the disk has what led to it."""
+        """Resume at the cut of the newest archived view, if the stored events match its root."""
         cut = self._cut
         if cut is None:
             return
-        table = self._kept.table(cut.number)
+        table = self._store.table(cut.number)
         if table.root == cut.account_root:
-            self._kept.reach(cut.number, cut.hash)
+            self._store.reach(cut.number, cut.hash)
             self._begin(self.index, cut, table)
-        elif self._kept.until >= cut.number:
+        elif self._store.until >= cut.number:
             log.warning("index_read_again", chain=self.spec.id, block=cut.number)
-            self._kept.forget(self.spec.start_block)
+            self._store.forget(self.spec.start_block)
 
     async def _first(self, ref: BlockRef) -> Indexed:
         """Read history up to the cut of the newest archived view, or to the final block `ref`."""
@@ -221,71 +220,71 @@ class Watcher:
         return await self._read_to(self.index, ref)
 
     async def _read_to(self, index: AccountIndex, ref: BlockRef) -> Indexed:
-        """Read what the disk lacks of the events up to a final block, and take it."""
+        """Fetch the events up to a final block that are not on disk, and index that block."""
         header = await self._header(ref.hash)
-        await self._check_kept(ref)
-        self._addresses = self._contracts(self._kept)
-        while self._kept.until < ref.number:
-            read = await self.chain.span(self._addresses, self._kept.until + 1, ref)
-            until, logs = await self._with_heirs(*read)
-            self._kept.add(until, logs, ref.hash if until == ref.number else b"")
-            self._index_trouble = f"reading history: block {until} of {ref.number}"
-        table = self._kept.table(ref.number)
+        await self._check_store(ref)
+        self._addresses = self._contracts(self._store)
+        while self._store.until < ref.number:
+            read = await self.chain.span(self._addresses, self._store.until + 1, ref)
+            until, logs = await self._with_successors(*read)
+            self._store.add(until, logs, ref.hash if until == ref.number else b"")
+            self._index_error = f"reading history: block {until} of {ref.number}"
+        table = self._store.table(ref.number)
         at = SeenHead(ref.chain, ref.number, ref.hash, table.root, header.timestamp)
         return self._begin(index, at, table)
 
-    async def _check_kept(self, ref: BlockRef) -> None:
-        """Forget what is on disk of a branch that is not this chain's."""
-        kept = self._kept
+    async def _check_store(self, ref: BlockRef) -> None:
+        """Delete the stored events if they belong to a different branch."""
+        kept = self._store
         if kept.hash and kept.until <= ref.number:
             (now,) = await self.chain.by_number([kept.until])
             if now.ref.hash != kept.hash:
                 log.warning("index_read_again", chain=self.spec.id, block=kept.until)
                 kept.forget(self.spec.start_block)
 
-    async def _leap(self, newest: Indexed, ref: BlockRef) -> Indexed:
-        """Pass over blocks that no view will be cut at: after a long absence there are many.
+    async def _skip_ahead(self, newest: Indexed, ref: BlockRef) -> Indexed:
+        """After a long downtime, skip the blocks at which no view will be cut.
 
-        What lies right above the newest one is taken, because views that were agreed before it may
-        be cut there, and so is a whole window below `ref`.
+        The blocks just above the newest indexed one are kept, because views that were agreed
+        earlier may be cut there. So is a full window below `ref`.
         """
         near, low = await self.chain.by_number([newest.number + PINNED, ref.number - WINDOW])
         first, *following = await self.chain.ancestors(near.ref, newest.number)
         if first.ref.hash != newest.hash:
-            return newest  # the caller finds the same, and says so
+            return newest  # the caller detects and reports the mismatch
         await self._append(self.index, following)
         return await self._read_to(self.index, low.ref)
 
     def _begin(self, index: AccountIndex, at: SeenHead, table: Table) -> Indexed:
         index.begin(at.number, at.hash, at.timestamp, table)
         self._addresses = self._contracts(table)
-        self._tell()
+        self._notify()
         assert index.newest is not None
         return index.newest
 
     async def _append(self, index: AccountIndex, headers: Sequence[Header]) -> None:
-        """Take the next final blocks with their logs."""
+        """Index the next final blocks with their logs."""
         while headers:
             read = await self.chain.stretch(self._addresses, headers)
-            until, found = await self._with_heirs(headers[-1].ref.number, read)
+            until, found = await self._with_successors(headers[-1].ref.number, read)
             logs = _by_block(found)
             taken = until + 1 - headers[0].ref.number
-            self._kept.add(until, found, headers[taken - 1].ref.hash)
+            self._store.add(until, found, headers[taken - 1].ref.hash)
             for header in headers[:taken]:
                 ref = header.ref
                 index.append(ref.number, ref.hash, header.timestamp, logs.get(ref.number, ()))
             headers = headers[taken:]
-        self._tell()
+        self._notify()
 
     async def _append_without_headers(self, newest: Indexed, ref: BlockRef) -> Indexed:
-        """Take final blocks up to `ref`, fetching only the headers that an observation names.
+        """Index final blocks up to `ref`, fetching only the headers that an observation names.
 
         It stops early at a block in which another vault takes over.
         """
         addresses, first = self._addresses, BlockNumber(newest.number + 1)
         try:
             read = await self.chain.history(addresses, first, ref)
-            until, found = await self._with_heirs(ref.number, read)
+            until, found = await self._with_successors(ref.number, read)
             last = ref if until == ref.number else (await self.chain.by_number([until]))[0].ref
             named = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
         except RemoteFault:
@@ -293,10 +292,10 @@ class Watcher:
             raise
         logs = _by_block(found)
         known = {int(each.ref.number): (each.ref.hash, int(each.timestamp)) for each in named}
-        self._kept.add(until, found, last.hash)
+        self._store.add(until, found, last.hash)
         for number in range(first, until + 1):
             self.index.append(number, *known.get(number, (b"", 0)), logs.get(number, ()))
-        self._tell()
+        self._notify()
         assert self.index.newest is not None
         return self.index.newest
 
@@ -310,49 +309,49 @@ class Watcher:
                 with suppress(RemoteFault):  # they stay wanted
                     for header in await self.chain.by_number(numbers):
                         index.identify(header.ref.number, header.ref.hash, header.timestamp)
-                    self._tell()
+                    self._notify()
 
     def _contracts(self, records: Events) -> tuple[bytes, ...]:
-        """Return whose events are read: those of the descriptor, and vaults that took over."""
-        heirs = [vault.vault for vault in vaults(self.spec, records)[1:]]
-        return (*(address for _, address in self.spec.contracts), *heirs)
+        """Return the contracts to index: those of the descriptor, and successor vaults."""
+        successors = [vault.vault for vault in vaults(self.spec, records)[1:]]
+        return (*(address for _, address in self.spec.contracts), *successors)
 
-    async def _with_heirs(self, until: int, logs: Sequence[Log]) -> tuple[int, Sequence[Log]]:
-        """Return what was read, up to the first block in which another vault takes over."""
+    async def _with_successors(self, until: int, logs: Sequence[Log]) -> tuple[int, Sequence[Log]]:
+        """Merge a successor vault's logs, and truncate the result at its handover block."""
 
-        async def past(heir: bytes, at: BlockRef) -> Sequence[Log]:
-            return await self.chain.history([heir], BlockNumber(self.spec.start_block), at)
+        async def past(successor: bytes, at: BlockRef) -> Sequence[Log]:
+            return await self.chain.history([successor], BlockNumber(self.spec.start_block), at)
 
         until, logs, self._addresses = await take_up(until, logs, self._addresses, past)
         return until, logs
 
     def agree(self, number: int) -> None:
-        """Take note that an agreed state has taken in a block of this chain."""
+        """Record that an agreed state includes a block of this chain."""
         self.index.agree(number)
-        if self._kept.is_due(number):
-            with suppress(trio.WouldBlock):  # the last folding still goes on
+        if self._store.is_due(number):
+            with suppress(trio.WouldBlock):  # the previous fold is still running
                 self._to_fold.send_nowait(number)
 
     async def _fold(self) -> None:
         async for number in self._due:
-            await trio.to_thread.run_sync(self._kept.fold, number)
+            await trio.to_thread.run_sync(self._store.fold, number)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self.moved.set()
         self.moved = trio.Event()
 
     async def _contradicted(self, newest: Indexed, now: Header) -> None:
-        """Keep what the chain now says of the blocks that were final, and follow it no further.
+        """Handle a finality violation: index the conflicting blocks, then stop following.
 
-        Keepers that all say so make the network curse the chain (`margin/breaker.py`), and only a
-        person lifts that. `now` stands at the height of `newest`.
+        Keepers that report the conflict make the network curse the chain (`margin/breaker.py`),
+        which only governance lifts. `now` is the block at the height of `newest`.
         """
-        said = {head.number: head.hash for head in self.index.recent()}
+        indexed = {head.number: head.hash for head in self.index.recent()}
         changed = [now]
-        while said.get(changed[0].ref.number - 1, changed[0].parent) != changed[0].parent:
+        while indexed.get(changed[0].ref.number - 1, changed[0].parent) != changed[0].parent:
             changed.insert(0, await self._header(changed[0].parent))
-        known = said.get(changed[0].ref.number - 1) is not None
-        self._kept.forget(changed[0].ref.number if known else self.spec.start_block)
+        known = indexed.get(changed[0].ref.number - 1) is not None
+        self._store.forget(changed[0].ref.number if known else self.spec.start_block)
         index = AccountIndex(self.spec.id, folds=self.spec.folds)
         await self._read_to(index, changed[0].ref)
         if changed[1:]:
@@ -361,7 +360,7 @@ class Watcher:
         self.index = index
         self._broken = (
             f"the chain broke its finality: block {newest.number} was 0x{newest.hash.hex()}"
-            f" and is 0x{now.ref.hash.hex()}; restart the keeper once it is clear which one stands"
+            f" and is 0x{now.ref.hash.hex()}; restart the keeper once one of them is canonical"
         )
         log.error("finality_broken", chain=self.spec.id, block=newest.number)
 
@@ -372,9 +371,9 @@ class Watcher:
         return header
 
     async def _audit(self) -> None:
-        """Prove a share of the index now and then; stop believing it once it is wrong."""
+        """Audit a batch of the index periodically, and distrust the index after a mismatch."""
         asked, proven_at = -math.inf, b""
-        while not self._wrong and not self.spec.ledger:  # coins are read from whole proven blocks
+        while not self._wrong and not self.spec.ledger:  # UTXO blocks are verified in full
             await rest(AUDIT_S)
             newest = self.index.newest
             if newest is None:
@@ -394,7 +393,7 @@ class Watcher:
             self.unproven, proven_at = "", newest.hash
             if wrong:
                 self.index.distrusted = True
-                self._kept.forget(self.spec.start_block)
+                self._store.forget(self.spec.start_block)
                 self._wrong = f"the logs of this chain are not its state: {wrong[0]}"
                 log.error("index_wrong", chain=self.spec.id, block=newest.number, wrong=wrong)
 
@@ -402,14 +401,14 @@ class Watcher:
 
     @property
     def is_priced(self) -> bool:
-        """Return whether `prices` is what the feeds say at the newest block heard of."""
-        head = self._pulse.head
+        """Return whether `prices` were read at the newest known block."""
+        head = self._health.head
         return not self.spec.feeds or (head is not None and head == self._priced)
 
     async def refresh(self) -> None:
-        """Return once `prices` is what the feeds say now, or they were found not to answer.
+        """Wait until `prices` is current, or the read has failed.
 
-        Safe to cancel: the read goes on, and the next caller has its answer.
+        Safe to cancel: the read continues, and the next caller gets its result.
         """
         if self.spec.feeds:
             done = self._read
@@ -423,15 +422,15 @@ class Watcher:
             try:
                 self.prices = await self._feeds()
             except RemoteFault as fault:
-                self._feed_trouble = str(fault)
+                self._feed_error = str(fault)
             else:
-                self._feed_trouble = ""
+                self._feed_error = ""
             self._read.set()
             self._read = trio.Event()
 
     async def _feeds(self) -> tuple[SeenPrice, ...]:
-        """Return what every feed of this chain says at its head; asked once a block."""
-        head = self._pulse.head or (await self.chain.head(Level.UNSAFE)).ref
+        """Return the price of every feed at the chain's head, reading at most once per block."""
+        head = self._health.head or (await self.chain.head(Level.UNSAFE)).ref
         if head == self._priced:
             return self.prices
         await self._learn_decimals(head)

@@ -1,4 +1,1 @@
-"""A reader for each contract: events in, positions out.
-
-Nothing here opens a connection.
-"""
+"""Readers that decode each contract's events into positions and other state, without any I/O."""

@@ -2,7 +2,7 @@
 
 Executed(task, account, keeper, rank, market, size, bonus, spent)   executed
 NoShow(task, keeper, amount)                                   another keeper executed first
-Voided(task)                                                   the account had healed
+Voided(task)                                                   the account was healthy again
 """
 
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ VOIDED = type_hash("Voided(bytes32)")
 
 @dataclass(frozen=True, slots=True)
 class Execution:
-    """A task carried out; size in 10**-decimals of the market, bonus in µUSD, spent in wei."""
+    """An executed task; size in 10**-decimals of the market, bonus in µUSD, spent in wei."""
 
     chain: ChainId
     task: bytes
@@ -52,7 +52,7 @@ def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
 
 
 def absences(spec: ChainSpec, records: Records) -> Iterator[Absence]:
-    """Yield the keepers that did not show, sorted by task."""
+    """Yield the winners that did not execute, sorted by task."""
     for (task, keeper), data in rows(records, spec.contract("Awards"), NO_SHOW, 2, 1):
         yield Absence(spec.id, task, address(keeper), unsigned(data, 0))
 

@@ -23,9 +23,9 @@ MAX_PEER_BYTES = 128
 class BondStatus(IntEnum):
     """The status of a bond.
 
-    A contract of generation 1 jails a keeper after three no-shows of all time. Its bond is at stake
-    as before, and the contract lets it carry out what it is awarded: only `Awards` of the hub
-    refuses it where any bonded keeper may step in.
+    A generation 1 contract jails a keeper after its third no-show. The bond remains slashable and
+    the keeper can still execute its awards. Only the hub's `Awards` rejects it, in the window that
+    is open to all bonded keepers.
     """
 
     NONE = 0
@@ -51,7 +51,7 @@ class BondRecord:
 
     @property
     def free(self) -> int:
-        """Return what awards may lock; nothing if the keeper is leaving.
+        """Return the amount that awards may lock, which is 0 if the keeper is leaving.
 
         The hub's locked amount is ignored, because anyone can submit an old award there.
         """
@@ -64,13 +64,15 @@ def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
     for (keeper,), data in rows(records, spec.contract("Bonds"), BOND, 1, 3):
         status = unsigned(data, 2)
         if status in BondStatus.__members__.values():
-            who = address(keeper)
-            found[who] = BondRecord(who, unsigned(data, 0), unsigned(data, 1), BondStatus(status))
+            operator = address(keeper)
+            found[operator] = BondRecord(
+                operator, unsigned(data, 0), unsigned(data, 1), BondStatus(status)
+            )
     return found
 
 
 def is_punished(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) -> bool:
-    """Return whether a keeper has paid for a task or commitment; it pays once."""
+    """Return whether a keeper was already slashed for a task or commitment, which happens once."""
     at = spec.contract("Bonds")
     return at is not None and records.get(at, SLASHED, word(keeper), task) is not None
 

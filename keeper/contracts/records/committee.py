@@ -1,7 +1,7 @@
 """Committee candidates and registered committees, read from the chains' records.
 
 Bonds records (hub) ──▶ bonded peers ──▶ candidates
-Committee records ──▶ EpochInstalled on every chain alike ──▶ a registered epoch
+Committee records ──▶ EpochInstalled identical on all chains ──▶ a registered epoch
                   ──▶ ChangeProposed ──▶ a change behind its timelock
                   ──▶ EpochExpires ──▶ when an old key ends
                   ──▶ KeyRevoked ──▶ revoked keys
@@ -28,7 +28,7 @@ CHANGE_PROPOSED = topic("Committee", "ChangeProposed")
 FALSE_HEAD = topic("Committee", "FalseHead")
 KEY_REVOKED = topic("Committee", "KeyRevoked")
 FIRST_EPOCH = 1
-"""The epoch a deployer installs: it begins at the empty state, every later one at a snapshot."""
+"""The deployer's epoch, which starts from the empty state. Later epochs start from a snapshot."""
 
 RULES_AHEAD = 32
 """Number of future rule sets that are recognised in a config: enough for years of releases."""
@@ -69,7 +69,7 @@ def bonded(
 
 
 def bonded_peers(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> frozenset[bytes]:
-    """Return the peer ids of all keepers that may be seated."""
+    """Return the peer IDs of all keepers that are eligible for the committee."""
     return frozenset(peer for _, peer in bonded(network, tables).values())
 
 
@@ -104,7 +104,7 @@ def candidates(
 
 
 def installed(spec: ChainSpec, records: Records, number: int) -> Epoch | None:
-    """Return what one chain has installed as this epoch, or None."""
+    """Return the epoch of this number as installed on one chain, or None."""
     data = _record(spec, records, EPOCH_INSTALLED, number)
     if data is None:
         return None
@@ -118,17 +118,17 @@ def installed(spec: ChainSpec, records: Records, number: int) -> Epoch | None:
 def registered_as(
     network: NetworkSpec, tables: Mapping[ChainId, Records], number: int
 ) -> Epoch | None:
-    """Return the epoch of this number if every chain has installed it alike."""
+    """Return the epoch of this number if every chain has installed the same one."""
     found = {
         installed(spec, tables[spec.id], number) if spec.id in tables else None
         for spec in network.chains
-        if not spec.ledger  # it has no contracts, and hears of keys from the hub
+        if not spec.ledger  # no contracts: it learns the keys from the hub
     }
     return found.pop() if len(found) == 1 else None
 
 
 def registered(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> Epoch | None:
-    """Return the newest epoch that every chain has installed alike, or None."""
+    """Return the newest epoch that is identical on every chain, or None."""
     newest, number = None, FIRST_EPOCH
     while (epoch := registered_as(network, tables, number)) is not None:
         newest, number = epoch, number + 1
@@ -150,7 +150,7 @@ def pending(spec: ChainSpec, records: Records, epoch: int) -> PendingChange | No
 
 
 def last_moment(spec: ChainSpec, records: Records, epoch: int) -> int | None:
-    """Return until when a chain takes seals of an epoch, by its clock; None while it has no end."""
+    """Return the last chain time at which an epoch's seals are accepted, or None without expiry."""
     data = _record(spec, records, EPOCH_EXPIRES, epoch)
     return None if data is None or len(data) < WORD else unsigned(data, 0) - 1
 
@@ -171,9 +171,9 @@ def committee_of(
 def registered_committee(
     network: NetworkSpec, epoch: Epoch, members: tuple[Member, ...]
 ) -> Committee | None:
-    """Return the committee whose config a chain has for an epoch, or None: other peers, or numbers.
+    """Return the committee that matches an epoch's config, or None if peers or parameters differ.
 
-    The config names its rules, too, also those of a newer release.
+    The config also commits to a rule set, which may be that of a newer release.
     """
     numbers = range(1, RULE_SETS[-1] + RULES_AHEAD + 1)
     tried = (committee_of(network, epoch.number, members, number) for number in numbers)
@@ -181,7 +181,7 @@ def registered_committee(
 
 
 def rule_set_of(network: NetworkSpec, committee: Committee) -> int:
-    """Return the number of the rules that a committee of this network decides by."""
+    """Return the version of the rule set that a committee of this network applies."""
     numbers = range(1, RULE_SETS[-1] + RULES_AHEAD + 1)
     signed = committee.parameters_digest
     return next(number for number in numbers if network.under(number).digest() == signed)

@@ -1,10 +1,10 @@
-"""Atomic flows: `Escrow` records of one chain → the legs there and the outcome it knows.
+"""Read the legs and outcomes of atomic flows from one chain's `Escrow` records.
 
-Prepared(flow, index, leg…, terms…, stage)               the latest one holds the leg's stage
-Settled(flow, outcome, late)                             the flow's one outcome has come here
-Paid(flow, index, to, token, amount)                     the leg has left, by an outcome or escape
-Refunded(flow, index, amount)                            and then its deposit
-Compensated(flow, index, heir, to, token, amount)        a share of a late leg's deposit
+Prepared(flow, index, leg…, terms…, stage)            the latest one holds the leg's stage
+Settled(flow, outcome, late)                          the flow's outcome was applied on this chain
+Paid(flow, index, to, token, amount)                  the leg was paid, by an outcome or an escape
+Refunded(flow, index, amount)                         the leg's deposit was refunded
+Compensated(flow, index, heir, to, token, amount)     a share of a late leg's deposit was paid
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -33,14 +33,14 @@ NOWHERE = bytes(20)
 NOTHING = bytes(32)
 """The market of a leg that is a payment."""
 SIDE_BITS = 248
-"""Bits of a receiver below the side that a leg opens: 1 a long, 2 a short; 0 closes."""
+"""A trade's side is stored above this many bits of the receiver: 1 long, 2 short, 0 close."""
 KEPT = 1 << 15
-"""Legs kept decoded and hashed: every keeper reads all open ones again in every view."""
+"""Cache size for decoded and hashed legs, because every view reads all open legs."""
 
 
 @dataclass(frozen=True, slots=True)
 class FlowTerms:
-    """What a flow's id binds beside its legs, as `Escrow.Terms`.
+    """The terms that a flow's ID commits to in addition to its legs, as in `Escrow.Terms`.
 
     Args:
         epoch: committee epoch in which it is opened.
@@ -56,7 +56,7 @@ class FlowTerms:
 
     @property
     def struct(self) -> tuple[int, ...]:
-        """As the contract takes it."""
+        """The ABI tuple."""
         return (self.epoch, self.number, self.arm_by, self.lock_by)
 
     def flow_id(self, network: bytes, legs: Sequence[bytes]) -> bytes:
@@ -75,18 +75,17 @@ class FlowTerms:
 class FlowLeg:
     """One payer's part of a flow on one chain, as in `Escrow.Leg`.
 
-    A leg is a payment, or where it names a market a change of its payer's position there.
+    A leg is a payment or, if it names a market, a trade that changes the payer's position.
 
     Args:
-        chain, escrow: where.
+        chain, escrow: the chain and its escrow contract.
         payer, token, amount: the payment; in a trade `amount` is the size to close or open.
-        receiver: 32 bytes: an address, or the account that `vault` credits; in a trade which of the
-            payer's
-            margin accounts, as a number, with the side that it opens above.
-        deposit: of the token, lost by a payer that does not lock.
-        vault: where the amount is deposited, or `NOWHERE`; in a trade the venue.
-        market: of the position to change, or `NOTHING`.
-        index: its place among the flow's legs.
+        receiver: 32 bytes: an address, or the account that `vault` credits. In a trade, the index
+            of the payer's margin account, with the side to open in the top byte.
+        deposit: an amount of the token that the payer forfeits if it does not lock.
+        vault: the vault that receives the amount, or `NOWHERE`; in a trade, the venue.
+        market: the market of the position to change, or `NOTHING`.
+        index: the leg's position in the flow.
     """
 
     chain: ChainId
@@ -112,23 +111,23 @@ class FlowLeg:
 
     @property
     def account(self) -> int:
-        """In a trade, which of the payer's margin accounts."""
+        """In a trade, the index of the payer's margin account."""
         return int.from_bytes(self.receiver[1:] if self.opens else self.receiver, "big")
 
     @property
     def due(self) -> int:
-        """What a lock takes of the token, beside the deposit."""
+        """The token amount that locking takes, in addition to the deposit."""
         return 0 if self.trades else self.amount
 
     @property
     def struct(self) -> tuple[int | bytes, ...]:
-        """As the contract takes it."""
+        """The ABI tuple."""
         head = (self.index, self.chain, self.escrow, self.payer, self.token, self.amount)
         return (*head, self.deposit, self.receiver, self.vault, self.market)
 
     @property
     def hash(self) -> bytes:
-        """What the flow's id binds."""
+        """The leg hash that the flow's ID commits to."""
         return _leg_hash(self)
 
 
@@ -163,7 +162,7 @@ class Flow:
         return Flow(terms, numbered, terms.flow_id(network, [leg.hash for leg in numbered]))
 
     def entry(self, index: int) -> tuple[object, ...]:
-        """Return what `pledge` and `prepare` take for one leg: its siblings prove it."""
+        """Return the arguments of `pledge` and `prepare` for one leg, with its Merkle proof."""
         hashes = [leg.hash for leg in self.legs]
         path = merkle_proof(hashes, index)
         return (self.terms.struct, merkle_root(hashes), path, self.legs[index].struct)
@@ -171,11 +170,11 @@ class Flow:
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A leg as its chain shows it.
+    """The on-chain state of a leg.
 
     Args:
         flow: id over the terms and all legs.
-        leg, terms: what the id binds.
+        leg, terms: the values that the ID commits to.
         stage: `PLEDGED` or `LOCKED`.
         left: whether the amount has left the escrow again.
     """
@@ -188,7 +187,7 @@ class Prepared:
 
     @property
     def index(self) -> int:
-        """The leg's place in its flow."""
+        """The leg's position in its flow."""
         return self.leg.index
 
 
@@ -198,7 +197,7 @@ def prepared(spec: ChainSpec, records: Records, but: Container[bytes] = ()) -> I
     Args:
         spec: the chain.
         records: its records.
-        but: flows to leave out, before anything of them is decoded.
+        but: flows to skip without decoding them.
     """
     escrow = spec.contract("Escrow")
     for (flow, index), data in rows(records, escrow, PREPARED, 2, 12):

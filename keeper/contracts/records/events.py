@@ -1,10 +1,10 @@
-"""Events as typed rows: topic of a signature, words of the data.
+"""Read contract events as rows of indexed arguments and data words.
 
     "Balance(bytes32,address,uint256)" ── keccak ──▶ topic 0
     topics[1:] ── indexed arguments           data ── the rest, 32 bytes a word
 
 Events carry absolute values, so the last one per key is the state. A record whose data is shorter
-than its signature says cannot come from our contracts and reads as absent.
+than its signature requires cannot come from our contracts and reads as absent.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -57,14 +57,14 @@ def rows(
         contract: its address, or None where the chain has none: then nothing is yielded.
         topic: topic 0.
         topics: number of indexed arguments.
-        words: least number of data words.
+        words: minimum number of data words.
     """
     if contract is not None:
         yield from whole(records.records(contract, topic), topics, words)
 
 
 def whole(found: Iterable[Row], topics: int, words: int) -> Iterator[Row]:
-    """Yield the records that have so many indexed arguments, and at least so many words."""
+    """Yield the records with exactly `topics` indexed arguments and at least `words` data words."""
     for indexed, data in found:
         if len(indexed) == topics and len(data) >= words * WORD:
             yield indexed, data

@@ -1,12 +1,11 @@
-"""The lenders of a venue's liquidity pool (its house): their requests and their shares.
+"""The requests and shares of the liquidity providers of a venue's pool (the `House` contract).
 
     House.lend, House.leave ─▶ Wished(account, place, at, lend, part) ─▶ PoolRequest
     joined(amount, worth) ─▶ shares ─▶ asked(part) ─▶ withdrawal queue ─▶ paid(worth, free)
 
 Shares are part of the ledger (ledger.py), so shares and the money for them move in the same view.
-The pool's value before its first loan has no owner and stays in it.
-
-Rounding is against the lender who joins or leaves, in favour of those who stay.
+The pool's value before its first deposit has no owner and stays in it. Rounding is against the
+provider who joins or leaves, in favour of those who stay.
 """
 
 from collections.abc import Iterator, Mapping
@@ -21,8 +20,8 @@ from keeper.settings.network import ChainSpec
 
 WISHED = type_hash("Wished(bytes32,uint256,uint64,uint256,uint256)")
 UNIT = 10**6
-"""Shares of a µUSD that is lent to a new house: so many that rounding takes next to nothing."""
-LEAST_PART = 4
+"""Shares per µUSD in a new pool. The large factor makes rounding losses negligible."""
+MIN_PAYOUT_DIVISOR = 4
 """The queue is paid at least a quarter at a time, because each payment is a transaction."""
 
 
@@ -46,7 +45,7 @@ def wishes(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
 
 @dataclass(frozen=True, slots=True)
 class Lender:
-    """Shares of one account, and how many of them are in line to be paid."""
+    """The shares of one account, and how many of them are queued for withdrawal."""
 
     shares: Wide
     leaving: Wide = 0
@@ -60,8 +59,8 @@ class PoolShares:
         answered: requests before this second have been served.
         own: shares without an owner.
         lenders: account → its shares, if it has any.
-        doubted: since which second much of the house hangs on debts that may never be paid; 0: it
-            does not.
+        doubted: the time since which much of the pool's value has depended on doubtful debts, or 0
+            if it does not.
         committed: loans whose money the pool has taken and whose shares are not priced yet, and
             later requests of the same lenders, in order. `at` is when each was accepted.
     """
@@ -82,12 +81,12 @@ class PoolShares:
         return self.own + sum(lender.shares for lender in self.lenders.values())
 
     def joined(self, account: bytes, amount: int, worth: int) -> "PoolShares":
-        """Return the house once an account has lent it an amount.
+        """Return the pool after an account has deposited an amount.
 
         Args:
-            account: the lender.
+            account: the liquidity provider.
             amount: µUSD.
-            worth: what the house was worth without them, at most; not less than nothing.
+            worth: the pool's upper value before the deposit; not negative.
         """
         worth += 1  # rounded up
         own = self.own if self.total else worth * UNIT
@@ -97,7 +96,7 @@ class PoolShares:
         return replace(self, own=own, lenders={**self.lenders, account: held})
 
     def asked(self, account: bytes, part: int) -> "PoolShares":
-        """Return the house with a part, ppm, of what an account has left of it in line."""
+        """Return the pool with `part` ppm of an account's unqueued shares queued for withdrawal."""
         held = self.lenders.get(account)
         if held is None:
             return self
@@ -106,7 +105,7 @@ class PoolShares:
         return replace(self, lenders={**self.lenders, account: held})
 
     def line(self, worth: int) -> dict[bytes, int]:
-        """Return account → µUSD that it waits for, at most."""
+        """Return account → the maximum µUSD of its queued withdrawal."""
         total = self.total
         return {
             account: max(0, worth) * one.leaving // total
@@ -126,11 +125,11 @@ class PoolShares:
                 equal part of it, so that a large claim does not delay them.
         """
         line = self.line(worth)
-        if small_first and free * LEAST_PART < sum(line.values()):
-            line = {who: claim for who, claim in line.items() if claim * len(line) <= free}
+        if small_first and free * MIN_PAYOUT_DIVISOR < sum(line.values()):
+            line = {account: claim for account, claim in line.items() if claim * len(line) <= free}
         wanted = sum(line.values())
         part = min(free, wanted)
-        if worth <= 0 or part * LEAST_PART < wanted:
+        if worth <= 0 or part * MIN_PAYOUT_DIVISOR < wanted:
             return self, {}
         lenders, amounts = dict(self.lenders), dict[bytes, int]()
         for account, amount in line.items():

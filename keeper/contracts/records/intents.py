@@ -1,8 +1,8 @@
 """Intents: `Intents` records of one chain → orders opened there, and fills delivered there.
 
-Open(orderId, resolvedOrder)                      origin: the input is locked (ERC-7683)
-Closed(orderId, to, amount)                       origin: claimed, refunded or escaped
-Filled(orderId, dataHash, filler, payee)          destination: delivered as the origin data says
+Open(orderId, resolvedOrder)                 origin: the input is locked (ERC-7683)
+Closed(orderId, to, amount)                  origin: claimed, refunded or escaped
+Filled(orderId, dataHash, filler, payee)     destination: delivered as the origin data requires
 """
 
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ OPEN = type_hash(f"Open(bytes32,{RESOLVED})")
 CLOSED = type_hash("Closed(bytes32,address,uint256)")
 FILLED = type_hash("Filled(bytes32,bytes32,address,bytes32)")
 KEPT = 1 << 14
-"""Orders kept decoded, two kilobytes each: every keeper reads all open ones in every view."""
+"""Cache size for decoded orders (2 kB each), because every view reads all open orders."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +42,8 @@ class OpenOrder:
         data: the fill instruction's origin data; its hash names the fill.
         fill_deadline: last second of a fill, by the destination's clock.
         token, amount: output, 32-byte token word.
-        input_token, input_amount: what the filler's payee gets.
-        closed: whether the input has left.
+        input_token, input_amount: the payment to the filler's payee.
+        closed: whether the input has been paid out.
     """
 
     id: bytes

@@ -6,9 +6,9 @@
     seal ──▶ pending (in flight, changes nothing) ─┬─▶ used on its chain ──▶ settled moves
                                                    │       └─▶ queued: a big one may be stopped,
                                                    │                   and settled moves back
-                                                   └─▶ expired ──▶ forgotten
+                                                   └─▶ expired ──▶ dropped
 
-A transfer becomes settled in the very table in which its vault shows the moved balances, so equity
+A transfer becomes settled in the same table in which its vault shows the moved balances, so equity
 counts every unit once, whatever order transfers reach their chains. Each entry moves two accounts
 by opposite amounts, so the sum of `settled` over the accounts of a venue is always zero.
 """
@@ -41,12 +41,12 @@ class PendingTransfer:
 
 @dataclass(frozen=True, slots=True)
 class LossLedger:
-    """See the drawing.
+    """The settlement state described in the module docstring.
 
     Args:
-        settled: what transfers have cleared; no zeros.
+        settled: the amounts that transfers have cleared; zeros are omitted.
         pending: transfers in flight, in the order they were sealed.
-        queued: big ones that their vault has taken and not yet carried out; they count as settled.
+        queued: large transfers that a vault has queued but not executed; they count as settled.
         nonce: numbers transfers, so that no two leaves are equal.
         window: the netting window that was cleared last.
         houses: venue's chain → the shares of its pool, once it has had a request.
@@ -77,16 +77,16 @@ class LossLedger:
         return found
 
     def advance(self, tables: Tables, clocks: Mapping[ChainId, int]) -> "LossLedger":
-        """Return the ledger at a cut: used transfers settle, expired ones are forgotten.
+        """Return the ledger at a cut: used transfers settle, expired ones are dropped.
 
         Args:
             tables: the records of each chain at the cut.
-            clocks: the time in each chain's block of the cut, as its contracts tell it.
+            clocks: the time in each chain's block of the cut, in the unit of its contracts.
         """
         settled = dict(self.settled)
         left, queued = [], []
         for transfer in self.queued:
-            state = _big_state(tables, transfer)
+            state = _queue_state(tables, transfer)
             if state == _STOPPED:
                 _add(settled, tuple((key, -amount) for key, amount in transfer.entries))
             elif state == _WAITING:
@@ -94,7 +94,7 @@ class LossLedger:
         for transfer in self.pending:
             records = tables.get(transfer.chain)
             if records is not None and leaf_used(records, transfer.contract, transfer.leaf):
-                state = _big_state(tables, transfer)
+                state = _queue_state(tables, transfer)
                 if state != _STOPPED:
                     _add(settled, transfer.entries)
                 if state == _WAITING:
@@ -117,8 +117,8 @@ class LossLedger:
 _WAITING, _STOPPED, _DONE = "waiting", "stopped", "done"
 
 
-def _big_state(tables: Tables, transfer: PendingTransfer) -> str:
-    """Return where a used transfer stands in its vault's queue for big decisions."""
+def _queue_state(tables: Tables, transfer: PendingTransfer) -> str:
+    """Return the state of a used transfer in its vault's queue for large decisions."""
     records = tables.get(transfer.chain)
     if records is None:
         return _WAITING
@@ -144,5 +144,5 @@ _CODEC = Codec[LossLedger](LossLedger)
 
 @lru_cache(maxsize=8)
 def decode(raw: bytes) -> LossLedger:
-    """Return the ledger that `encode` wrote, or raise ValueError; no bytes are the empty ledger."""
+    """Decode a ledger, or raise ValueError. Empty bytes decode to the empty ledger."""
     return _CODEC.decode(raw) if raw else LossLedger()

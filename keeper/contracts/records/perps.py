@@ -1,10 +1,10 @@
 """The reference venue: `Perps` records → perp legs, credits, realised totals, funding.
 
 Position(account, market, size, quote, funding)    perp leg
-CreditRequested(account, limit, nonce)             what a Credit may answer
+CreditRequested(account, limit, nonce)             a request that a Credit may grant
 CreditSet(account, limit, nonce, expiry)           the limit in force
-Ordered(account, number, …)                        an order that waits
-Filled(account, number, …)                         orders up to this one are over
+Ordered(account, number, …)                        a pending order
+Filled(account, number, …)                         orders up to this one are finished
 Promised(account, amount)                          credit that a flow's leg holds
 AtRisk(amount)                                     the pool's loss in a price jump
 Realised(account, total)                           cumulative µUSD; Σ over accounts is 0
@@ -102,7 +102,7 @@ def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]
     return {limit.account: limit for limit in every}
 
 
-# Every rule of a view asks for the same, so each piece of a venue's records is read once.
+# Many rules read these records in each view, so each piece is decoded only once.
 
 
 @lru_cache(maxsize=VENUES_HELD)
@@ -168,9 +168,9 @@ def funding(spec: ChainSpec, records: Records) -> dict[bytes, int]:
 
 
 def lines(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
-    """Return account → (its orders that are over, its orders), sorted by account.
+    """Return account → (number of finished orders, number of all orders), sorted by account.
 
-    Contracts of the first generation trade at once and know no orders.
+    Generation 1 contracts trade immediately and have no orders.
     """
     venue, found = spec.contract("Perps"), {}
     for (account,), data in rows(records, venue, ORDERED, 1, 5):

@@ -1,13 +1,13 @@
-"""Every account's legs over all chains: what the snapshot marks.
+"""Collect every account's legs over all chains, as the input of a snapshot's margins.
 
     Vault records ──▶ collateral legs ─┐
     Perps records ──▶ perp legs ───────┼─▶ account → sorted legs
-    Realised − settled ──▶ one leg ────┘   unsettled profit or loss counts at once, moves later
+    Realised − settled ──▶ one leg ────┘   unsettled PnL counts immediately and is transferred later
 
-The unsettled leg is a perp leg of size 0 whose quote is the amount: it has no notional, so it needs
-no margin and follows no price; a gain weighs like any profit that is not realised yet. It stands at
-the vault of the venue's chain, so it never shares a key with a position. It includes transfers to
-the account that wait in a vault's queue.
+The unsettled leg is a perp leg of size 0 whose quote is the amount. It has no notional, so it needs
+no margin and does not depend on a price. A gain is weighted like unrealised profit. Its venue is
+the chain's vault, so it never shares a key with a position. It includes transfers to the account
+that wait in a vault's queue.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,7 +28,7 @@ LEDGER_STATE = "transfer"
 
 
 class SystemAccount(IntEnum):
-    """Accounts owned by the addresses 0 to 3, which nobody can sign for."""
+    """Accounts owned by the addresses 0 to 3, which have no private key."""
 
     INSURANCE = 0
     COMMITTEE = 1
@@ -37,12 +37,12 @@ class SystemAccount(IntEnum):
 
 
 def system_account(network: NetworkSpec, which: SystemAccount) -> bytes:
-    """Return a receiver of prices that winners paid; insurance also pays what nobody can."""
+    """Return an account that receives a share of task prices. Insurance also covers bad debt."""
     return network.account(int(which).to_bytes(20, "big"))
 
 
 def house_account(network: NetworkSpec, chain: ChainId) -> bytes:
-    """Return the account that takes the other side of everything realised at a chain's venue.
+    """Return the liquidity pool's account, the counterparty of all PnL at a chain's venue.
 
     Raises:
         KeyError: the chain has no venue.
@@ -60,7 +60,7 @@ def pot_account(network: NetworkSpec, venue: bytes) -> bytes:
 
 @lru_cache(maxsize=8)
 def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
-    """Return every account that belongs to no trader: they are never liquidated."""
+    """Return the accounts that belong to no trader. They are never liquidated."""
     found = {system_account(network, which) for which in SystemAccount}
     for spec in network.chains:
         venue = spec.contract("Perps")

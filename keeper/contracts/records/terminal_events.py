@@ -4,10 +4,10 @@
     Finished(leaf)  ─▶ Queued(leaf, …)     Closed(order) ─▶ Open(order)
     Settled(flow)   ─▶ Prepared(flow, …)   Paid(flow, i) ─▶ Prepared(flow, i)
 
-What ends are the records of the same contract whose arguments begin with those of the event. An
-account table that folds forgets both once the agreed state has taken them in
-(keeper/chain/index/table.py). So a rule may read an event of `ENDINGS` in the view that takes it
-in, and never asks for an older one.
+A terminal event ends the contract's records whose arguments begin with the event's own. An
+account table that folds prunes both once the agreed state includes them
+(keeper/chain/index/table.py). So a rule may read an event of `ENDINGS` in the view that includes
+it, but not in a later view.
 """
 
 from collections.abc import Mapping

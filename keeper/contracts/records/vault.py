@@ -1,12 +1,12 @@
-"""The margin account's tokens: `Vault` records → collateral legs and withdrawal requests.
+"""Read collateral legs and withdrawal requests from `Vault` records.
 
 Balance(account, token, amount)                          collateral leg of the token's asset
-WithdrawRequested(account, token, amount, to, nonce)     what a Release may answer
+WithdrawRequested(account, token, amount, to, nonce)     a request that a Release may grant
 AccountOwner(account, owner)                             the account's owner
-Succeeded(successor)                                     from here on balances are there, too
+Succeeded(successor)                                     balances may now be in the successor
 
-A vault may have handed over to another one. What an account has then lies in either, never in both:
-`vaults` gives the chain once for each of them, and every reader here reads the one it is given.
+A vault can migrate to a successor. Funds are then in one of the two, never in both. `vaults`
+returns one ChainSpec per vault, and a reader of a single vault reads the one that it is given.
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -80,7 +80,7 @@ def balance(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> 
 
 
 def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
-    """Return collateral legs in all vaults; a token without a name there counts for nothing."""
+    """Return the collateral legs in all vaults. Tokens that the chain does not list are ignored."""
     assets = {token.address: token.asset for token in spec.tokens}
     found: dict[bytes, list[Leg]] = {}
     for vault in vaults(spec, records):
@@ -126,7 +126,7 @@ def exiting(spec: ChainSpec, records: Records, account: bytes) -> bool:
 
 
 def exits(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, int]]:
-    """Yield (account, when it may go) of the exits under way, sorted by account."""
+    """Yield (account, earliest exit time) of the pending exits, sorted by account."""
     for (account,), data in rows(records, spec.contract("Vault"), EXIT, 1, 1):
         if ready := unsigned(data, 0):
             yield account, ready
@@ -157,11 +157,11 @@ def _sums(piece: Sequence[tuple[tuple[bytes, ...], bytes]]) -> Mapping[bytes, in
     return found
 
 
-_kept_sums = once(_sums, most=4_096)  # of a quarter of a million balances
+_kept_sums = once(_sums, most=4_096)  # enough for 250,000 balances
 
 
 def totals(spec: ChainSpec, records: Records) -> dict[bytes, int]:
-    """Return token → Σ balances + Σ queued: what the chain's vaults must hold of it."""
+    """Return token → Σ balances + Σ queued, the amount that the chain's vaults must hold."""
     found: dict[bytes, int] = {}
     for vault in vaults(spec, records):
         for piece in records.pieces(vault.vault, BALANCE):

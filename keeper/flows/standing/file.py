@@ -17,7 +17,7 @@ from keeper.common.files import json_of
 from keeper.common.merkle import joint_proof, joint_root
 from keeper.flows.standing import ring
 from keeper.flows.standing.margin_table import (
-    LEAST,
+    MIN_OWNERS,
     Row,
     Sheet,
     SheetOwner,
@@ -34,16 +34,16 @@ from keeper.settings.network import NetworkSpec
 FORMAT = "flowkeeper-standing"
 UNNAMED_VERSION, NAMED_VERSION = 1, 2
 """Version 2 adds the holder and the challenge."""
-MOST_CANDIDATES = 4_096
-"""More than the choice of candidates ever takes: a reader's work is bounded."""
-MOST_ACCOUNTS = 1 << 20
+MAX_CANDIDATES = 4_096
+"""A limit that bounds the verifier's work. Candidate selection never reaches it."""
+MAX_ACCOUNTS = 1 << 20
 """Leaves of a watch tree: contracts take proofs of 20 nodes."""
 WORD = 32
 
 
 @dataclass(frozen=True, slots=True)
 class RingCandidate:
-    """One account that it could be, and where its margin stands in the tree."""
+    """A candidate account, and the index of its margin in the watch tree."""
 
     place: int
     row: Row
@@ -52,10 +52,10 @@ class RingCandidate:
 
 @dataclass(frozen=True, slots=True)
 class AccountStatement:
-    """All that a reader needs besides the group key.
+    """Everything that a verifier needs apart from the group key.
 
     Args:
-        sealed: a fact under the same header, with its way to the seal.
+        sealed: a fact under the same header, with its proofs up to the seal.
         accounts: how many margins the view sealed.
         candidates: by place.
         nodes: the joint proof of their margins.
@@ -77,20 +77,20 @@ class AccountStatement:
 def prove(
     sheet: Sheet, statement: Statement, signature: bytes, below: Callable[[int], int]
 ) -> AccountStatement:
-    """Return the file that shows a statement without naming who signed it.
+    """Return a proof of a statement that does not reveal its signer.
 
     Args:
         sheet: the margins of the statement's view.
-        statement: what the wallet signed.
+        statement: the statement that the wallet signed.
         signature: r ‖ s ‖ v.
-        below: a number below its argument that nobody can guess.
+        below: returns a cryptographically random number below its argument.
 
     Raises:
-        ValueError: the signature is of another statement or owner, or too few stand so well.
+        ValueError: the signature is for another statement or owner, or too few owners qualify.
     """
     signer = public_key_of(statement.digest(), signature[:64] + bytes([27 + signature[64] % 27]))
     if signer is None:
-        raise ValueError("it is no signature")
+        raise ValueError("the signature is invalid")
     places = candidates(sheet, statement, signer.format())
     rows = [sheet.rows[place] for place in places]
     chosen = tuple(
@@ -113,7 +113,7 @@ def prove(
 
 
 def fault(file: AccountStatement, group_key: int) -> str | None:
-    """Return what is wrong with a file, in words, or None if it proves its statement."""
+    """Return the reason why a file is invalid, or None if it proves its statement."""
     try:
         return _fault(file, group_key)
     except (ValueError, OverflowError) as error:
@@ -129,8 +129,8 @@ def _fault(file: AccountStatement, group_key: int) -> str | None:
         return "it is sealed by another key than the one you trust"
     if (claim.network, claim.view) != (sealed.network, sealed.view):
         return "the statement is about another network or view"
-    if len(set(file.keys)) < LEAST:
-        return f"fewer than {LEAST} owners are candidates: it could name one of them"
+    if len(set(file.keys)) < MIN_OWNERS:
+        return f"fewer than {MIN_OWNERS} owners are candidates: it could name one of them"
     leaves = {candidate.place: candidate.row.leaf(sealed.epoch) for candidate in found}
     if len(leaves) != len(found) or len({candidate.row.account for candidate in found}) != len(
         found
@@ -163,7 +163,7 @@ def sealed_at(file: AccountStatement, network: NetworkSpec) -> int:
 
 
 def opened(file: AccountStatement, signature: bytes) -> RingCandidate | None:
-    """Return whose file it is, for an auditor to whom the owner also shows the signature."""
+    """Return the signer's candidate, for an auditor to whom the owner reveals the signature."""
     if ring.nonce_point(signature) != file.ring.point:
         return None
     at = ring.place_of(file.statement.digest(), signature, file.keys)
@@ -194,19 +194,19 @@ def file_text(file: AccountStatement) -> str:
 
 
 def read_file(text: str) -> AccountStatement:
-    """Return what a file says, whether it is true or not.
+    """Parse a file without verifying it.
 
     Raises:
-        ValueError: it is no such file, or has more candidates than one may have.
+        ValueError: the file is malformed or has too many candidates.
     """
     try:
         body = json_of(text)
         if body["format"] != FORMAT or body["version"] not in (UNNAMED_VERSION, NAMED_VERSION):
             raise ValueError("another format or version")
         rows, keys = body["candidates"], _unpacked(body["keys"], WORD + 1)
-        if not len(rows) == len(keys) <= MOST_CANDIDATES:
+        if not len(rows) == len(keys) <= MAX_CANDIDATES:
             raise ValueError("candidates and keys do not fit")
-        if not 0 < body["accounts"] <= MOST_ACCOUNTS:
+        if not 0 < body["accounts"] <= MAX_ACCOUNTS:
             raise ValueError("no view has so many accounts")
         claim = body["statement"]
         return AccountStatement(

@@ -20,14 +20,14 @@ from keeper.snapshot.seals import is_sealed
 from p2p.frost.group import SECP256K1_GROUP as GROUP
 
 FORMAT, VERSION = "flowkeeper-margins", 1
-MOST_BYTES = 1 << 26
-"""Of a sheet: a hundred thousand accounts with their keys."""
-LEAST = 16
-"""With fewer owners among the candidates no file is written, and none is believed."""
-ENOUGH = 128
+MAX_BYTES = 1 << 26
+"""The size limit of a margin table, enough for 100,000 accounts with their keys."""
+MIN_OWNERS = 16
+"""The minimum number of owners among the candidates, both to create and to accept a proof."""
+MIN_GROUP = 128
 """The candidates are halved by owner while both halves keep this many owners."""
-MOST_INDEX = 256
-"""An owner's accounts whose keys are looked for: wallets use the first few."""
+MAX_INDEX = 256
+"""The number of account indices searched per owner. Wallets use the first few."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class SheetOwner:
-    """Whose account it is: a compressed public key, and which of its accounts."""
+    """An account's owner: a compressed public key, and the index among its accounts."""
 
     key: bytes
     index: int
@@ -59,13 +59,13 @@ class SheetOwner:
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """A view's margins.
+    """The margin table of a view.
 
     Args:
-        sealed: the first row's fact with its way to the seal; all rows are under the same header.
-        rows: by account id, as their leaves stand in the tree.
-        owners: by account, as the node says; whoever uses one checks it.
-        leaves: of the rows, in their order; a node that serves the sheet needs none.
+        sealed: the first row's fact with its proofs; all rows are under the same header.
+        rows: sorted by account ID, in the order of the tree's leaves.
+        owners: by account, as reported by the node; verify an entry before using it.
+        leaves: the leaf of each row; a node that serves the table can omit them.
     """
 
     sealed: SealedFact
@@ -78,7 +78,7 @@ def address_of(key: bytes) -> bytes:
     """Return the address of a compressed public key.
 
     Raises:
-        ValueError: it is no key.
+        ValueError: the bytes are not a valid key.
     """
     x, y = GROUP.coordinates(GROUP.decode(key))
     return keccak(x.to_bytes(32, "big") + y.to_bytes(32, "big"))[12:]
@@ -91,7 +91,7 @@ def account_of(network: bytes, owner: bytes, index: int) -> bytes:
 
 def index_of(network: bytes, owner: bytes, account: bytes) -> int | None:
     """Return which of the owner's accounts it is, or None."""
-    found = (i for i in range(MOST_INDEX) if account_of(network, owner, i) == account)
+    found = (i for i in range(MAX_INDEX) if account_of(network, owner, i) == account)
     return next(found, None)
 
 
@@ -110,10 +110,10 @@ def sheet_text(sheet: Sheet) -> str:
 
 
 def read_sheet(text: str) -> Sheet:
-    """Return a sheet whose margins are sealed.
+    """Parse a margin table and verify that its margins are sealed.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the table is malformed or does not match the seal.
     """
     body = json_of(text)
     try:
@@ -136,10 +136,10 @@ def read_sheet(text: str) -> Sheet:
 
 
 def row_of(values: Sequence[Any]) -> Row:
-    """Return a row of JSON.
+    """Parse one JSON row.
 
     Raises:
-        ValueError, TypeError: it is none.
+        ValueError, TypeError: the row is malformed.
     """
     account, *numbers = values
     raw = bytes.fromhex(account)
@@ -178,10 +178,10 @@ def candidates(sheet: Sheet, statement: Statement, signer: bytes) -> list[int]:
     if signer not in first_row:
         raise ValueError("the signer has no account in this view that meets the claim")
     owners = _group_of(signer, list(first_row))
-    if len(owners) < LEAST:
+    if len(owners) < MIN_OWNERS:
         raise ValueError(
-            f"only {len(owners)} owners have accounts that meet the claim, and {LEAST} are needed "
-            "to hide among: claim less"
+            f"only {len(owners)} owners have accounts that meet the claim, "
+            f"and {MIN_OWNERS} are needed to hide among: claim less"
         )
     return [first_row[owner] for owner in owners]
 
@@ -190,7 +190,7 @@ def _group_of(signer: bytes, owners: list[bytes]) -> list[bytes]:
     hashes = {owner: int.from_bytes(keccak(owner), "big") for owner in owners}
     for bit in range(256):
         half = [owner for owner in owners if not (hashes[owner] ^ hashes[signer]) >> bit & 1]
-        if min(len(half), len(owners) - len(half)) < ENOUGH:
+        if min(len(half), len(owners) - len(half)) < MIN_GROUP:
             break
         owners = half
     return owners

@@ -1,13 +1,14 @@
-"""A proof that one of many keys signed a statement, which does not say which.
+"""A ring signature: a proof that one of many keys signed a statement, without revealing which.
 
-An ECDSA signature (r, s) of digest m by key P fulfils s·R = m·G + r·P. With B = R/r and
-T = P + (m/r)·G that is s·B = T: one discrete logarithm. The proof shows that its author knows it
-for one of many T: a ring of Schnorr equations in which every challenge is the hash of the point
-before it, so that only who knows one s can close the ring (Abe, Ohkubo, Suzuki 2002).
+An ECDSA signature (r, s) of digest m by key P satisfies s·R = m·G + r·P. With B = R/r and T = P +
+(m/r)·G, that is s·B = T: one discrete logarithm. The proof shows knowledge of it for one of many T.
+It is a ring of Schnorr equations in which every challenge is the hash of the previous point, so
+closing the ring requires one s (Abe, Ohkubo, Suzuki 2002).
 
-    next challenge = H(all keys, digest, R, place, answer·B + challenge·T)
+    next challenge = H(all keys, digest, R, index, response·B + challenge·T)
 
-The multiplications take variable time on the owner's own machine; they see s, never a private key.
+The multiplications take variable time. They run on the owner's machine and use s, never a private
+key.
 """
 
 from collections.abc import Callable, Sequence
@@ -53,7 +54,7 @@ def nonce_point(signature: bytes) -> bytes:
     """Return R of a wallet's 65-byte signature, compressed.
 
     Raises:
-        ValueError: it is no signature r ‖ s ‖ v with v of 0, 1, 27 or 28.
+        ValueError: it is not a signature r ‖ s ‖ v with v of 0, 1, 27 or 28.
     """
     if len(signature) != 65 or signature[64] not in (0, 1, 27, 28):
         raise ValueError("a signature has 65 bytes: r, s, and v of 0, 1, 27 or 28")
@@ -76,7 +77,7 @@ def prove(
         digest: what was signed.
         signature: r ‖ s ‖ v.
         keys: compressed public keys, the signer's among them.
-        below: returns a number from 0 to its argument, exclusive, that nobody can guess.
+        below: returns a cryptographically random number from 0 to below its argument.
 
     Raises:
         ValueError: the signature is by none of the keys.
@@ -100,7 +101,7 @@ def proves(ring: Ring, digest: bytes, keys: Sequence[bytes]) -> bool:
     """Return whether the holder of one of the keys signed the digest.
 
     Raises:
-        ValueError: a key or R is no point of the curve, or a number is out of range.
+        ValueError: a key or R is not a curve point, or a number is out of range.
     """
     if not keys or len(ring.answers) != len(keys):
         return False

@@ -35,8 +35,8 @@ class Statement:
     Args:
         network: 32 bytes.
         view: of the snapshot that seals the margins.
-        equity_usd: the account owns at least so much, in whole dollars.
-        health_percent: its health is at least this; 100 is the limit of liquidation.
+        equity_usd: the minimum equity, in whole dollars.
+        health_percent: the minimum health factor; 100 is the liquidation threshold.
         reader: the recipient's name, so that a copy is useless with another reader.
         secret_hash: keccak of 32 random bytes that only the owner holds. A typed-data wallet needs
             the bytes, so a reader cannot make it sign the same statement again and compare.

@@ -28,7 +28,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, Wei
-from keeper.route.congestion import FEWEST
+from keeper.route.congestion import MIN_DELIVERIES
 from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpWorld
 
 ME, USD, NOW = b"\x0c" * 20, 10**6, 10**9
@@ -240,7 +240,7 @@ def _arrived(number: int, took: int, **changes: Any) -> Shipment:
 
 def test_a_lane_is_what_was_seen_of_it() -> None:
     terms = LaneTerms()
-    few = [_arrived(at, 90_000) for at in range(FEWEST - 1)]
+    few = [_arrived(at, 90_000) for at in range(MIN_DELIVERIES - 1)]
     lane = lane_now(ROUTE, OUT, terms, seen_of(few, terms, (), NOW))
     assert (lane.p50_ms, lane.p95_ms, lane.fee_ppm) == (20_000, 60_000, 0), "too few to say so"
     seen = seen_of([*few, _arrived(99, 90_000)], terms, (), NOW)

@@ -87,7 +87,7 @@ async def test_half_a_million_blocks_over_a_restart(
 
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(work)
-                while watcher._kept.until < stops_at:  # noqa: ASYNC110 virtual time
+                while watcher._store.until < stops_at:  # noqa: ASYNC110 virtual time
                     await trio.sleep(0.1)
                 if stops_at < BLOCKS:
                     life.cancel()

@@ -237,7 +237,7 @@ def test_every_rule_explains_itself() -> None:
     for rule in TripRule:
         text = explain(rule)
         assert rule.value in text
-        assert "Lets go" in text
+        assert "Resets" in text
     assert scope_text(EVERYWHERE) == "everywhere"
     assert scope_text(b"\xff" * 32) == "ff" * 32
 

@@ -172,7 +172,7 @@ def test_the_verb_proves_a_fact_under_the_key_one_trusts(tmp_path: Path) -> None
         (replace(good, rx=2**300), "signature"),
         (replace(good, group_key=0), "signature"),
         (replace(good, proof=good.proof[:-1]), "not under"),
-        (replace(good, fact=replace(good.fact, type="State(")), "no struct type"),
+        (replace(good, fact=replace(good.fact, type="State(")), "not a struct type"),
     ]
     for wrong, word in wrongs:
         code, said = verified(path, wrong)

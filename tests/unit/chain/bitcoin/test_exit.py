@@ -36,7 +36,7 @@ def test_a_line_is_read_as_it_was_saved(saved: str) -> None:
     ["", "tr(abc)", HOME.descriptor[:-1], HOME.descriptor.replace("older(4209492)", "older(144)")],
 )
 def test_another_descriptor_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="no line of a deposit address"):
+    with pytest.raises(ValueError, match="not the descriptor of a deposit address"):
         read_line(text)
 
 
@@ -54,7 +54,7 @@ def test_what_leaves_is_signed_by_the_owner_for_its_script() -> None:
 
 def test_mistakes_cost_nothing() -> None:
     way, coin = read_line(HOME.descriptor), (Outpoint(bytes(32), 0), COIN)
-    with pytest.raises(ValueError, match="not the one that the line names"):
+    with pytest.raises(ValueError, match="not the owner's key"):
         leave(way, [coin], b"\x08" * 32, TO, 10)
     with pytest.raises(ValueError, match="the fee would be"):
         leave(way, [(coin[0], 2_000)], SECRET, TO, 10)

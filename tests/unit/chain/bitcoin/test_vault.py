@@ -59,7 +59,7 @@ def test_addresses_are_read_as_people_copy_them() -> None:
     assert locking_script(BITCOIN, f" {text.upper()}\n") == key_hash
     for bad, why in (
         (text[:-1] + "q", "mistyped"),
-        (text[:6] + "Q" + text[7:], "one case"),
+        (text[:6] + "Q" + text[7:], "mix upper and lower case"),
         (address(NETWORKS["litecoin"], key_hash), "no bitcoin address"),
         ("1BvBMSEYstWetqTFn5Au4m4GFg7xJaNVN2", "no bitcoin address"),
         ("", "no bitcoin address"),
