@@ -55,7 +55,7 @@ def _payee() -> str:
         ("-1", _payee(), "no amount of coins"),
         ("nan", _payee(), "no amount of coins"),
         ("0.0009", _payee(), "not worth its fee"),
-        ("1", "bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4", "no litecoin-regtest address"),
+        ("1", "bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4", "not a litecoin-regtest address"),
         ("1", _payee()[:-1] + "q", "mistyped"),
         ("1", address(NETWORKS[LEDGER], pay_to_taproot(b"\x99" * 32)), "single key"),
     ],

@@ -60,9 +60,9 @@ def test_addresses_are_read_as_people_copy_them() -> None:
     for bad, why in (
         (text[:-1] + "q", "mistyped"),
         (text[:6] + "Q" + text[7:], "mix upper and lower case"),
-        (address(NETWORKS["litecoin"], key_hash), "no bitcoin address"),
-        ("1BvBMSEYstWetqTFn5Au4m4GFg7xJaNVN2", "no bitcoin address"),
-        ("", "no bitcoin address"),
+        (address(NETWORKS["litecoin"], key_hash), "not a bitcoin address"),
+        ("1BvBMSEYstWetqTFn5Au4m4GFg7xJaNVN2", "not a bitcoin address"),
+        ("", "not a bitcoin address"),
         ("bc1", "character|address"),
     ):
         with pytest.raises(ValueError, match=why):
