@@ -1,4 +1,4 @@
-"""`keeper devnet`: a local network on real chains, of the very nodes an operator runs."""
+"""`keeper devnet up`: run a network of ordinary keeper processes on local chains."""
 
 import contextlib
 import json
@@ -12,22 +12,21 @@ from typing import Annotated, Any
 
 import trio
 import typer
+from rich.markup import escape
 
 from keeper.cli.common.output import (
     JsonFlag,
     console,
     print_json,
     print_rows,
-    print_table,
-    print_value,
 )
-from keeper.cli.status import fetch, page_of
-from keeper.common.errors import ConfigError, FlowkeeperError
-from keeper.common.units import PPM
-from keeper.devnet import control
+from keeper.cli.devnet_control import down, fund, move_ppm, shock, status
+from keeper.cli.status import page_of
+from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
+from keeper.devnet import control, playground
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY
-from keeper.devnet.feeds import Feeds, markets_of, read_series
+from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, published_prices, read_series
 from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.progress import Progress
@@ -50,8 +49,9 @@ SCENARIOS = {
 LEAST_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """What a scenario needs beside two chains and the policy that keepers bid by."""
+STANDALONE = ("guard", "founding")
+"""Scenarios that start and stop their own chains."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
-Folder = Annotated[Path, typer.Argument(help="Directory of a devnet started with --keep.")]
 
 
 @app.command()
@@ -84,7 +84,10 @@ def up(
     faster: Annotated[
         float, typer.Option(min=1, help="Divides the weather's times: 15 minutes are 9 s by 100.")
     ] = 100,
-    keep: Annotated[bool, typer.Option(help="Go on after the scenario, until Ctrl-C.")] = False,
+    keep: Annotated[
+        bool,
+        typer.Option(help="Keep running until Ctrl-C, with a bridge, fillers and funded pools."),
+    ] = False,
     directory: Annotated[
         Path | None, typer.Option("--dir", help="Where homes and logs go; a temporary one if not.")
     ] = None,
@@ -126,11 +129,11 @@ def up(
         else:
             outcome = trio.run(
                 _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
-                light_client, skies,
+                light_client, skies, as_json,
             )  # fmt: skip
     if as_json:
         print_json({"report": value})
-    elif value:
+    elif value and (not keep or scenario in STANDALONE):
         _show(value)
     raise typer.Exit(outcome)
 
@@ -146,21 +149,6 @@ def _thinned(series: list[int]) -> list[int]:
     step = len(series) // (MAX_SERIES - 2)
     chosen = {*range(0, len(series), step), series.index(min(series)), len(series) - 1}
     return [series[at] for at in sorted(chosen)]
-
-
-def move_ppm(text: str) -> int:
-    """Return a relative move like `-12%` in ppm.
-
-    Raises:
-        ConfigError: the text has another form, or the price would not stay positive.
-    """
-    try:
-        percent = float(text.strip().removesuffix("%"))
-    except ValueError:
-        percent = -100.0
-    if not -99 <= percent <= 1000:
-        raise ConfigError(f"{text!r} is no move of a price", where="--shock", remedy="like -12%")
-    return round(percent * PPM / 100)
 
 
 @contextlib.contextmanager
@@ -195,6 +183,7 @@ async def _up(
     report: Path | None,
     light_client: bool,
     skies: list[Profile],
+    as_json: bool,
 ) -> int:
     """Run everything; return the exit status."""
     async with trio.open_nursery() as nursery:
@@ -206,18 +195,20 @@ async def _up(
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
-                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY,
+                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY, playground=keep,
             ) as cluster:  # fmt: skip
                 control.write(cluster)
                 page = page_of("127.0.0.1", cluster.keepers[0].http_port)
                 progress.say(f"look at keeper 0: {page}")
                 nursery.start_soon(progress.watch, cluster)
-                value |= await _play(cluster, scenario, options, progress)
+                play = _play_and_keep if keep else _play
+                value |= await play(cluster, scenario, options, progress)
                 if report is not None:
                     await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
                 if keep:
-                    progress.say(f"running in {folder}; Ctrl-C ends it")
-                    await Feeds(cluster, await _prices_now(cluster)).obey(folder)
+                    if not as_json:
+                        _show(value)
+                    await _keep(cluster, progress)
         nursery.cancel_scope.cancel()
     if not value:
         progress.say("stopped")
@@ -258,13 +249,33 @@ async def _keep_running(
     await trio.sleep_forever()
 
 
-async def _prices_now(cluster: Cluster) -> dict[str, int]:
-    """Return the prices the keepers agree on, so that a kept devnet goes on from them."""
-    seen = await cluster.wait(
-        "agreed prices", lambda all_: all(v.get("prices") for v in all_.values()), 20
-    )
-    agreed: dict[str, int] = next(iter(seen.values()))["prices"]
-    return markets_of(cluster) | agreed
+async def _play_and_keep(
+    cluster: Cluster, scenario: str, options: liquidation.Options, progress: Progress
+) -> dict[str, Any]:
+    """Play the scenario. A step that fails is reported and does not end a kept devnet."""
+    try:
+        value = await _play(cluster, scenario, options, progress)
+    except* LocalError as group:
+        cause: BaseException = group
+        while isinstance(cause, BaseExceptionGroup):
+            cause = cause.exceptions[0]
+        value = {"ok": False, "failed": [str(cause)]}
+    return value
+
+
+async def _keep(cluster: Cluster, progress: Progress) -> None:
+    """Publish prices and fund the playground, then run until cancelled."""
+    rpcs = {int(chain): anvil.rpc for chain, anvil in cluster.chains.items()}
+    feeds = Feeds(cluster, await published_prices(cluster.spec, rpcs), KEPT_FRESH_S)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(feeds.run)
+        progress.say("funding the keepers' fillers and the liquidity pools")
+        try:
+            await playground.fund(cluster)
+        except LocalError as error:
+            progress.say(f"positions cannot be opened yet: {error}")
+        progress.say(f"get test funds: keeper devnet fund ADDRESS --dir {cluster.folder}")
+        progress.say(f"running in {cluster.folder}; Ctrl-C ends it")
 
 
 async def _play(
@@ -302,64 +313,8 @@ def _show(value: dict[str, Any]) -> None:
     print_rows("Report", rows)
     failed = value.get("failed") or []
     verdict = "[green]every assertion holds[/]" if value["ok"] else "[red]failed[/]: "
-    console().print(verdict + ("; ".join(failed)))
+    console().print(verdict + escape("; ".join(failed)))
 
 
-@app.command()
-def status(folder: Folder, as_json: JsonFlag = False) -> None:
-    """Show the keepers of a running devnet."""
-    running = control.read(folder)
-    rows = [fetch("127.0.0.1", keeper["http_port"]) for keeper in running.keepers]
-    if as_json:
-        print_json(rows)
-        return
-    columns = ("keeper", "phase", "final", "sealed", "accounts", "unhealthy", "tasks", "ready")
-    print_table(
-        columns,
-        [
-            (
-                at,
-                row["phase"],
-                row.get("final_view", ""),
-                row.get("sealed_view", ""),
-                row.get("accounts", ""),
-                row.get("unhealthy", ""),
-                row.get("tasks", ""),
-                "yes"
-                if row["health"]["ready"]
-                else "; ".join(t for _, t in row["health"]["reasons"]),
-            )
-            for at, row in enumerate(rows)
-        ],
-    )
-
-
-@app.command()
-def shock(
-    folder: Folder,
-    move: Annotated[str, typer.Option(help="How the price moves, like -12%.")],
-    market: Annotated[str, typer.Option(help="Which market.")] = "ETH-USD",
-    as_json: JsonFlag = False,
-) -> None:
-    """Move a price of a running devnet."""
-    running = control.read(folder)
-    now = fetch("127.0.0.1", running.keepers[0]["http_port"])["prices"]
-    if market not in now:
-        raise ConfigError(
-            f"there is no market {market!r}", where="--market", remedy=f"one of {', '.join(now)}"
-        )
-    price = now[market] * (PPM + move_ppm(move)) // PPM
-    control.wish(folder, market, price)
-    value = {"market": market, "from_e8": now[market], "to_e8": price}
-    print_value("The price moves with the next block", value, as_json=as_json)
-
-
-@app.command()
-def down(folder: Folder, as_json: JsonFlag = False) -> None:
-    """End a running devnet and everything it started."""
-    running = control.read(folder)
-    running.stop()
-    if as_json:
-        print_json({"stopped": running.pid})
-    else:
-        console().print(f"the devnet of process {running.pid} ends")
+for command in (status, shock, fund, down):
+    app.command()(command)

@@ -3,6 +3,7 @@
 keeper join network.json --home HOME --bond 2 --admin 0x…     post the bond and run
 keeper join network.json --home HOME                          enrol a standalone home; send nothing
 keeper join DEVNET                                            a new home, funded, bonded and running
+keeper join DEVNET --policy FILE:CLASS                        the same, with a custom policy
 """
 
 from pathlib import Path
@@ -19,7 +20,7 @@ from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.run import run
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.devnet import control
+from keeper.devnet import control, playground
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.devnet.launch import KEEPER_FUNDS_WEI, LANE_FUNDS_WEI, PASSWORD
 from keeper.devnet.litecoind import CHAIN
@@ -30,6 +31,7 @@ from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
+from policies.sandbox import discovery
 
 app = typer.Typer()
 
@@ -66,6 +68,10 @@ def join(
         str,
         typer.Option(help="With --bond: amount to move to each other sending account, like 0.05."),
     ] = "",
+    policy: Annotated[
+        list[str] | None,
+        typer.Option(help="On a devnet: check this policy (NAME or FILE:CLASS) and run it live."),
+    ] = None,
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
 ) -> None:
     """Post a bond and run the keeper, in a network (--home) or in a local devnet.
@@ -80,6 +86,11 @@ def join(
         raise ConfigError(
             "--bond, --admin and --home are needed together, and --gas needs all three",
             remedy="keeper join network.json --home HOME --bond 2 --admin ADDRESS",
+        )
+    if policy and lone is not None:
+        raise ConfigError(
+            "--policy skips shadow and dry mode, so it is for devnets only",
+            remedy="keeper policy promote POLICY --home HOME",
         )
     if lone is not None:
         home = lone.expanduser().resolve()
@@ -113,12 +124,35 @@ def join(
     if not (home / "keeper.toml").exists():
         given = getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
         _make(running, home, p2p_port if given else free_port())
+    for one in policy or ():
+        _set_live(home, one)
     if not has_bond(home):  # an earlier try may have been stopped before it had one
         keys = load(home / "keys", PASSWORD)
         trio.run(_fund, running, keys)
         join_bond(home, to_checksum_address(keys.address[::-1]), BOND)
         console(err=True).print(f"{to_checksum_address(keys.address)} is bonded; following")
     run(home=home, log_level=log_level, quick_keys=True)
+
+
+def _set_live(home: Path, policy: str) -> None:
+    """Check a policy, and make it the home's live policy of its kind."""
+    from keeper.cli.policy.app import failed_check  # loads the backtester
+    from keeper.cli.policy.options import plain_errors
+    from keeper.cli.policy.promote import promote_home
+
+    with plain_errors():
+        _, target = discovery.resolve(policy)
+        name = target if ".py:" in policy else policy
+        kind = discovery.describe(target)["kind"]
+        if failure := failed_check(name, home, kind):
+            raise ConfigError(
+                f"{policy} does not pass its checks: {failure}",
+                where="--policy",
+                remedy=f"keeper policy check {policy}",
+            )
+        for mode in ("shadow", "dry", "live"):
+            promote_home(home, kind, name, mode, lambda: "")
+    typer.echo(f"{policy} is the live {kind} policy of {home}", err=True)
 
 
 def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
@@ -140,6 +174,7 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
 
 
 def _make(running: control.Control, home: Path, p2p_port: int) -> None:
+    bridges = running.folder / playground.BRIDGES
     home_folder.make(
         home,
         running.folder / "network.json",
@@ -152,6 +187,7 @@ def _make(running: control.Control, home: Path, p2p_port: int) -> None:
         bootstrap=(running.keepers[0]["address"],),
         password_file=running.folder / "password",
         work=QUICK,
+        sections=bridges.read_text() if bridges.exists() else "",
     )
 
 
@@ -166,7 +202,9 @@ async def _fund(running: control.Control, keys: Keys) -> None:
             )
             for lane in SenderRole
         ]
+        funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
+        sends += playground.keeper_calls(spec, chain, funder.address, keys.operator)
         try:
-            await BatchSender(rpc, chain.id, mnemonic_key(FUNDER)).send(*sends)
+            await funder.send(*sends)
         finally:
             await rpc.aclose()

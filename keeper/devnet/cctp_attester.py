@@ -29,6 +29,8 @@ POLL_S = 0.25
 SLOW_S = 2.0
 """From a burn to its attestation; the real one takes 8 to 20 s."""
 FEE_PPM = 100
+REREAD_BLOCKS = 64
+"""Each poll reads this many old blocks again, so its cost does not grow with the chain."""
 
 
 @dataclass
@@ -82,12 +84,14 @@ class CctpAttester:
         rpc, seen = contract.chain.anvil.rpc, set[tuple[str, str]]()
         query = {"address": contract.address, "topics": ["0x" + SENT.hex()], "fromBlock": "0x0"}
         while True:
+            head = int(await rpc.call("eth_blockNumber"), 16)
             logs = [
                 log
                 for log in await rpc.call("eth_getLogs", [query])
                 if (log["transactionHash"], log["logIndex"]) not in seen
             ]
             seen |= {(log["transactionHash"], log["logIndex"]) for log in logs}
+            query["fromBlock"] = hex(max(0, head - REREAD_BLOCKS))
             await trio.sleep(SLOW_S if logs else POLL_S)
             self._attest(logs)
 

@@ -124,6 +124,8 @@ class Cluster:
     """Addresses that keepers ask instead of the chains' own."""
     sections: str = ""
     """What only the first keeper's settings have."""
+    bridges: str = ""
+    """The `[bridges]` settings of every keeper."""
     coins: list[Litecoind] = field(default_factory=list)
     """Daemons of the ledger of coins, where there is one."""
 

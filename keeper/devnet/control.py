@@ -1,4 +1,4 @@
-"""How other commands reach a running devnet: one file in its directory, and the price wishes.
+"""How other commands reach a running devnet: two files in its directory.
 
 devnet.json   pid, chains, keepers        read by `status`, `shock`, `down`, `keeper join`
 prices.json   {"ETH-USD": 264000000000}   written by `shock`, taken up by the feeds
@@ -20,7 +20,7 @@ CONTROL, PRICES = "devnet.json", "prices.json"
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """What `devnet.json` says."""
+    """The contents of `devnet.json`."""
 
     folder: Path
     pid: int
@@ -82,13 +82,13 @@ def read(folder: Path) -> Control:
     return control
 
 
-def wish(folder: Path, market: str, price_e8: int) -> None:
+def request_price(folder: Path, market: str, price_e8: int) -> None:
     """Ask the running feeds to publish a price."""
     (folder / PRICES).write_text(json.dumps({market: price_e8}))
 
 
-def take_wishes(folder: Path) -> dict[str, int]:
-    """Return and remove what was asked for."""
+def take_price_requests(folder: Path) -> dict[str, int]:
+    """Return and remove the requested prices."""
     path = folder / PRICES
     try:
         value = json.loads(path.read_text())

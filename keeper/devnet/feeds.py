@@ -3,49 +3,44 @@
 every `FRESH_S`: set_answer(price) on every feed      shock: the next answer is lower
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import trio
 
+from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, symbol_text
-from keeper.contracts import encode_call
+from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.control import take_wishes
+from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
+from keeper.settings.network import NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 from policies.data.series import Reading, read
 
 FRESH_S = 15.0
 """How often an unchanged price is published again; keepers take none older than two minutes."""
+KEPT_FRESH_S = 4.0
+"""The same on a kept devnet, where a trader's order waits for the next price."""
 
 
 class Feeds:
     """Publishes with the deployer's wallets."""
 
-    def __init__(self, cluster: Cluster, prices: dict[str, int]) -> None:
-        self.cluster, self.prices = cluster, dict(prices)
-        self._moved = trio.Event()
+    def __init__(self, cluster: Cluster, prices: dict[str, int], fresh_s: float = FRESH_S) -> None:
+        self.cluster, self.prices, self._fresh_s = cluster, dict(prices), fresh_s
 
     async def run(self) -> None:
-        """Publish until cancelled."""
+        """Publish regularly, and at once after `keeper devnet shock`, until cancelled."""
         while True:
             await self.publish()
-            with trio.move_on_after(FRESH_S):
-                await self._moved.wait()
-            self._moved = trio.Event()
-
-    async def obey(self, folder: Path) -> None:
-        """Publish, and take up wishes that other commands leave in a directory, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.run)
-            while True:
-                for market, price in take_wishes(folder).items():
-                    if market in self.prices:
-                        await self.set(market, price)
-                await trio.sleep(0.5)
+            due, requested = trio.current_time() + self._fresh_s, dict[str, int]()
+            while not requested and trio.current_time() < due:
+                await trio.sleep(0.25)
+                requested = take_price_requests(self.cluster.folder)
+            self.prices |= {name: requested[name] for name in requested.keys() & self.prices.keys()}
 
     async def publish(self) -> None:
         """Publish every price now and wait until it is mined."""
@@ -71,6 +66,17 @@ class Feeds:
         """Set and publish one price."""
         self.prices[market] = price_e8
         await self.publish()
+
+
+async def published_prices(spec: NetworkSpec, rpcs: Mapping[int, Rpc]) -> dict[str, int]:
+    """Return the latest price of every feed, by symbol."""
+    prices, data = {}, "0x" + encode_call("DevFeed", "latestRoundData").hex()
+    for chain in spec.chains:
+        for feed in chain.feeds:
+            call = {"to": "0x" + feed.address.hex(), "data": data}
+            raw = bytes.fromhex((await rpcs[chain.id].call("eth_call", [call, "latest"]))[2:])
+            prices[symbol_text(feed.market)] = decode_result("DevFeed", "latestRoundData", raw)[1]
+    return prices
 
 
 def read_series(path: Path) -> list[int]:

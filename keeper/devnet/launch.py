@@ -35,6 +35,7 @@ from keeper.devnet.litecoind import (
     run_litecoind,
     with_coins,
 )
+from keeper.devnet.playground import run_bridge
 from keeper.devnet.reaper import run_warden
 from keeper.settings import home as home_folder
 from keeper.settings import network as descriptor
@@ -77,6 +78,7 @@ async def run_cluster(
     coins: bool = False,
     hourly: int = HOURLY,
     sections: str = "",
+    playground: bool = False,
 ) -> AsyncIterator[Cluster]:
     """Run a whole local network for the length of the block.
 
@@ -94,6 +96,7 @@ async def run_cluster(
         coins: two daemons of a ledger of coins run beside the chains.
         hourly: µUSD of a token that a vault lets out in an hour without waiting.
         sections: that the first keeper's settings have besides.
+        playground: run a bridge between the chains, and a filling policy on every keeper.
     """
     say("starting chains (the first time, anvil is fetched)")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
@@ -117,6 +120,9 @@ async def run_cluster(
             cluster.providers[anvil.chain] = await stack.enter_async_context(served)
         cluster.guard = guard
         cluster.policies, cluster.sections = policies or {}, sections
+        if playground:
+            cluster.policies = {"filling": "filling", **cluster.policies}
+            await stack.enter_async_context(run_bridge(cluster))
         if light_client:
             say("starting a simulated beacon for every chain")
             for chain, anvil in anvils.items():
@@ -194,7 +200,8 @@ async def _deploy(
         rule_set=RULE_SETS[-1],
         generation=SECONDS,
     )
-    (folder / "network.json").write_text(json.dumps(spec.to_json(), indent=2) + "\n")
+    public = spec.to_json() | {"rpc": {str(chain): [one.url] for chain, one in anvils.items()}}
+    (folder / "network.json").write_text(json.dumps(public, indent=2) + "\n")
     (folder / "password").write_text(PASSWORD + "\n")
     (folder / "password").chmod(0o600)
     spec = descriptor.load(folder / "network.json")
@@ -253,6 +260,7 @@ def make_home(cluster: Cluster, one: KeeperProcess, bootstrap: tuple[str, ...]) 
     with (one.home / "keeper.toml").open("a") as file:  # whose last section is [policies]
         file.writelines(f'{kind} = "{name}"\n' for kind, name in cluster.policies.items())
         file.write(cluster.sections if one.index == 0 else "")
+        file.write(cluster.bridges)
         file.writelines(
             "\n" + section_text(f"light_client.{chain}", client, comments=False)
             for chain, client in cluster.light_clients.items()

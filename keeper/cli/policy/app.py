@@ -208,11 +208,11 @@ def promote(
         if ".py:" in policy:
             policy = target  # the node looks for it from another folder
         kind = discovery.describe(target)["kind"]
-        found = promote_home(home, kind, policy, to, partial(_fault, policy, home, kind))
+        found = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
     print_json(found) if as_json else print_rows(f"{policy} at {home}", list(found.items()))
 
 
-def _fault(policy: str, home: Path, kind: str) -> str:
+def failed_check(policy: str, home: Path, kind: str) -> str:
     """Return the first check that a policy fails as the node would run it, or an empty text."""
     spec: PolicySpec = discovery.spec_of(policy, load(home).settings_of(kind))
     schema_of = discovery.describe(spec.target)["schema"]

@@ -1,0 +1,162 @@
+"""Commands for a running devnet: `keeper devnet status | shock | fund | down`."""
+
+import os
+import secrets
+from pathlib import Path
+from typing import Annotated
+
+import trio
+import typer
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.http import HttpRpc
+from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.output import (
+    JsonFlag,
+    address_of,
+    console,
+    print_json,
+    print_table,
+    print_value,
+)
+from keeper.cli.status import fetch
+from keeper.common.errors import ConfigError, LocalError
+from keeper.common.units import PPM
+from keeper.devnet import control, playground
+from keeper.devnet.cluster import patient
+from keeper.devnet.feeds import published_prices
+from keeper.settings import keys, network
+
+Folder = Annotated[Path, typer.Argument(help="Directory of a devnet started with --keep.")]
+SHOCK_S = 30.0
+
+
+def move_ppm(text: str) -> int:
+    """Return a relative move like `-12%` in ppm.
+
+    Raises:
+        ConfigError: the text has another form, or the price would not stay positive.
+    """
+    try:
+        percent = float(text.strip().removesuffix("%"))
+    except ValueError:
+        percent = -100.0
+    if not -99 <= percent <= 1000:
+        raise ConfigError(f"{text!r} is no move of a price", where="--shock", remedy="like -12%")
+    return round(percent * PPM / 100)
+
+
+def status(folder: Folder, as_json: JsonFlag = False) -> None:
+    """Show the keepers of a running devnet."""
+    running = control.read(folder)
+    rows = [fetch("127.0.0.1", keeper["http_port"]) for keeper in running.keepers]
+    if as_json:
+        print_json(rows)
+        return
+    columns = ("keeper", "phase", "final", "sealed", "accounts", "unhealthy", "tasks", "ready")
+    print_table(
+        columns,
+        [
+            (
+                at,
+                row["phase"],
+                row.get("final_view", ""),
+                row.get("sealed_view", ""),
+                row.get("accounts", ""),
+                row.get("unhealthy", ""),
+                row.get("tasks", ""),
+                "yes"
+                if row["health"]["ready"]
+                else "; ".join(t for _, t in row["health"]["reasons"]),
+            )
+            for at, row in enumerate(rows)
+        ],
+    )
+
+
+def shock(
+    folder: Folder,
+    move: Annotated[str, typer.Option(help="How the price moves, like -12%.")],
+    market: Annotated[str, typer.Option(help="Which market.")] = "ETH-USD",
+    as_json: JsonFlag = False,
+) -> None:
+    """Move a price of a running devnet, and wait until its feed shows the new price.
+
+    During a scenario, this can make the scenario's assertions fail.
+    """
+    before, after = trio.run(_shock, control.read(folder), market, move_ppm(move))
+    value = {"market": market, "from_e8": before, "to_e8": after}
+    print_value("The price has moved", value, as_json=as_json)
+
+
+async def _shock(running: control.Control, market: str, change_ppm: int) -> tuple[int, int]:
+    spec = network.load(running.folder / "network.json")
+    rpcs = {int(chain): HttpRpc(url) for chain, url in running.chains.items()}
+    try:
+        prices = await published_prices(spec, rpcs)
+        if market not in prices:
+            raise ConfigError(
+                f"there is no market {market!r}",
+                where="--market",
+                remedy=f"one of {', '.join(prices)}",
+            )
+        before = prices[market]
+        after = before * (PPM + change_ppm) // PPM
+        control.request_price(running.folder, market, after)
+        with trio.move_on_after(patient(SHOCK_S)):
+            while prices[market] != after:
+                await trio.sleep(0.25)
+                prices = await published_prices(spec, rpcs)
+            return before, after
+    finally:
+        for rpc in rpcs.values():
+            await rpc.aclose()
+    raise LocalError(
+        f"the feed of {market} shows {prices[market]} instead of {after}",
+        remedy="a running scenario may have moved the price too; repeat the command",
+    )
+
+
+def fund(
+    address: Annotated[str, typer.Argument(help="The address to fund. Omit it with --key.")] = "",
+    folder: Annotated[
+        Path, typer.Option("--dir", help="Directory of a devnet started with --keep.")
+    ] = Path("net"),
+    key: Annotated[
+        Path | None,
+        typer.Option(help="Fund this key's address. A missing file gets a new, unencrypted key."),
+    ] = None,
+    amount: Annotated[
+        int, typer.Option(min=1, max=10**12, help="Whole test tokens on each chain.")
+    ] = playground.FAUCET_TOKENS,
+    as_json: JsonFlag = False,
+) -> None:
+    """Give an address gas and test tokens on every chain of a devnet."""
+    if bool(address) == (key is not None):
+        raise ConfigError("give either an address or --key", remedy="keeper devnet fund ADDRESS")
+    running = control.read(folder)
+    if key is not None and not key.expanduser().exists():
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+        with os.fdopen(os.open(key.expanduser(), flags, 0o600), "w") as file:
+            file.write(secrets.token_hex(32) + "\n")
+        typer.echo(f"Wrote a new unencrypted key to {key}. Use it on devnets only.", err=True)
+    receiver = address_of(address, "ADDRESS") if key is None else keys.address_of(read_secret(key))
+    spec = network.load(folder / "network.json")
+    chains = trio.run(playground.faucet, spec, running.chains, receiver, amount)
+    value = {
+        "address": to_checksum_address(receiver),
+        "chains": chains,
+        "tokens_per_chain": amount,
+        "gas_coins_per_chain": playground.FAUCET_WEI // 10**18,
+    }
+    print_value("Funded", value, as_json=as_json)
+
+
+def down(folder: Folder, as_json: JsonFlag = False) -> None:
+    """Stop a running devnet and everything it started."""
+    running = control.read(folder)
+    running.stop()
+    if as_json:
+        print_json({"stopped": running.pid})
+    else:
+        console().print(f"the devnet of process {running.pid} ends")

@@ -1,0 +1,192 @@
+"""The parts of a devnet that traders and policy authors need: a bridge, funds and a faucet.
+
+    before the keepers start   DevCctp on every chain, its attester, `[bridges.usdc]` for every home
+    after the scenario         tokens for every keeper's filler and every venue's liquidity pool
+
+The funds come last so that they do not change the balances that a scenario checks.
+"""
+
+import secrets
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.http import HttpRpc
+from keeper.common.abi import word
+from keeper.common.errors import LocalError
+from keeper.common.units import ChainId
+from keeper.contracts import artifact, decode_result, deploy_data, encode_call
+from keeper.contracts.records.positions import house_account
+from keeper.devnet.cctp_attester import CctpAttester
+from keeper.devnet.chains import free_port
+from keeper.devnet.cluster import Cluster, patient
+from keeper.devnet.contract_harness import Contract, ContractHarness
+from keeper.settings.keys import address_of
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.transactions.batch_sender import BatchCall, BatchSender, created
+from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.request import SenderRole
+
+BRIDGES = "bridges.toml"
+"""The bridge's settings, in the devnet's directory. `keeper join` copies them into a new home."""
+FILLER_TOKENS, POOL_TOKENS, FAUCET_TOKENS = 100_000, 3_000_000, 100_000
+"""Whole tokens on each chain."""
+MARGIN_TOKENS = 10_000
+"""In a keeper's margin account on the hub, from which it pays the rebates that it bids."""
+FAUCET_WEI = 100 * 10**18
+POOL_CREDIT_S = 60.0
+_GAS = 500_000
+
+
+@asynccontextmanager
+async def run_bridge(cluster: Cluster) -> AsyncIterator[None]:
+    """Deploy a USDC bridge between all chains, write its settings, and run its attester."""
+    key, port = secrets.token_bytes(32), free_port()
+    chains = dict(enumerate(cluster.contracts))
+    addresses = {}
+    for domain, chain in chains.items():
+        wallet = cluster.wallets[chain.id]
+        addresses[domain] = created(wallet.address, await wallet.nonce())
+    async with trio.open_nursery() as nursery:
+        for domain, chain in chains.items():
+            code = deploy_data("DevCctp", domain, chain.tokens[0].address, address_of(key))
+            links = [
+                encode_call("DevCctp", "addRemoteTokenMessenger", other, word(there))
+                for other, there in addresses.items()
+                if other != domain
+            ]
+            calls = [BatchCall(addresses[domain], link, gas=_GAS) for link in links]
+            nursery.start_soon(cluster.wallets[chain.id].send, BatchCall(None, code), *calls)
+    contracts = {
+        domain: Contract(
+            ContractHarness(cluster.chains[chain.id]),
+            to_checksum_address(addresses[domain]),
+            artifact("DevCctp").abi,
+        )
+        for domain, chain in chains.items()
+    }
+    cluster.bridges = _bridge_settings(chains, addresses, port)
+    await trio.Path(cluster.folder / BRIDGES).write_text(cluster.bridges)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(CctpAttester(key, contracts).run, port)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+def _bridge_settings(
+    chains: Mapping[int, ChainSpec], addresses: Mapping[int, bytes], port: int
+) -> str:
+    text = (
+        '\n[bridges.usdc]\nkind = "cctp"\nasset = "USDC"\nfee_ppm = 200\n'
+        f'service = "http://127.0.0.1:{port}"\np95_s = 15\n'
+    )
+    for domain, chain in chains.items():
+        bridge = to_checksum_address(addresses[domain])
+        text += (
+            f"\n[bridges.usdc.chains.{chain.id}]\ndomain = {domain}\n"
+            f'messenger = "{bridge}"\ntransmitter = "{bridge}"\n'
+            f'token = "{to_checksum_address(chain.tokens[0].address)}"\n'
+        )
+    return text
+
+
+def mint_calls(chain: ChainSpec, receiver: bytes, whole_tokens: int) -> list[BatchCall]:
+    """Return the calls that mint an amount of each of a chain's test tokens."""
+    return [
+        BatchCall(
+            token.address,
+            encode_call("DevToken", "mint", receiver, whole_tokens * 10**token.decimals),
+            gas=_GAS,
+        )
+        for token in chain.tokens
+    ]
+
+
+def deposit_calls(
+    chain: ChainSpec, payer: bytes, account: bytes, whole_tokens: int
+) -> list[BatchCall]:
+    """Return the calls with which `payer` mints USDC and deposits it into a margin account."""
+    token = chain.tokens[0]
+    amount = whole_tokens * 10**token.decimals
+    calls = (
+        (token.address, encode_call("DevToken", "mint", payer, amount)),
+        (token.address, encode_call("DevToken", "approve", chain.vault, amount)),
+        (chain.vault, encode_call("Vault", "deposit_for", account, token.address, amount)),
+    )
+    return [BatchCall(to, data, gas=2 * _GAS) for to, data in calls]
+
+
+def keeper_calls(
+    spec: NetworkSpec, chain: ChainSpec, payer: bytes, operator: bytes
+) -> list[BatchCall]:
+    """Return the calls that fund the filler of an operator key, and its margin account."""
+    calls = mint_calls(chain, lane_address(operator, SenderRole.SETTLEMENT), FILLER_TOKENS)
+    if chain.id == spec.hub:
+        calls += deposit_calls(chain, payer, spec.account(address_of(operator)), MARGIN_TOKENS)
+    return calls
+
+
+async def fund(cluster: Cluster) -> None:
+    """Fund every keeper's filler and every liquidity pool, and wait until the pools have credit.
+
+    Prices must be published meanwhile.
+
+    Raises:
+        LocalError: the keepers gave a pool no credit.
+    """
+    operators = [keeper.keys.operator for keeper in cluster.keepers if keeper.keys is not None]
+    venues = [chain for chain in cluster.contracts if chain.contract("Perps") is not None]
+    async with trio.open_nursery() as nursery:
+        for chain in cluster.contracts:
+            wallet = cluster.wallets[chain.id]
+            calls = [
+                call
+                for operator in operators
+                for call in keeper_calls(cluster.spec, chain, wallet.address, operator)
+            ]
+            if chain in venues:
+                pool = house_account(cluster.spec, chain.id)
+                calls += deposit_calls(chain, wallet.address, pool, POOL_TOKENS)
+            nursery.start_soon(wallet.send, *calls)
+    with trio.move_on_after(patient(POOL_CREDIT_S)):
+        for chain in venues:
+            while not await _pool_credit(cluster, chain):  # noqa: ASYNC110  # the chain is polled
+                await trio.sleep(0.5)
+        return
+    raise LocalError(
+        "the keepers gave a liquidity pool no credit",
+        where=str(cluster.folder),
+        remedy="look into keeper-*/keeper.log there",
+    )
+
+
+async def _pool_credit(cluster: Cluster, chain: ChainSpec) -> int:
+    data = encode_call("Perps", "credit", house_account(cluster.spec, chain.id))
+    call = {"to": "0x" + (chain.contract("Perps") or b"").hex(), "data": "0x" + data.hex()}
+    raw = await cluster.chains[chain.id].rpc.call("eth_call", [call, "latest"])
+    return int(decode_result("Perps", "credit", bytes.fromhex(raw[2:]))[0][0])
+
+
+async def faucet(
+    spec: NetworkSpec, urls: Mapping[str, str], receiver: bytes, whole_tokens: int
+) -> Sequence[ChainId]:
+    """Give an address gas and test tokens on every chain, and return these chains."""
+
+    async def give(chain: ChainSpec) -> None:
+        rpc = HttpRpc(urls[str(chain.id)])
+        # A new sender each time, so that concurrent requests do not compete for a nonce.
+        sender = BatchSender(rpc, chain.id, secrets.token_bytes(32))
+        try:
+            await rpc.call("anvil_setBalance", ["0x" + sender.address.hex(), hex(2 * FAUCET_WEI)])
+            gas = BatchCall(receiver, value=FAUCET_WEI, gas=_GAS)
+            await sender.send(gas, *mint_calls(chain, receiver, whole_tokens))
+        finally:
+            await rpc.aclose()
+
+    chains = [chain for chain in spec.chains if not chain.ledger]
+    async with trio.open_nursery() as nursery:
+        for chain in chains:
+            nursery.start_soon(give, chain)
+    return [chain.id for chain in chains]
