@@ -4,12 +4,12 @@ lend, leave ─▶ a wish on the venue's chain ─▶ keepers answer once every 
 show        ─▶ the newest certified view: what each house is worth, and what is yours of it
 """
 
+from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.account.trade import Chain, Key, number
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import (
     Home,
@@ -35,9 +35,22 @@ from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Lend to the house of a venue, and get out again.")
 
+Chain = Annotated[int, typer.Option(help="Chain of the venue.")]
+Key = Annotated[Path, typer.Option(help="The owner's key file.")]
 Name = Annotated[
     str, typer.Argument(help="A lender: account id (32 bytes) or owner address (20), in hex.")
 ]
+
+
+def number(text: str, decimals: int, where: str) -> int:
+    """Return a decimal number in its smallest units."""
+    try:
+        value = Decimal(text.strip().replace("_", "")).scaleb(decimals)
+    except InvalidOperation:
+        value = Decimal("NaN")
+    if not value.is_finite() or value != int(value):
+        raise ConfigError(f"{text!r} is no number of at most {decimals} decimals", where=where)
+    return int(value)
 
 
 @app.command()

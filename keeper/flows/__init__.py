@@ -1,5 +1,5 @@
-"""What a trader does over several chains: read the certified state, plan, reduce, move.
+"""A trader's cross-chain operations: the client, the certified state, and plans for atomic flows.
 
-The rules about how a flow ends are in keeper/snapshot/settlement; what a node does for
-everybody is in keeper/node/duties.
+The rules that decide a flow's outcome are in keeper/snapshot/settlement, and the keepers' relaying
+is in keeper/node/duties.
 """

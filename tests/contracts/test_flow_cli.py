@@ -10,7 +10,6 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli import house as cli_house
-from keeper.cli.account import trade as cli_trade
 from keeper.cli.flow import app as cli_flow
 from keeper.cli.flow import plan as cli_plan
 from keeper.cli.flow import reduce as cli_reduce
@@ -28,6 +27,7 @@ from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.house import Lender, PoolShares, wishes
 from keeper.contracts.records.ledger import LossLedger
 from keeper.flows import certified_state
+from keeper.flows.client.connection import Connection, Receipt
 from keeper.flows.terms import read_flow
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
@@ -75,6 +75,7 @@ class Home:
     def __init__(self, folder: Path, net: Net) -> None:
         self.folder = self.home = folder
         self.net = net
+        self.endpoints = {}
         self.store_file, self.network_file = folder / "keeper.db", folder / "network.json"
         self.sent: list[tuple[int, bytes, list[BatchCall]]] = []
         self.network_file.write_text(json.dumps(net.spec.to_json()))
@@ -135,14 +136,27 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             assert to == made.net.worlds[chain - FIRST].at[name]
             return made.net.worlds[chain - FIRST].call(name, function, *args).values
 
+        def client_call(client, chain, to, data):
+            env = made.net.worlds[chain - FIRST].env
+            with env.anchor():
+                ran = env.execute_code(to_address=hexed(to), sender=hexed(client.owner), data=data)
+            assert not ran.is_error, ran.output
+            return ran.output
+
+        def client_send(client, chain, calls, _):
+            assert client.owner == made.net.worlds[0].actor("alice")
+            return Receipt(send(None, chain, World.key("alice"), calls)[-1], 0, ())
+
+        monkeypatch.setattr(Connection, "call", client_call)
+        monkeypatch.setattr(Connection, "send", client_send)
         monkeypatch.setattr(certified_state, "_tables", tables)
         monkeypatch.setattr("keeper.settings.config.load", lambda _: made)
-        for module in (cli_flow, cli_intent, cli_signed, cli_bring, cli_trade, cli_house):
+        for module in (cli_flow, cli_intent, cli_signed, cli_bring, cli_house):
             monkeypatch.setattr(module, "send", send)
         for module in (cli_flow, cli_intent, cli_signed):
             monkeypatch.setattr(module, "ask", ask)
             monkeypatch.setattr(module, "head_time", lambda *_: made.net.worlds[0].now)
-        for module in (cli_plan, cli_reduce, cli_trade):
+        for module in (cli_plan, cli_reduce):
             monkeypatch.setattr(module, "ask", ask)
         monkeypatch.setattr(cli_plan, "seen_lately", lambda *_: {})  # test_flow_seen.py reads logs
         yield made

@@ -1,19 +1,18 @@
-"""`keeper account show | trace | order | fill`: what the certified state says of one account.
+"""`keeper account`: trade with a margin account, and show its state.
 
-    newest final view ─ cut ─▶ logs up to exactly these blocks ─▶ tables, roots as in the cut?
-    book ─ prices, ledger, outstanding ──────────────────────────▶ legs, margin, what is in flight
-    archive ─────────────────────────────────────────────────────▶ trace: every decision about it
-
-Needs the node's home and its endpoints; a running node is not disturbed. Where a root differs from
-the cut, the endpoint does not tell what the keepers agreed on, and the answer says so.
+With `--network`, `show` reads the chains' heads and estimates the margin. With a keeper's home, it
+shows the certified state; `certified` is false if an endpoint's logs do not match the agreed roots.
+`trace` lists the keepers' decisions from the home's archive.
 """
 
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from keeper.cli.account import trade
+from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import (
     Home,
     Index,
@@ -23,19 +22,24 @@ from keeper.cli.common.output import (
     print_rows,
     print_table,
 )
+from keeper.cli.common.trader import KeyFile, Network, Rpc, named_network, open_client
+from keeper.common.amounts import dollars, figure
+from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import lines
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
+from keeper.flows.client import AccountState
+from keeper.settings.keys import address_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.summary import margin_facts
 
-app = typer.Typer(no_args_is_help=True, help="Margin accounts in the certified state.")
+app = typer.Typer(no_args_is_help=True, help="Deposit, trade and withdraw with a margin account.")
 
-app.command()(trade.order)
-app.command()(trade.fill)
+for command in (trade.deposit, trade.credit, trade.order, trade.fill, trade.withdraw):
+    app.command()(command)
 
 Name = Annotated[str, typer.Argument(help="Account id (32 bytes) or owner address (20), in hex.")]
 
@@ -93,9 +97,84 @@ def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     ]
 
 
+def _print_state(state: AccountState) -> None:
+    def usd(value: int | None) -> str:
+        return "unknown: a price is missing" if value is None else dollars(value)
+
+    health = "-" if state.health_ppm is None else f"{state.health_ppm / PPM:.2f}"
+    rows = [
+        ("account", "0x" + state.account.hex()),
+        ("equity", usd(state.equity_uusd)),
+        ("margin requirement", usd(state.requirement_uusd)),
+        ("free collateral", usd(state.free_collateral_uusd)),
+        ("health (liquidation below 1)", health),
+    ]
+    print_rows("Account, estimated at the latest blocks", rows)
+    balances = [
+        (
+            one.chain,
+            one.token,
+            figure(one.deposited, one.decimals),
+            figure(one.wallet, one.decimals),
+        )
+        for one in state.balances
+    ]
+    print_table(("chain", "token", "deposited", "in the wallet"), balances, "Balances")
+    positions = [
+        (
+            one.chain,
+            one.market,
+            figure(one.size, one.decimals),
+            dollars(one.price_e8 // 100),
+            dollars(one.profit_uusd),
+        )
+        for one in state.positions
+    ]
+    if positions:
+        print_table(("chain", "market", "size", "price", "profit"), positions, "Positions")
+    venues = [
+        (
+            one.chain,
+            dollars(one.credit_uusd),
+            moment(one.credit_expiry) if one.credit_uusd else "-",
+            one.pending_orders,
+        )
+        for one in state.venues
+        if one.credit_uusd or one.pending_orders
+    ]
+    if venues:
+        print_table(("chain", "credit", "valid until", "pending orders"), venues, "Venues")
+
+
 @app.command()
-def show(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag = False) -> None:
-    """Show an account's legs on every chain, its margin, and what is on its way."""
+def show(
+    context: typer.Context,
+    name: Annotated[
+        str, typer.Argument(help="The owner's address; with a home, also an account id.")
+    ] = "",
+    network: Network = None,
+    key: KeyFile = None,
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    as_json: JsonFlag = False,
+) -> None:
+    """Show an account's balances and positions on every chain, and its margin."""
+    if not name and key is None:
+        raise ConfigError("no account is named", remedy="give the owner's address, or --key FILE")
+    network = named_network(context, network)
+    if network is None:
+        owner = "0x" + address_of(read_secret(key)).hex() if key and not name else name
+        _show_certified(owner, home, index, as_json)
+        return
+    state = open_client(network, home, rpc, key, address=name, index=index).show()
+    if as_json:
+        print_json(asdict(state))
+    else:
+        _print_state(state)
+
+
+def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     state = load_state(home)
     account = account_id(state.spec, name, index)
     legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())

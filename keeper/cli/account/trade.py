@@ -1,111 +1,181 @@
-"""`keeper account order | fill`: an owner's trades at a reference venue.
+"""`keeper account deposit | credit | order | fill | withdraw`: a trader's transactions."""
 
-order ─▶ keepers fill it at the first price observed after it, for a fee
-fill  ─▶ anyone does so: for an order that pays keepers too little, as closing a few dollars does
-"""
-
-from decimal import Decimal, InvalidOperation
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from keeper.cli.common.onchain import ask, read_secret, send
-from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows
-from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.plan import Step, StepKind
-from keeper.common.reasons import Reason
-from keeper.common.units import PRICE_DECIMALS, ChainId, symbol, symbol_text
-from keeper.contracts import encode_call
-from keeper.contracts.calls import step_call
-from keeper.settings import config, network
-from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.signer import Signer
+from keeper.cli.common.output import (
+    Home,
+    Index,
+    JsonFlag,
+    moment,
+    print_json,
+    print_rows,
+    print_value,
+)
+from keeper.cli.common.trader import (
+    Browser,
+    Check,
+    KeyFile,
+    Network,
+    Rpc,
+    Timeout,
+    TokenName,
+    named_network,
+    open_client,
+)
+from keeper.common.amounts import dollars
+from keeper.common.errors import ConfigError
+from keeper.flows.client.connection import USDC
 
-Chain = Annotated[int, typer.Option(help="Chain of the venue.")]
-Key = Annotated[Path, typer.Option(help="The owner's key file.")]
-
-
-def _venue(spec: network.NetworkSpec, chain: int) -> bytes:
-    found = {chain.id: chain.contract("Perps") for chain in spec.chains}.get(ChainId(chain))
-    if found is None:
-        raise ConfigError(f"there is no venue on chain {chain}", where="--chain")
-    return found
-
-
-def number(text: str, decimals: int, where: str) -> int:
-    """Return a decimal number in its smallest units."""
-    try:
-        value = Decimal(text.strip().replace("_", "")).scaleb(decimals)
-    except InvalidOperation:
-        value = Decimal("NaN")
-    if not value.is_finite() or value != int(value):
-        raise ConfigError(f"{text!r} is no number of at most {decimals} decimals", where=where)
-    return int(value)
+VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
+VenueChain = Annotated[
+    str | None, typer.Option("--chain", help="Chain of the venue, if there are several.")
+]
 
 
-def _at_once(settings: config.Config, chain: ChainId, venue: bytes) -> bool:
-    """Return whether the venue is of the first generation, which trades at once."""
-    try:
-        ask(settings, chain, venue, "Perps", "fill_fee")
-    except RemoteFault as fault:
-        if fault.reason is Reason.REVERTED:
-            return True
-        raise
-    return False
-
-
-def order(
-    market: Annotated[str, typer.Argument(help="For instance ETH-USD.")],
-    size: Annotated[str, typer.Argument(help="For instance 0.5; --short or --close say the side.")],
-    chain: Chain,
-    key: Key,
+def deposit(
+    context: typer.Context,
+    amount: Annotated[str, typer.Argument(help="Whole tokens, such as 1000 or 0.5.")],
+    chain: VaultChain,
+    token: TokenName = USDC,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
     home: Home = Path(),
-    short: Annotated[bool, typer.Option("--short", help="Open a short, not a long.")] = False,
-    close: Annotated[bool, typer.Option("--close", help="Close so much of what is open.")] = False,
-    worst: Annotated[str, typer.Option(help="Worst price to accept, in dollars; 0: any.")] = "0",
     index: Index = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Order a trade at a venue. It cannot be taken back, and its price is yet to come."""
-    settings = config.load(home.resolve())
-    spec = network.load(settings.network_file)
-    venue, where = _venue(spec, chain), ChainId(chain)
-    known = [symbol_text(one) for one in ask(settings, where, venue, "Perps", "markets")[0]]
-    if market.strip() not in known:
-        raise ConfigError(
-            f"there is no market {market!r} on chain {chain}",
-            where="MARKET",
-            remedy=f"one of {', '.join(known)}",
-        )
-    (row,) = ask(settings, where, venue, "Perps", "market", symbol(market))
-    units, limit = number(size, row[3], "SIZE"), number(worst, PRICE_DECIMALS, "--worst")
-    if units <= 0 or limit < 0 or (short and close):
-        raise ConfigError("a size is above 0, and the side is --short or --close", where="SIZE")
-    args = (("index", index), ("limit", limit), ("market", symbol(market)))
-    kind = StepKind.REDUCE if close else StepKind.OPEN
-    step = Step("trade", where, kind, venue, (*args, ("size", -units if short else units)))
-    at_once = _at_once(settings, where, venue)
-    call = step_call(step, at_once=at_once)
-    (sent,) = send(settings, where, read_secret(key), [BatchCall(call.to, call.data)])
-    _show({"transaction": sent, "state": "traded" if at_once else "to be filled"}, as_json)
+    """Deposit tokens on one chain. They secure positions on every chain."""
+    client = open_client(named_network(context, network), home, rpc, key, browser, index=index)
+    sent = client.deposit(amount, token, chain=chain)
+    value = {"account": client.account, "transaction": sent, "state": "deposited"}
+    print_value("Deposit", value, as_json=as_json)
+
+
+def credit(
+    context: typer.Context,
+    amount: Annotated[str, typer.Argument(help="The new limit in dollars; 0 gives it back.")],
+    chain: VenueChain = None,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    timeout: Timeout = "1h",
+    check: Check = True,
+    as_json: JsonFlag = False,
+) -> None:
+    """Request credit at a venue, and wait for it. `order` does this when it needs to."""
+    client = open_client(
+        named_network(context, network), home, rpc, key, browser,
+        index=index, timeout=timeout, check=check,
+    )  # fmt: skip
+    granted = client.credit(amount, chain=chain)
+    if as_json:
+        print_json(asdict(granted))
+        return
+    rows = [("chain", granted.chain), ("limit", dollars(granted.limit_uusd))]
+    print_rows("Credit", [*rows, ("valid until", moment(granted.expiry))])
+
+
+def order(
+    context: typer.Context,
+    market: Annotated[str, typer.Argument(help="For example ETH-USD.")],
+    size: Annotated[
+        str, typer.Argument(help="For example 0.5. A long, unless --short or --close.")
+    ],
+    chain: VenueChain = None,
+    short: Annotated[bool, typer.Option("--short", help="Open a short, not a long.")] = False,
+    close: Annotated[bool, typer.Option("--close", help="Close this much of a position.")] = False,
+    worst: Annotated[str, typer.Option(help="Worst price to accept, in dollars; 0: any.")] = "0",
+    wait: Annotated[
+        bool | None, typer.Option(help="Wait for the fill. This is the default with --network.")
+    ] = None,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    timeout: Timeout = "1h",
+    check: Check = True,
+    as_json: JsonFlag = False,
+) -> None:
+    """Trade at the next oracle price, and request the credit that the order needs.
+
+    An order cannot be withdrawn.
+    """
+    network = named_network(context, network)
+    client = open_client(
+        network, home, rpc, key, browser, index=index, timeout=timeout, check=check
+    )
+    wait = network is not None if wait is None else wait
+    trade = client.order(
+        market, size, chain=chain, short=short, close=close, worst=worst, wait=wait
+    )
+    if as_json:
+        print_json(asdict(trade))
+        return
+    price = [("price", dollars(trade.price_e8 // 100))] if trade.price_e8 else []
+    print_rows("Order", [("transaction", trade.transaction), ("state", trade.state), *price])
 
 
 def fill(
-    chain: Chain, key: Key, home: Home = Path(), index: Index = 0, as_json: JsonFlag = False
+    context: typer.Context,
+    chain: VenueChain = None,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    as_json: JsonFlag = False,
 ) -> None:
-    """Fill the oldest order of an own account: keepers leave those that pay less than the fee."""
-    settings = config.load(home.resolve())
-    spec = network.load(settings.network_file)
-    venue, secret = _venue(spec, chain), read_secret(key)
-    account = spec.account(Signer(secret).address, index)
-    data = encode_call("Perps", "fill", account, account)
-    (sent,) = send(settings, ChainId(chain), secret, [BatchCall(venue, data)])
-    _show({"transaction": sent, "state": "filled"}, as_json)
+    """Fill your oldest pending order. Keepers skip orders that pay less than the fill fee."""
+    client = open_client(named_network(context, network), home, rpc, key, browser, index=index)
+    value = {"transaction": client.fill(chain=chain), "state": "filled"}
+    print_value("Order", value, as_json=as_json)
 
 
-def _show(value: dict[str, str], as_json: bool) -> None:
+def withdraw(
+    context: typer.Context,
+    chain: VaultChain,
+    amount: Annotated[str, typer.Argument(help="Whole tokens, such as 1000 or 0.5.")] = "",
+    token: TokenName = USDC,
+    to: Annotated[str, typer.Option(help="The receiver; the owner by default.")] = "",
+    cancel: Annotated[
+        str, typer.Option(metavar="TOKEN", help="Cancel the unpaid withdrawal of this token.")
+    ] = "",
+    wait: Annotated[bool, typer.Option(help="Wait until the vault has paid.")] = True,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    timeout: Timeout = "1h",
+    check: Check = True,
+    as_json: JsonFlag = False,
+) -> None:
+    """Withdraw tokens from one chain's vault. `keeper intent withdraw` uses all chains."""
+    if bool(amount) == bool(cancel):
+        raise ConfigError("give either an amount or --cancel TOKEN")
+    client = open_client(
+        named_network(context, network), home, rpc, key, browser,
+        index=index, timeout=timeout, check=check,
+    )  # fmt: skip
+    if cancel:
+        value = {"transaction": client.cancel_withdrawal(cancel, chain=chain), "state": "cancelled"}
+        print_value("Withdrawal", value, as_json=as_json)
+        return
+    done = client.withdraw(amount, token, chain=chain, to=to, wait=wait)
     if as_json:
-        print_json(value)
-    else:
-        print_rows("Order", list(value.items()))
+        print_json(asdict(done))
+        return
+    rows = [("amount", f"{amount} {done.token}"), ("to", done.to), ("state", done.state)]
+    print_rows("Withdrawal", rows)

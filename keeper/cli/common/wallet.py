@@ -39,6 +39,18 @@ def sign_order_in_browser(page: Mapping[str, Any], port: int) -> tuple[bytes, by
     return trio.run(_collect, "order", _exact(page), port, lambda _: True)
 
 
+def send_in_browser(transaction: dict[str, Any], description: str, port: int) -> bytes:
+    """Let a browser wallet send a transaction, and return its hash.
+
+    Raises:
+        ConfigError: it was not sent in time, or the port is taken.
+    """
+    rows = [("Action", description), ("Chain", transaction["chainId"])]
+    rows += [("From", transaction["from"]), ("Contract", transaction["to"])]
+    page = {"rows": rows, "transaction": transaction | {"chainId": hex(transaction["chainId"])}}
+    return trio.run(_collect, "transaction", page, port, lambda sent: len(sent) == 32)[0]
+
+
 def _exact(value: Any) -> Any:
     """Return a JSON value with large integers as decimal strings, which wallets accept."""
     if isinstance(value, Mapping):

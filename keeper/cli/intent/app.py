@@ -1,26 +1,31 @@
-"""`keeper intent open | sign | open-for | status | escape | collect`: what must arrive, not how.
+"""`keeper intent`: state an outcome, and track it.
 
-    open      order.json ─▶ ERC-7683 order ─▶ id, fill instruction; with a key: approve and open
-    sign      the same, only signed; open-for: anybody opens it (keeper/cli/intent/gasless.py)
-    status    every order of the newest certified cut: open, filled, being settled, closed
-    escape    the input back, long after the deadline, when no quorum is left that could say so
-    collect   what a token would not send when an order was closed
-
-order.json: origin, input_token, input_amount, destination, output_token, output_amount, recipient
-(an address; or a 32-byte margin account, then the output is deposited into it), and a deadline:
-fill_within_s, or for an account health_ppm, the health that it must not fall below before.
+deliver, withdraw, hold, protect, resume   intents from flags (outcomes.py)
+open                                       an ERC-7683 order from a file (order_file.py)
+sign, open-for                             the same without gas for its user (gasless.py)
+status                                     your intents, or with a home every certified order
+escape, collect                            recover tokens without keepers, or after a failed payout
 """
 
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 
 from keeper.cli.common.onchain import ask, head_time, notes_of, read_secret, resumes, send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_sent, print_table
-from keeper.cli.intent import gasless
-from keeper.cli.intent.order_file import asked, print_order, read_object, read_order, settler_of
+from keeper.cli.common.trader import KeyFile, Network, Rpc, named_network, open_client
+from keeper.cli.intent import gasless, outcomes
+from keeper.cli.intent.order_file import (
+    asked,
+    print_order,
+    read_object,
+    read_order,
+    settler_of,
+    within_s,
+)
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
@@ -33,8 +38,16 @@ from keeper.settings import config, network
 from keeper.settings.keys import address_of
 from keeper.transactions.batch_sender import BatchCall
 
-app = typer.Typer(no_args_is_help=True, help="ERC-7683 orders, settled by the keepers' seal.")
+app = typer.Typer(no_args_is_help=True, help="State an outcome across chains, and track it.")
 
+for command in (
+    outcomes.deliver,
+    outcomes.withdraw,
+    outcomes.hold,
+    outcomes.protect,
+    outcomes.resume,
+):
+    app.command()(command)
 app.command("sign")(gasless.sign)
 app.command("open-for")(gasless.open_for)
 
@@ -46,10 +59,30 @@ def open_order(
     order: Annotated[Path, typer.Argument(help="JSON object of the order.")],
     key: Annotated[Path, typer.Option(help="Key file of the user who gives the input.")],
     home: Home = Path(),
+    network_file: Annotated[
+        Path | None, typer.Option("--network", help="network.json, if there is no keeper home.")
+    ] = None,
+    rpc: Rpc = None,
     dry: Annotated[bool, typer.Option(help="Only show what would be opened.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Lock the input of an order on its origin."""
+    """Open an order from a JSON file, and lock its input.
+
+    The fields are origin, input_token, input_amount, destination, output_token, output_amount,
+    recipient, and optionally fill_within_s or health_ppm. Amounts are in a token's smallest unit.
+    """
+    if network_file is not None:
+        client, row = open_client(network_file, home, rpc, key), read_object(order)
+        origin, wanted = read_order(client.connection.spec, row, str(order))
+        if "health_ppm" in row:
+            raise ConfigError(
+                "health_ppm needs the certified state of a keeper's home",
+                where=str(order),
+                remedy="use fill_within_s, or `keeper intent protect`",
+            )
+        plan = client.planner().order(origin, wanted, within_s(row))
+        outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
+        return
     settings = config.load(home.resolve())
     spec, row = network.load(settings.network_file), read_object(order)
     origin, wanted = read_order(spec, row, str(order))
@@ -139,7 +172,7 @@ def _state(
 @app.command()
 def escape(
     name: Annotated[str, typer.Argument(help="An order's id, or how it begins.")],
-    key: Annotated[Path, typer.Option(help="Key file of whoever pays the gas.")],
+    key: Annotated[Path, typer.Option(help="Key file that pays the gas.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -159,10 +192,10 @@ def escape(
 
 @app.command()
 def collect(
-    who: Annotated[str, typer.Argument(help="Whom a settler owes something, an address.")],
+    who: Annotated[str, typer.Argument(help="The address that is owed tokens.")],
     chain: Annotated[int, typer.Option(help="The settler's chain.")],
     token: Annotated[str, typer.Option(help="Its symbol or address.")],
-    key: Annotated[Path | None, typer.Option(help="Key file of whoever pays the gas.")] = None,
+    key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -199,11 +232,28 @@ def _sent(sent: list[str], as_json: bool) -> None:
 
 @app.command()
 def status(
+    context: typer.Context,
     name: Annotated[str, typer.Argument(help="How the id begins; every order if empty.")] = "",
+    network: Network = None,
+    key: KeyFile = None,
+    owner: Annotated[str, typer.Option(help="The owner's address, instead of --key.")] = "",
+    rpc: Rpc = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show orders of the newest certified cut."""
+    """Show your intents. With a home and no owner, show every order of the certified state."""
+    network = named_network(context, network)
+    source = context.get_parameter_source("key")
+    if network is not None or owner or (source is not None and source.name == "COMMANDLINE"):
+        client = open_client(network, home, rpc, key, address=owner)
+        if name:
+            outcomes.print_intent(client.status(name), as_json)
+        elif as_json:
+            print_json(msgspec.to_builtins(client.intents()))
+        else:
+            lines = [(one.id, one.goal, one.state, one.detail) for one in client.intents()]
+            print_table(("intent", "goal", "state", "detail"), lines, "Intents")
+        return
     rows = orders_of(load_state(home))
     found = [row for row in rows if row["order"].hex().startswith(_prefix(name))]
     if name and not found:

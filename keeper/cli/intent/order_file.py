@@ -1,18 +1,19 @@
-"""What verbs of `keeper intent` share: an order's file, its deadline, and how it is shown.
+"""Read an order file field by field, compute its deadline, and print the order."""
 
-order.json ─▶ origin, Order ─▶ deadline: fill_within_s, or while an account surely keeps a health
-"""
-
-from collections.abc import Mapping
+import difflib
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.output import print_json, print_rows
 from keeper.common.abi import word
+from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_json
-from keeper.common.hex_input import read_address
-from keeper.common.units import ChainId
+from keeper.common.hex_input import read_address, read_bytes
 from keeper.contracts.order import OnchainOrder, Order, ResolvedOrder
 from keeper.contracts.records.events import address
 from keeper.contracts.records.positions import accounts
@@ -21,6 +22,15 @@ from keeper.flows.deadline import MarginNeed, make_order
 from keeper.flows.health import seconds_above
 from keeper.flows.terms import read_token
 from keeper.settings.network import ChainSpec, NetworkSpec
+
+T = TypeVar("T")
+REQUIRED = (
+    "origin", "input_token", "input_amount", "destination", "output_token", "output_amount",
+    "recipient",
+)  # fmt: skip
+OPTIONAL = ("fill_within_s", "health_ppm")
+DEFAULT_WITHIN_S, MAX_WITHIN_S = 3_600, 365 * 86_400
+"""The limit catches a timestamp that was given as a duration."""
 
 
 def read_object(path: Path) -> dict[str, Any]:
@@ -47,40 +57,89 @@ def settler_of(chain: ChainSpec) -> bytes:
     return settler
 
 
-def read_order(spec: NetworkSpec, row: Mapping[str, Any], where: str) -> tuple[ChainSpec, Order]:
-    """Return origin and order of a JSON object.
+def _integer(value: object, bits: int) -> int:
+    if isinstance(value, str) and re.fullmatch(r"[0-9]{1,78}", value.strip()):
+        value = int(value)
+    if type(value) is not int or not 0 < value < 1 << bits:
+        raise ValueError(f"{value!r:.80} is not a positive integer below 2**{bits}")
+    return value
+
+
+def _settler_chain(spec: NetworkSpec, value: object) -> ChainSpec:
+    chain = next((one for one in spec.chains if one.id == chain_id(str(value)[:40])), None)
+    if chain is None:
+        choices = ", ".join(str(one.id) for one in spec.chains)
+        raise ValueError(f"{value!r:.80} is not a chain of this network, which has {choices}")
+    settler_of(chain)
+    return chain
+
+
+def _recipient(chain: ChainSpec, value: object) -> bytes:
+    try:
+        account = read_bytes(value, 32)
+    except ValueError:
+        return read_address(value)
+    if not chain.vault:
+        raise ValueError(f"it is a margin account, and chain {chain.id} has no vault")
+    return account
+
+
+def within_s(row: Mapping[str, Any]) -> int:
+    """Return the seconds in which an order must be filled.
 
     Raises:
-        ConfigError: a field is missing or impossible.
+        ValueError: the field is not a duration within the limit.
     """
-    try:
-        origin = spec.chain(ChainId(int(row["origin"])))
-        there = spec.chain(ChainId(int(row["destination"])))
-        raw = bytes.fromhex(row["recipient"].removeprefix("0x"))
-        recipient = raw if len(raw) == 32 else read_address(row["recipient"])
-        vault = there.contract("Vault") if len(recipient) == 32 else bytes(32)
-        if vault is None:
-            raise ValueError("the recipient is an account, and no vault is there")
-        amounts = (row["input_amount"], row["output_amount"])
-        if any(type(amount) is not int or amount <= 0 for amount in amounts):
-            raise ValueError("amounts are positive integers of the token's smallest unit")
-        settler_of(origin)
-        return origin, Order(
-            input_token=read_token(origin, row["input_token"]),
-            input_amount=amounts[0],
-            output_token=word(read_token(there, row["output_token"])),
-            output_amount=amounts[1],
-            recipient=word(recipient),
-            vault=word(vault),
-            destination_chain=there.id,
-            destination_settler=word(settler_of(there)),
-        )
-    except (AttributeError, KeyError, TypeError, ValueError) as error:
+    seconds = parse_duration(str(row.get("fill_within_s", DEFAULT_WITHIN_S)))
+    if not 0 < seconds <= MAX_WITHIN_S:
+        raise ValueError(f"{seconds} s is not between 1 second and 365 days")
+    return seconds
+
+
+def _check_names(row: Mapping[str, Any], where: str) -> None:
+    fields = (*REQUIRED, *OPTIONAL)
+    listing = f"the fields are {', '.join(REQUIRED)}, and optionally {' or '.join(OPTIONAL)}"
+    for name in row:
+        if name not in fields:
+            close = difflib.get_close_matches(name[:80].lower(), fields, n=1)
+            remedy = f"did you mean {close[0]!r}?" if close else listing
+            raise ConfigError(f"unknown field {name[:80]!r}", where=where, remedy=remedy)
+    if missing := [name for name in REQUIRED if name not in row]:
         raise ConfigError(
-            f"cannot read the order: {type(error).__name__} {error}",
-            where=where,
-            remedy="keeper intent --help names the fields",
-        ) from error
+            f"missing field {', '.join(map(repr, missing))}", where=where, remedy=listing
+        )
+
+
+def read_order(spec: NetworkSpec, row: Mapping[str, Any], where: str) -> tuple[ChainSpec, Order]:
+    """Return the origin and the order of a JSON object.
+
+    Raises:
+        ConfigError: a field is unknown, missing or invalid. The message names it.
+    """
+
+    def field(name: str, read: Callable[[Any], T]) -> T:
+        try:
+            return read(row.get(name))
+        except ValueError as error:
+            raise ConfigError(f"invalid field {name!r}: {error}", where=where) from None
+
+    _check_names(row, where)
+    origin = field("origin", partial(_settler_chain, spec))
+    there = field("destination", partial(_settler_chain, spec))
+    recipient = field("recipient", partial(_recipient, there))
+    field("fill_within_s", lambda _: within_s(row))
+    if "health_ppm" in row:
+        field("health_ppm", partial(_integer, bits=62))
+    return origin, Order(
+        input_token=field("input_token", partial(read_token, origin)),
+        input_amount=field("input_amount", partial(_integer, bits=256)),
+        output_token=word(field("output_token", partial(read_token, there))),
+        output_amount=field("output_amount", partial(_integer, bits=256)),
+        recipient=word(recipient),
+        vault=word(there.vault if len(recipient) == 32 else b""),
+        destination_chain=there.id,
+        destination_settler=word(settler_of(there)),
+    )
 
 
 def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> OnchainOrder:
@@ -90,9 +149,12 @@ def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> Onchain
         ConfigError: it is to arrive before an account's health falls, and that may be at any time.
     """
     if "health_ppm" not in row:
-        return OnchainOrder(now + int(row.get("fill_within_s", 3_600)), order.encode())
+        return OnchainOrder(now + within_s(row), order.encode())
     need = _need(order, int(row["health_ppm"]))
-    return make_order(need, order.input_token, order.input_amount, now, _seconds(home, need))
+    seconds = _seconds(home, need)
+    if "fill_within_s" in row:
+        seconds = min(seconds, within_s(row))
+    return make_order(need, order.input_token, order.input_amount, now, seconds)
 
 
 def _need(order: Order, health_ppm: int) -> MarginNeed:

@@ -1,0 +1,146 @@
+"""The options that a trader's commands share, and the client that they describe."""
+
+from collections.abc import Awaitable
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+import typer
+
+from keeper.bridges import known
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import over
+from keeper.cli.common.onchain import notes_of, read_secret
+from keeper.common.errors import ConfigError
+from keeper.common.text import printable
+from keeper.common.units import ChainId
+from keeper.flows.client import Client
+from keeper.flows.client.connection import Connection, Wallet
+from keeper.settings import config
+from keeper.transactions.batch_sender import BatchCall
+from keeper.transactions.cli_sender import CliSender, Notes
+from keeper.transactions.signer import Signer
+
+_PANEL = "Network and key"
+Network = Annotated[
+    Path | None,
+    typer.Option(
+        envvar="KEEPER_NETWORK",
+        help="network.json or its directory. Without it, the network of --home is used.",
+        rich_help_panel=_PANEL,
+    ),
+]
+Rpc = Annotated[
+    list[str] | None,
+    typer.Option(help="CHAIN=URL, if network.json lists no endpoints.", rich_help_panel=_PANEL),
+]
+KeyFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--key",
+        envvar="KEEPER_TRADER_KEY",
+        help="The owner's keystore or key file.",
+        rich_help_panel=_PANEL,
+    ),
+]
+Browser = Annotated[
+    str,
+    typer.Option(
+        metavar="ADDRESS",
+        help="Send from this address with a browser wallet instead of a key.",
+        rich_help_panel=_PANEL,
+    ),
+]
+Timeout = Annotated[str, typer.Option(help="Limit of each wait, such as 10m.")]
+Check = Annotated[
+    bool, typer.Option(help="Refuse at once what the estimated margin does not allow.")
+]
+TokenName = Annotated[str, typer.Argument(help="Symbol or address of the token.")]
+BROWSER_PORT = 8547
+
+
+def named_network(context: typer.Context, network: Path | None) -> Path | None:
+    """Return `--network`. A `--home` on the command line overrides the environment's network."""
+    sources = {name: context.get_parameter_source(name) for name in ("network", "home")}
+    typed = {name for name, source in sources.items() if source and source.name == "COMMANDLINE"}
+    return None if typed == {"home"} else network
+
+
+def open_client(
+    network: Path | None,
+    home: Path,
+    rpc: list[str] | None,
+    key: Path | None,
+    browser: str = "",
+    *,
+    address: str = "",
+    index: int = 0,
+    timeout: str = "1h",
+    check: bool = True,
+) -> Client:
+    """Return the client for a command's options. Progress goes to stderr.
+
+    Raises:
+        ConfigError: there is neither a network file nor a home.
+    """
+    endpoints: dict[int, tuple[str, ...]] = {}
+    state_dir, notes = None, None
+    if network is None:
+        try:
+            settings = config.load(home.resolve())
+        except ConfigError:
+            if (home / "keeper.toml").exists():
+                raise
+            raise ConfigError(
+                "no network is given", remedy="add --network network.json, or set KEEPER_NETWORK"
+            ) from None
+        network, state_dir = settings.network_file, settings.home / "trader"
+        notes = notes_of(settings)
+        endpoints |= {int(chain): tuple(urls) for chain, urls in settings.endpoints.items()}
+    if rpc:
+        from keeper.cli.init import parse_endpoints
+
+        endpoints |= {int(chain): urls for chain, urls in parse_endpoints(rpc).items()}
+    wallet: Wallet | None = None
+    if browser:
+        from keeper.cli.common.wallet import send_in_browser
+
+        wallet = partial(send_in_browser, port=BROWSER_PORT)
+    secret = None if key is None or browser or address else read_secret(key)
+    client = Client(
+        network,
+        secret,
+        address=browser or address,
+        wallet=wallet,
+        rpc=endpoints,
+        index=index,
+        progress=lambda line: typer.echo(printable(line), err=True),
+        timeout=timeout,
+        check_margin=check,
+        state_dir=state_dir,
+    )
+    client.connection.chain_names = known.chain_ids()
+    if secret is not None:
+        client.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        notes = notes or Notes(client.state_dir / "unconfirmed.json")
+        client.connection.wallet = partial(_send_once, client.connection, Signer(secret), notes)
+    return client
+
+
+def _send_once(
+    connection: Connection, signer: Signer, notes: Notes, transaction: dict[str, Any], _: str
+) -> str:
+    """Send a transaction so that repeating an interrupted command does not send it again."""
+    chain = ChainId(transaction["chainId"])
+    call = BatchCall(bytes.fromhex(transaction["to"][2:]), bytes.fromhex(transaction["data"][2:]))
+
+    def report(line: str) -> None:
+        if not line.startswith("sent: "):  # the client reports the hash itself
+            connection.progress(line)
+
+    def send(port: EvmChain) -> Awaitable[list[str]]:
+        return CliSender(port, signer, notes, report).send([call])
+
+    hashes: list[str] = trio.run(over, connection.urls(chain), chain, send)
+    return hashes[0]

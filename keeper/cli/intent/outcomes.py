@@ -1,0 +1,214 @@
+"""`keeper intent deliver | withdraw | hold | protect | resume`: state an outcome with flags.
+
+Each command prints its plan and cost, asks for confirmation, and runs the plan. The exit status is
+1 if the intent failed or was refunded.
+"""
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from keeper.cli.common.output import Home, Index, JsonFlag, print_json, printable_lines
+from keeper.cli.common.trader import (
+    Browser,
+    Check,
+    KeyFile,
+    Network,
+    Rpc,
+    Timeout,
+    TokenName,
+    named_network,
+    open_client,
+)
+from keeper.common.errors import ConfigError
+from keeper.flows.client import Client, Intent
+from keeper.flows.client.connection import USDC
+
+Amount = Annotated[str, typer.Argument(help="Whole tokens that must arrive, such as 1000.")]
+Destination = Annotated[str, typer.Option("--chain", help="Id or name of the destination chain.")]
+Within = Annotated[
+    str, typer.Option(help="Time for the delivery, such as 10m; then it is refunded.")
+]
+Fee = Annotated[
+    str | None, typer.Option(help="Tokens offered to the filler; by default 0.2 % plus its gas.")
+]
+Dry = Annotated[bool, typer.Option("--dry", help="Only show the plan and its cost.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+Wait = Annotated[bool, typer.Option(help="Wait for the delivery or the refund.")]
+
+
+def print_intent(intent: Intent, as_json: bool) -> None:
+    """Print an intent with its steps."""
+    if as_json:
+        print_json(msgspec.to_builtins(intent))
+    else:
+        typer.echo(printable_lines(f"Intent {intent.id}: {intent}"))
+
+
+def confirm_and_run(
+    client: Client, intent: Intent, *, dry: bool, yes: bool, as_json: bool, wait: bool = True
+) -> None:
+    """Show a plan, and run it once the user agrees."""
+    if dry:
+        print_intent(intent, as_json)
+        return
+    typer.echo(printable_lines(f"Intent {intent.id}: {intent}"), err=True)
+    if intent.steps and not yes:
+        if not sys.stdin.isatty():
+            raise ConfigError("the plan was not confirmed", remedy="add --yes to run it")
+        typer.confirm("Run this plan?", abort=True, err=True)
+    _run(client, intent, wait, as_json)
+
+
+def _run(client: Client, intent: Intent | str, wait: bool, as_json: bool) -> None:
+    done = client.execute(intent, wait=wait)
+    if as_json:
+        print_intent(done, as_json)
+    else:
+        typer.echo(printable_lines(f"Intent {done.id} {done.state}: {done.detail}"))
+    if done.state in ("failed", "refunded"):
+        raise typer.Exit(1)
+
+
+def deliver(
+    context: typer.Context,
+    amount: Amount,
+    chain: Destination,
+    token: TokenName = USDC,
+    to: Annotated[str, typer.Option(help="An address or a margin account; you by default.")] = "",
+    source: Annotated[
+        str | None, typer.Option("--from", help="The chain that pays; by default the richest.")
+    ] = None,
+    within: Within = "1h",
+    fee: Fee = None,
+    dry: Dry = False,
+    yes: Yes = False,
+    wait: Wait = True,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    timeout: Timeout = "1h",
+    as_json: JsonFlag = False,
+) -> None:
+    """Deliver an amount to an address on a chain by a deadline, paid from another chain."""
+    client = open_client(named_network(context, network), home, rpc, key, browser, timeout=timeout)
+    plan = client.plan_delivery(
+        amount, token, chain=chain, to=to, source=source, within=within, fee=fee
+    )
+    confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, wait=wait)
+
+
+def withdraw(
+    context: typer.Context,
+    amount: Amount,
+    chain: Destination,
+    token: TokenName = USDC,
+    to: Annotated[str, typer.Option(help="The receiver; the owner by default.")] = "",
+    within: Within = "1h",
+    fee: Fee = None,
+    dry: Dry = False,
+    yes: Yes = False,
+    wait: Wait = True,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    timeout: Timeout = "1h",
+    check: Check = True,
+    as_json: JsonFlag = False,
+) -> None:
+    """Withdraw from your margin account to any chain, wherever the collateral is deposited."""
+    client = open_client(
+        named_network(context, network), home, rpc, key, browser,
+        index=index, timeout=timeout, check=check,
+    )  # fmt: skip
+    plan = client.plan_withdrawal(amount, token, chain=chain, to=to, within=within, fee=fee)
+    confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json, wait=wait)
+
+
+def hold(
+    context: typer.Context,
+    market: Annotated[str, typer.Argument(help="For example ETH-USD.")],
+    size: Annotated[str, typer.Argument(help="The total size over all venues; 0 closes it.")],
+    short: Annotated[bool, typer.Option("--short", help="Hold a short, not a long.")] = False,
+    slippage: Annotated[str, typer.Option(help="How much worse the price may be.")] = "2%",
+    dry: Dry = False,
+    yes: Yes = False,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    timeout: Timeout = "1h",
+    check: Check = True,
+    as_json: JsonFlag = False,
+) -> None:
+    """Hold a position of this size. The missing part is opened at the cheapest venue."""
+    client = open_client(
+        named_network(context, network), home, rpc, key, browser,
+        index=index, timeout=timeout, check=check,
+    )  # fmt: skip
+    plan = client.plan_position(market, f"-{size}" if short else size, slippage=slippage)
+    confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json)
+
+
+def protect(
+    context: typer.Context,
+    health: Annotated[str, typer.Argument(help="The level, such as 1.5. Liquidation starts at 1.")],
+    target: Annotated[
+        str | None, typer.Option(help="The health to restore; 20 % above the level by default.")
+    ] = None,
+    budget: Annotated[
+        str, typer.Option(help="Dollars that may be deposited from the wallet.")
+    ] = "0",
+    reduce: Annotated[
+        bool, typer.Option("--reduce", help="Reduce positions when deposits do not suffice.")
+    ] = False,
+    duration: Annotated[str, typer.Option("--for", help="How long to run, such as 12h.")] = "1d",
+    dry: Dry = False,
+    yes: Yes = False,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    index: Index = 0,
+    timeout: Timeout = "5m",
+    as_json: JsonFlag = False,
+) -> None:
+    """Keep your account's health above a level for as long as this command runs."""
+    client = open_client(
+        named_network(context, network), home, rpc, key, browser, index=index, timeout=timeout
+    )
+    plan = client.plan_protection(
+        health, target=target, budget=budget, reduce=reduce, duration=duration
+    )
+    confirm_and_run(client, plan, dry=dry, yes=yes, as_json=as_json)
+
+
+def resume(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(help="The intent's id, or a prefix of it.")],
+    wait: Wait = True,
+    network: Network = None,
+    key: KeyFile = None,
+    browser: Browser = "",
+    rpc: Rpc = None,
+    home: Home = Path(),
+    timeout: Timeout = "1h",
+    check: Check = True,
+    as_json: JsonFlag = False,
+) -> None:
+    """Continue an interrupted intent. Steps that were done are not repeated."""
+    client = open_client(
+        named_network(context, network), home, rpc, key, browser, timeout=timeout, check=check
+    )
+    _run(client, name, wait, as_json)

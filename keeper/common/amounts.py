@@ -1,0 +1,39 @@
+"""Parse and format decimal amounts exactly."""
+
+import re
+
+from keeper.common.errors import ConfigError
+
+_AMOUNT = re.compile(r"([0-9]{1,30}|[1-9][0-9]{0,2}(?:,[0-9]{3}){1,9})?(?:\.([0-9]{0,80}))?")
+
+
+def units_of(text: str, decimals: int, where: str) -> int:
+    """Return a positive decimal amount in a token's smallest unit, without rounding.
+
+    Raises:
+        ConfigError: it is not such an amount.
+    """
+    match = _AMOUNT.fullmatch(text.strip().replace("_", ""))
+    fraction = (match[2] or "").rstrip("0") if match else ""
+    if match and len(fraction) <= decimals:
+        units = int((match[1] or "0").replace(",", "") + fraction.ljust(decimals, "0"))
+        if units:
+            return units
+    raise ConfigError(
+        f"{text!r} is not an amount of this token",
+        where=where,
+        remedy=f"write a positive number such as 1250.5, with at most {decimals} decimals",
+    )
+
+
+def figure(units: int, decimals: int) -> str:
+    """Return an amount in its smallest unit as a decimal number, such as `1,250.5`."""
+    whole, fraction = divmod(abs(units), 10**decimals)
+    digits = f"{whole:,}.{fraction:0{decimals}}".rstrip("0").removesuffix(".")
+    return f"-{digits}" if units < 0 else digits
+
+
+def dollars(micro_usd: int) -> str:
+    """Return µUSD as dollars and cents, with a fraction of a cent rounded away from zero."""
+    whole, cents = divmod((abs(micro_usd) + 9_999) // 10_000, 100)
+    return f"{'-' if micro_usd < 0 else ''}${whole:,}.{cents:02}"

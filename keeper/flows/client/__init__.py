@@ -1,0 +1,27 @@
+"""The trader's Python client. It needs only `network.json` and a key (docs/reference/client.md).
+
+client.py       `Client`, the public interface
+connection.py   web3 reads, transactions and waits
+account.py      balances, positions and estimated margin
+vault.py, perps.py, settler.py   the operations of each contract
+intent.py, planning.py, execution.py   intents: their records, plans and steps
+"""
+
+from keeper.flows.client.account import AccountState
+from keeper.flows.client.client import Client
+from keeper.flows.client.errors import RefusedError, StillPendingError
+from keeper.flows.client.intent import Intent, IntentStep
+from keeper.flows.client.perps import Credit, Trade
+from keeper.flows.client.vault import Withdrawal
+
+__all__ = [
+    "AccountState",
+    "Client",
+    "Credit",
+    "Intent",
+    "IntentStep",
+    "RefusedError",
+    "StillPendingError",
+    "Trade",
+    "Withdrawal",
+]

@@ -1,0 +1,224 @@
+"""Read a margin account from the chains' heads, and estimate its margin.
+
+The estimate uses the keepers' margin engine with the parameters in `network.json`. It cannot see
+later governance changes, bitcoin collateral, or realised results that are not settled yet.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from keeper.common.errors import ConfigError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import ChainId, symbol_text
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.errors import RefusedError
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.marks import Marks, Unpriced
+from keeper.settings.network import ChainSpec
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing.outstanding import Place, free_collateral
+
+MAX_VAULTS = 8
+"""Bound on a chain of successor vaults; each migration takes two weeks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Balance:
+    """One token on one chain, in its smallest unit."""
+
+    chain: ChainId
+    token: str
+    decimals: int
+    deposited: int
+    wallet: int
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """A position. `size` is in 10**-decimals and negative for a short; profit excludes funding."""
+
+    chain: ChainId
+    market: str
+    decimals: int
+    size: int
+    price_e8: int
+    profit_uusd: int
+
+
+@dataclass(frozen=True, slots=True)
+class VenueState:
+    """An account's unexpired credit and pending orders at one venue."""
+
+    chain: ChainId
+    credit_uusd: int
+    credit_expiry: int
+    pending_orders: int
+
+
+@dataclass(frozen=True, slots=True)
+class AccountState:
+    """A margin account. The margin figures are estimates, and None where a price is missing.
+
+    `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
+    counts each unexpired credit as fully used, as the keepers do.
+    """
+
+    account: bytes
+    balances: tuple[Balance, ...]
+    positions: tuple[Position, ...]
+    venues: tuple[VenueState, ...]
+    equity_uusd: int | None
+    requirement_uusd: int | None
+    free_collateral_uusd: int | None
+    health_ppm: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """An account's state together with the inputs of its margin estimate."""
+
+    state: AccountState
+    legs: tuple[Leg, ...]
+    credits: Mapping[Place, int]
+    engine: Engine
+
+    def margin(self) -> AccountMargin | None:
+        """Return the margin, or None where a price is missing."""
+        try:
+            return self.engine.margin(self.engine.rows(self.legs))
+        except Unpriced:
+            return None
+
+    def without(self, chain: ChainId, vault: bytes, asset: bytes, amount: int) -> "Reading":
+        """Return the reading as it would be after a withdrawal."""
+        key = (chain, vault, asset, int(LegKind.COLLATERAL))
+        legs = [
+            replace(leg, size=leg.size - amount) if leg.key == key else leg for leg in self.legs
+        ]
+        return replace(self, legs=tuple(legs))
+
+    def shortfall(self, limits: Mapping[Place, int]) -> int:
+        """Return the µUSD of collateral that is missing for these credits; 0 if unknown."""
+        living = {place: limit for place, limit in limits.items() if limit}
+        return max(0, -(free_collateral(self.engine, self.legs, living) or 0))
+
+
+def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
+    """Return a chain's vault and its successors, oldest first."""
+    found = [connection.address(chain, "Vault")]
+    while len(found) < MAX_VAULTS:
+        try:
+            successor, ready, _ = connection.read(chain.id, found[-1], "Vault", "successor")
+        except RefusedError:  # contract version 1 has no successors
+            break
+        if not ready or connection.head(chain.id).timestamp < ready:
+            break
+        found.append(bytes.fromhex(successor[2:]))
+    return found
+
+
+def prices(connection: Connection) -> dict[bytes, int]:
+    """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
+    answers: dict[bytes, list[int]] = {}
+    for chain in connection.chains:
+        for feed in chain.feeds:
+            try:
+                answer = connection.read(chain.id, feed.address, "DevFeed", "latestRoundData")[1]
+            except RefusedError:  # the market stays unpriced, and so does an account that uses it
+                continue
+            if answer > 0:
+                answers.setdefault(feed.market, []).append(answer)
+    return {market: sorted(values)[(len(values) - 1) // 2] for market, values in answers.items()}
+
+
+def parameters(connection: Connection) -> Parameters:
+    """Return the parameters with which the network was founded.
+
+    Raises:
+        ConfigError: the descriptor has none.
+    """
+    if not connection.spec.parameters:
+        raise ConfigError("network.json has no parameters", remedy="get the file that was deployed")
+    return Parameters.decode(connection.spec.parameters)
+
+
+def read_account(connection: Connection) -> Reading:
+    """Read the account on every chain."""
+    account, price_of = connection.account, prices(connection)
+    legs: list[Leg] = []
+    balances, positions, venues = list[Balance](), list[Position](), list[VenueState]()
+    limits, funding, ages = dict[Place, int](), dict[tuple[ChainId, bytes, bytes], int](), {}
+    for chain in connection.chains:
+        head = connection.head(chain.id)
+        final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
+        ages[chain.id] = head.timestamp - final.timestamp + 2
+        places = vaults(connection, chain) if chain.vault else []
+        for token in chain.tokens:
+            total = 0
+            for vault in places:
+                (held,) = connection.read(
+                    chain.id, vault, "Vault", "balance_of", account, token.address
+                )
+                total += held
+                if held:
+                    legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, held))
+            wallet = connection.token_balance(chain.id, token)
+            name = symbol_text(token.asset)
+            balances.append(Balance(chain.id, name, token.decimals, total, wallet))
+        venue = chain.contract("Perps")
+        if venue is None:
+            continue
+        ((limit, _, expiry, held_markets),) = read_venue(connection, chain, "credit", account)
+        if limit and connection.spec.clock(head.number, head.timestamp) <= expiry:
+            limits[chain.id, venue] = limit
+        limit = limits.get((chain.id, venue), 0)
+        pending = pending_orders(connection, chain)
+        venues.append(VenueState(chain.id, limit, expiry if limit else 0, pending))
+        for at, market in enumerate(
+            read_venue(connection, chain, "markets")[0] if held_markets else ()
+        ):
+            if not held_markets >> at & 1:
+                continue
+            ((size, quote, index),) = read_venue(connection, chain, "position", account, market)
+            decimals = read_venue(connection, chain, "market", market)[0][3]
+            try:
+                (current,) = read_venue(connection, chain, "funding_index", market)
+            except RefusedError:  # the feed is stale
+                current = index
+            funding[chain.id, venue, market] = current
+            legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
+            price = price_of.get(market, 0)
+            profit = size * price // 10 ** (decimals + 2) + quote if price else 0
+            positions.append(Position(chain.id, symbol_text(market), decimals, size, price, profit))
+    engine = Engine(Marks(price_of, funding, parameters(connection).margin, ages))
+    state = AccountState(
+        account, tuple(balances), tuple(positions), tuple(venues), None, None, None, None
+    )
+    reading = Reading(state, tuple(sorted(legs, key=lambda leg: leg.key)), limits, engine)
+    margin = reading.margin()
+    if margin is None:
+        return reading
+    state = replace(
+        state,
+        equity_uusd=margin.equity,
+        requirement_uusd=margin.requirement,
+        free_collateral_uusd=free_collateral(engine, reading.legs, limits),
+        health_ppm=margin.health_ppm if margin.requirement else None,
+    )
+    return replace(reading, state=state)
+
+
+def pending_orders(connection: Connection, chain: ChainSpec) -> int:
+    """Return the number of the account's unfilled orders at a venue."""
+    try:
+        return int(read_venue(connection, chain, "waiting", connection.account)[0])
+    except RefusedError:  # contract version 1 trades at once
+        return 0
+
+
+def read_venue(
+    connection: Connection, chain: ChainSpec, function: str, *args: object
+) -> tuple[Any, ...]:
+    """Return the results of a view function of a chain's venue."""
+    return connection.read(chain.id, connection.address(chain, "Perps"), "Perps", function, *args)

@@ -1,0 +1,353 @@
+"""The trader's client: a margin account on a network, from `network.json` and a key."""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from decimal import Decimal
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from eth_utils.address import to_checksum_address
+
+from keeper.common.amounts import units_of
+from keeper.common.durations import parse_duration
+from keeper.common.errors import ConfigError
+from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.hex_input import read_address, read_bytes
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
+from keeper.contracts import artifact
+from keeper.flows.client import perps, vault
+from keeper.flows.client.account import AccountState, read_account
+from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
+from keeper.flows.client.execution import Execution
+from keeper.flows.client.intent import Intent, IntentStore
+from keeper.flows.client.local_wallet import LocalWallet
+from keeper.flows.client.planning import Planner
+from keeper.settings import keys
+from keeper.settings import network as descriptor
+from keeper.settings.network import ChainSpec
+
+if TYPE_CHECKING:
+    from web3 import Web3
+    from web3.contract import Contract
+
+Amount = int | float | str | Decimal
+"""Whole tokens, contracts or dollars, such as `1000` or `"0.5"`."""
+Chain = int | str
+"""A chain id."""
+Duration = int | str
+"""Seconds, or a text such as `"10m"`."""
+
+
+class Client:
+    """One margin account. Every method blocks until its result is on chain.
+
+    Args:
+        network: the path of `network.json`, or of its directory.
+        key: 32 bytes, the path of a key file or keystore, or an `eth_account` account.
+        password: the keystore's password.
+        address: the owner, if there is no key. Without `wallet`, the client can only read.
+        wallet: sends transactions for `address`, for example through a hardware wallet.
+        rpc: endpoints by chain. They replace those under `"rpc"` in `network.json`.
+        index: selects one of the owner's margin accounts.
+        progress: receives a line for each step, for example `print`.
+        timeout: the limit of each wait.
+        check_margin: refuse at once what the keepers would not approve by the margin estimate.
+        state_dir: where intents are recorded.
+    """
+
+    def __init__(
+        self,
+        network: str | Path,
+        key: Any = None,
+        *,
+        password: str = "",
+        address: str = "",
+        wallet: Wallet | None = None,
+        rpc: Mapping[int, str | Sequence[str]] | None = None,
+        index: int = 0,
+        progress: Callable[[str], None] | None = None,
+        timeout: Duration = int(TIMEOUT_S),
+        check_margin: bool = True,
+        state_dir: str | Path | None = None,
+    ) -> None:
+        path = Path(network).expanduser()
+        path = path / "network.json" if path.is_dir() else path
+        spec = descriptor.load(path)
+        secret = None if key is None else _secret(key, password)
+        if secret is None and not address:
+            raise ConfigError("the client needs a key or an address", remedy="give --key FILE")
+        owner = _address(address) if secret is None else keys.address_of(secret)
+        base = Path(os.environ.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
+        folder = Path(state_dir or base / "flowkeeper") / spec.id.hex()[:16] / owner.hex()
+        listed = json_of(read_text(path), any_figure).get("rpc", {})
+        self.connection = Connection(
+            spec,
+            _endpoints(listed, str(path)) | _endpoints(rpc or {}, "rpc"),
+            owner,
+            wallet,
+            index,
+            progress or (lambda _: None),
+            _seconds(timeout),
+        )
+        if secret is not None:
+            self.connection.wallet = LocalWallet(self.connection, secret)
+        self.state_dir = folder
+        self._store = IntentStore(folder / "intents")
+        self._check = check_margin and not spec.has_coins  # the estimate cannot see bitcoin
+
+    @property
+    def address(self) -> str:
+        """The owner's address."""
+        return to_checksum_address(self.connection.owner)
+
+    @property
+    def account(self) -> str:
+        """The margin account's id, which is the same on every chain."""
+        return "0x" + self.connection.account.hex()
+
+    def web3(self, chain: Chain) -> "Web3":
+        """Return web3 for one of the network's chains."""
+        return self.connection.web3(self.connection.chain(chain).id)
+
+    def contract(self, chain: Chain, name: str) -> "Contract":
+        """Return one of the network's contracts, such as `Vault` or `Perps`, as a web3 contract."""
+        address = to_checksum_address(self.connection.address(self.connection.chain(chain), name))
+        return self.web3(chain).eth.contract(address, abi=list(artifact(name).abi))
+
+    # ------------------------------------------------------------------ the account
+
+    def show(self) -> AccountState:
+        """Return balances, positions, credits and the estimated margin."""
+        return read_account(self.connection).state
+
+    def deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> str:
+        """Deposit tokens from the wallet, and return the transaction's hash."""
+        spec = self.connection.chain(chain)
+        found = self.connection.token(spec, token)
+        return vault.deposit(self.connection, spec, found, _units(amount, found.decimals, "AMOUNT"))
+
+    def credit(self, amount: Amount, *, chain: Chain | None = None) -> perps.Credit:
+        """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
+        spec, limit = self._venue(chain), _units(amount, QUOTE_DECIMALS, "AMOUNT", zero=True)
+        if self._check and limit:
+            perps.check_collateral(self.connection, spec, limit)
+        return perps.request_credit(self.connection, spec, limit)
+
+    def order(
+        self,
+        market: str,
+        size: Amount,
+        *,
+        chain: Chain | None = None,
+        short: bool = False,
+        close: bool = False,
+        worst: Amount = 0,
+        wait: bool = True,
+    ) -> perps.Trade:
+        """Open or close a position at the next oracle price, and request the credit for it.
+
+        `worst` is the worst acceptable price in dollars. An order cannot be withdrawn.
+        """
+        if short and close:
+            raise ConfigError("choose either --short or --close", where="SIZE")
+        found = perps.read_market(self.connection, self._venue(chain), market)
+        units = _units(size, found.decimals, "SIZE")
+        trade = perps.place_order(
+            self.connection, found, -units if short else units, close=close,
+            worst_e8=_units(worst, PRICE_DECIMALS, "--worst", zero=True),
+            check=self._check, renew=wait,
+        )  # fmt: skip
+        return perps.wait_for_fill(self.connection, trade) if wait else trade
+
+    def fill(self, *, chain: Chain | None = None) -> str:
+        """Fill the account's oldest pending order, and return the transaction's hash."""
+        return perps.fill_oldest(self.connection, self._venue(chain))
+
+    def withdraw(
+        self, amount: Amount, token: str = USDC, *, chain: Chain, to: str = "", wait: bool = True
+    ) -> vault.Withdrawal:
+        """Withdraw tokens from one chain's vault, to the owner by default."""
+        spec = self.connection.chain(chain)
+        found = self.connection.token(spec, token)
+        units, receiver = _units(amount, found.decimals, "AMOUNT"), _address(to or self.address)
+        request = vault.request_withdrawal(
+            self.connection, spec, found, units, receiver, check=self._check
+        )
+        return vault.wait_for_payment(self.connection, request) if wait else request
+
+    def cancel_withdrawal(self, token: str = USDC, *, chain: Chain) -> str:
+        """Cancel a withdrawal that has not been paid, and return the transaction's hash."""
+        spec = self.connection.chain(chain)
+        return vault.cancel_withdrawal(self.connection, spec, self.connection.token(spec, token))
+
+    def _venue(self, chain: Chain | None) -> ChainSpec:
+        if chain is not None:
+            return self.connection.chain(chain)
+        venues = self.connection.venues
+        if len(venues) != 1:
+            choices = ", ".join(str(venue.id) for venue in venues) or "none"
+            raise ConfigError(
+                "choose a venue", where="--chain", remedy=f"chains with one: {choices}"
+            )
+        return venues[0]
+
+    # ------------------------------------------------------------------ intents
+
+    def planner(self) -> Planner:
+        """Return a planner for one intent, for callers that have raw amounts."""
+        return Planner(self.connection, self._check)
+
+    def plan_delivery(
+        self,
+        amount: Amount,
+        token: str = USDC,
+        *,
+        chain: Chain,
+        to: str = "",
+        source: Chain | None = None,
+        within: Duration = "1h",
+        fee: Amount | None = None,
+    ) -> Intent:
+        """Plan to deliver an amount to an address or a margin account on a chain.
+
+        The wallet on the `source` chain pays the amount plus `fee`, in the same token.
+        """
+        try:
+            recipient = read_bytes(to, 32)
+        except ValueError:
+            recipient = _address(to or self.address)
+        origin = None if source is None else self.connection.chain(source)
+        return self.planner().deliver(
+            _text(amount), token, self.connection.chain(chain), recipient, origin,
+            _seconds(within), "" if fee is None else _text(fee),
+        )  # fmt: skip
+
+    def plan_withdrawal(
+        self,
+        amount: Amount,
+        token: str = USDC,
+        *,
+        chain: Chain,
+        to: str = "",
+        within: Duration = "1h",
+        fee: Amount | None = None,
+    ) -> Intent:
+        """Plan to withdraw an amount to a chain, wherever the collateral is deposited.
+
+        `within` and `fee` apply to each cross-chain order of the plan.
+        """
+        return self.planner().withdraw(
+            _text(amount), token, self.connection.chain(chain), _address(to or self.address),
+            _seconds(within), "" if fee is None else _text(fee),
+        )  # fmt: skip
+
+    def plan_position(self, market: str, size: Amount, *, slippage: Amount = 2) -> Intent:
+        """Plan to hold a total size, negative for a short, opening at the cheapest venue.
+
+        `slippage` is the percentage by which a fill may be worse than the current price.
+        """
+        slippage_ppm = _units(_text(slippage).removesuffix("%"), 4, "--slippage", zero=True)
+        if slippage_ppm >= PPM:
+            raise ConfigError("the slippage must be below 100 %", where="--slippage")
+        return self.planner().hold(market, _text(size), slippage_ppm)
+
+    def plan_protection(
+        self,
+        health: Amount,
+        *,
+        target: Amount | None = None,
+        budget: Amount = 0,
+        reduce: bool = False,
+        duration: Duration = "1d",
+    ) -> Intent:
+        """Plan to keep the health above a level while `execute` runs.
+
+        Below the level, the client restores `target`, which is 20 % higher by default. It deposits
+        at most `budget` dollars from the wallet and then, with `reduce`, shrinks the positions.
+        """
+        floor = _units(health, 6, "HEALTH")
+        restored = floor * 6 // 5 if target is None else _units(target, 6, "--target")
+        allowed = _units(budget, QUOTE_DECIMALS, "--budget", zero=True)
+        return self.planner().protect(floor, restored, allowed, reduce, _seconds(duration))
+
+    def execute(self, intent: Intent | str, *, wait: bool = True) -> Intent:
+        """Run a planned intent, or resume one by its id, and return it in its new state.
+
+        With `wait=False`, the call returns as soon as only a filler's delivery is missing.
+
+        Raises:
+            StillPendingError: a wait timed out. The intent can be resumed.
+        """
+        name = self._store.load(intent).id if isinstance(intent, str) else intent.id
+        with self._store.lock(name) as locked:
+            if not locked:
+                raise ConfigError(f"another process is running intent {name}")
+            if isinstance(intent, str) or self._store.ids(name):
+                intent = self._store.load(name)  # steps that were done are never repeated
+            self._execution(intent).run(wait=wait)
+        return intent
+
+    def status(self, intent_id: str) -> Intent:
+        """Return an intent by its id or a prefix of it, updated from the chains."""
+        name = self._store.load(intent_id).id
+        with self._store.lock(name) as locked:
+            intent = self._store.load(name)
+            if locked:
+                self._execution(intent).refresh()
+        return intent
+
+    def intents(self) -> list[Intent]:
+        """Return the owner's intents that were started on this machine, oldest first."""
+        return sorted(map(self.status, self._store.ids()), key=lambda intent: intent.created)
+
+    def _execution(self, intent: Intent) -> Execution:
+        connection = replace(self.connection, index=intent.index)
+        return Execution(connection, self._store, intent, self._check)
+
+
+def _secret(key: Any, password: str) -> bytes:
+    if isinstance(key, str) and len(key.removeprefix("0x")) == 64 and "/" not in key:
+        key = read_bytes(key, 32)
+    if isinstance(key, str | Path):
+        return keys.read_secret(Path(key).expanduser(), lambda: password)
+    secret = getattr(key, "key", key)
+    if not isinstance(secret, bytes) or len(secret) != 32:
+        raise ConfigError("a key is 32 bytes, the path of a key file, or an eth_account account")
+    return bytes(secret)
+
+
+def _endpoints(given: Any, where: str) -> dict[ChainId, tuple[str, ...]]:
+    try:
+        found = {
+            ChainId(int(chain)): (urls,) if isinstance(urls, str) else tuple(map(str.strip, urls))
+            for chain, urls in given.items()
+        }
+    except (AttributeError, TypeError, ValueError):
+        raise ConfigError('"rpc" must map chain ids to lists of URLs', where=where) from None
+    if where != "rpc" and any("://" not in url for urls in found.values() for url in urls):
+        raise ConfigError('"rpc" may list only HTTP and websocket URLs', where=where)
+    return found
+
+
+def _address(text: str) -> bytes:
+    try:
+        return read_address(text)
+    except ValueError as error:
+        raise ConfigError(str(error), remedy="copy the address again from the wallet") from None
+
+
+def _text(amount: Amount) -> str:
+    return amount if isinstance(amount, str) else format(Decimal(str(amount)), "f")
+
+
+def _units(amount: Amount, decimals: int, where: str, *, zero: bool = False) -> int:
+    text = _text(amount).strip()
+    return 0 if zero and text and not text.strip("0.") else units_of(text, decimals, where)
+
+
+def _seconds(duration: Duration) -> int:
+    try:
+        return parse_duration(str(duration))
+    except ValueError as error:
+        raise ConfigError(str(error)) from None

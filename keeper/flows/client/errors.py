@@ -1,0 +1,92 @@
+"""The client's errors, and the cause and remedy of each revert reason that a trader can meet."""
+
+from keeper.common.errors import LocalError
+from keeper.common.text import printable
+
+
+class RefusedError(LocalError):
+    """A contract rejected the operation, or the keepers would not approve it.
+
+    `reason` is the contract's revert reason, or empty.
+    """
+
+    reason = ""
+
+
+class StillPendingError(LocalError):
+    """A wait timed out. The operation may still complete."""
+
+
+_WAIT_FOR_FILL = "wait until the pending orders are filled, or run `keeper account fill`"
+_BREAKER = "try again later; `keeper breaker` on a keeper shows the cause"
+_CAUSES = {
+    "perps: credit expired": (
+        "the account has no valid credit at this venue",
+        "request credit with `keeper account credit`, or repeat the order",
+    ),
+    "perps: above the credit": (
+        "the order needs more credit than the account has at this venue",
+        "request more credit with `keeper account credit`, or order less",
+    ),
+    "perps: the house is full": (
+        "the venue's liquidity pool is empty, fully used, or has no credit from the keepers",
+        "use another venue, order less, or add liquidity with `keeper house lend`",
+    ),
+    "perps: reduce first": (
+        "the account holds a position on the other side of this market",
+        "close it first with --close, or use `keeper intent hold`",
+    ),
+    "perps: not that much open": (
+        "the position is smaller than the size to close",
+        "`keeper account show` lists the positions",
+    ),
+    "perps: beyond the price limit": (
+        "the price was worse than the order's limit",
+        "order again with another limit (--worst)",
+    ),
+    "perps: the position changed": (
+        "another trade or a liquidation changed the position before the fill",
+        "check `keeper account show`, and order again",
+    ),
+    "perps: too many orders wait": ("the account has too many pending orders", _WAIT_FOR_FILL),
+    "perps: an order waits": ("the account has a pending order", _WAIT_FOR_FILL),
+    "perps: no order waits": ("the account has no pending order here", "nothing needs to be done"),
+    "perps: the price is yet to come": (
+        "the feed has not published the order's price yet",
+        "try again in a minute",
+    ),
+    "perps: a flow is to open": (
+        "an atomic flow has reserved the account's credit",
+        "wait for the flow's outcome, or use another account (--index)",
+    ),
+    "perps: stale price": ("the market's price feed is out of date", "try again after its update"),
+    "perps: no price": ("the market's feed has no valid price", "try again after its update"),
+    "perps: the feed is gone": ("the market's feed gave no price for the order", "order again"),
+    "perps: number too large": ("the size or price is out of range", "check the units"),
+    "vault: bad receiver": ("the vault cannot pay to this address", "choose another address"),
+    "vault: no such request": (
+        "no withdrawal of this token is pending",
+        "nothing needs to be done",
+    ),
+    "vault: token takes a fee": ("the token charges a transfer fee", "use another token"),
+    "vault: token refused": ("the token rejected the transfer", "check whether it blocks you"),
+    "intents: token takes a fee": ("the token charges a transfer fee", "use another token"),
+    "intents: token refused": ("the token rejected the transfer", "check whether it blocks you"),
+    "intents: too late to fill": ("the deadline has passed", "allow more time with --within"),
+    "token: balance too low": ("the wallet holds too few tokens", "fund it, or use less"),
+    "breaker: stopped": ("a circuit breaker has stopped this action", _BREAKER),
+    "breaker: cursed": ("the chain has been halted after a finality failure", _BREAKER),
+}
+
+
+def refusal(reason: str, chain: int) -> RefusedError:
+    """Return the error for a revert reason. An unknown reason is quoted."""
+    known = next((key for key in _CAUSES if key in reason), None)
+    if known is None:
+        text = printable(reason[:200]) or "no reason given"
+        error = RefusedError(f"the contract rejected the call: {text}", where=f"chain {chain}")
+    else:
+        cause, remedy = _CAUSES[known]
+        error = RefusedError(f"{cause} ({known})", where=f"chain {chain}", remedy=remedy)
+    error.reason = known or reason
+    return error

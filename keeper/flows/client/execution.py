@@ -1,0 +1,177 @@
+"""Run an intent's steps, and record each change so that an interrupted intent can be resumed."""
+
+from dataclasses import asdict, dataclass
+
+from eth_utils.address import to_checksum_address
+
+from keeper.common.amounts import dollars
+from keeper.common.errors import ConfigError
+from keeper.contracts.order import decode_order
+from keeper.flows.client import perps, protection, settler, vault
+from keeper.flows.client.connection import Connection, hex_of
+from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.intent import FINAL_STATES, Intent, IntentStep, IntentStore
+
+
+@dataclass
+class Execution:
+    """One intent on its way to a final state. The caller holds the intent's lock."""
+
+    connection: Connection
+    store: IntentStore
+    intent: Intent
+    check: bool
+
+    def _save(self, state: str, detail: str = "") -> None:
+        self.intent.state, self.intent.detail = state, detail
+        self.store.save(self.intent)
+
+    def run(self, *, wait: bool) -> None:
+        """Run the remaining steps. Without `wait`, a last step that is an order is only opened."""
+        intent = self.intent
+        if intent.state in FINAL_STATES:
+            return
+        self._save("running")
+        for step in intent.steps:
+            try:
+                if step.state in ("planned", "sent"):
+                    self._run_step(step, wait=wait or step is not intent.steps[-1])
+            except (RefusedError, ConfigError) as error:
+                if isinstance(error, ConfigError) and step.state == "sent":
+                    raise
+                step.state = "failed"
+                done = sum(other.state == "done" for other in intent.steps)
+                self._save("failed", f"{error}; {done} of {len(intent.steps)} steps were done")
+                return
+            if step.state != "done":
+                break
+            self._save("running")
+        self._conclude()
+
+    def refresh(self) -> None:
+        """Update the state from the chains, without sending anything."""
+        if self.intent.state in FINAL_STATES:
+            return
+        for step in self.intent.steps:
+            if step.action == "order" and step.state in ("planned", "sent") and step.result:
+                self._observe_order(step)
+        self._conclude()
+
+    def _conclude(self) -> None:
+        steps = self.intent.steps
+        step = next((step for step in steps if step.state != "done"), None)
+        if step is None:
+            outcomes = [one.result["outcome"] for one in steps if "outcome" in one.result]
+            self._save("completed", "; ".join(outcomes) if steps else "nothing had to be done")
+        elif step.state == "refunded":
+            self._save("refunded", step.result["outcome"])
+        elif step is steps[-1] and step.action == "order" and step.state == "sent":
+            self._save("waiting", f"the order is {step.result.get('state', 'open')}")
+        else:
+            self._save("interrupted", f"continue with `keeper intent resume {self.intent.id}`")
+
+    def _run_step(self, step: IntentStep, *, wait: bool) -> None:
+        match step.action:
+            case "order":
+                self._order(step, wait=wait)
+                return
+            case "withdraw":
+                self._withdraw(step)
+            case "trade":
+                self._trade(step)
+            case "monitor":
+                step.result["outcome"] = protection.monitor(self.connection, step, self._report)
+        step.state = "done"
+
+    def _report(self, condition: str) -> None:
+        if condition != self.intent.detail:
+            self.connection.progress(condition)
+        self._save("running", condition)
+
+    def _sent(self, step: IntentStep, result: dict[str, object]) -> None:
+        step.state, step.result = "sent", step.result | result
+        self._save("running", step.text)
+
+    def _withdraw(self, step: IntentStep) -> None:
+        connection, terms = self.connection, step.terms
+        chain = connection.chain(step.chain)
+        token, amount = connection.token(chain, terms["token"]), int(terms["amount"])
+        if step.state == "planned":
+            to = bytes.fromhex(terms["to"][2:])
+            request = vault.request_withdrawal(
+                connection, chain, token, amount, to, check=self.check
+            )
+            self._sent(step, asdict(request))
+        vault.wait_for_payment(connection, vault.Withdrawal(**step.result))
+        outcome = f"the vault on chain {chain.id} paid {vault.amount_text(amount, token)}"
+        step.result |= {"state": "paid", "outcome": outcome}
+
+    def _trade(self, step: IntentStep) -> None:
+        connection, terms = self.connection, step.terms
+        if step.state == "planned":
+            market = perps.read_market(connection, connection.chain(step.chain), terms["market"])
+            trade = perps.place_order(
+                connection, market, int(terms["size"]),
+                close=terms["close"], worst_e8=terms["worst_e8"], check=self.check,
+            )  # fmt: skip
+            self._sent(step, asdict(trade))
+        trade = perps.wait_for_fill(connection, perps.Trade(**step.result))
+        price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""
+        step.result = asdict(trade) | {"outcome": f"traded on chain {step.chain}{price}"}
+
+    def _order(self, step: IntentStep, *, wait: bool) -> None:
+        connection, origin = self.connection, self.connection.chain(step.chain)
+        order = decode_order(bytes.fromhex(step.terms["order"][2:]))
+        now = connection.head(connection.chain(order.destination_chain).id).timestamp
+        if step.result:
+            self._observe_order(step)
+        if step.state == "planned":
+            # The id is saved first, so that a resumed intent recognises an order that was mined.
+            if step.result.get("deadline", 0) <= now:
+                deadline = now + step.terms["within_s"]
+                order_id = settler.next_order_id(connection, origin, order, deadline)
+                step.result = {"order": hex_of(order_id), "deadline": deadline}
+                self._save("running", step.text)
+            order_id, sent = settler.open_order(connection, origin, order, step.result["deadline"])
+            self._sent(step, {"order": hex_of(order_id), "transaction": sent})
+        if wait:
+            remedy = f"`keeper intent status {self.intent.id}` shows the outcome later"
+            connection.wait(
+                f"a filler to deliver on chain {order.destination_chain}",
+                lambda: None if self._observe_order(step) in ("open", "not opened") else True,
+                remedy,
+                extra_s=step.terms["within_s"],
+            )
+            connection.wait(
+                "the refund, because no filler delivered in time",
+                lambda: True if self._observe_order(step) in ("filled", "refunded") else None,
+                f"{remedy}; without keepers, use `keeper intent escape`",
+            )
+
+    def _observe_order(self, step: IntentStep) -> str:
+        connection, origin = self.connection, self.connection.chain(step.chain)
+        order = decode_order(bytes.fromhex(step.terms["order"][2:]))
+        status = settler.order_status(connection, origin, bytes.fromhex(step.result["order"][2:]))
+        step.result["state"] = status.state
+        if status.state == "filled":
+            there, filler = (
+                connection.chain(order.destination_chain),
+                to_checksum_address(status.filler),
+            )
+            token = connection.token(there, hex_of(order.output_token[12:]))
+            amount = vault.amount_text(order.output_amount, token)
+            step.state = "done"
+            step.result |= {"filler": filler, "outcome": f"{amount} arrived on chain {there.id}"}
+        elif status.state == "refunded":
+            token = connection.token(origin, hex_of(order.input_token))
+            settler_address = connection.address(origin, "Intents")
+            (owed,) = connection.read(
+                origin.id, settler_address, "Intents", "owed", connection.owner, token.address
+            )
+            place = "waits for `keeper intent collect`" if owed else "is back in your wallet"
+            amount = vault.amount_text(order.input_amount, token)
+            step.state = "refunded"
+            step.result["outcome"] = f"no filler delivered; {amount} {place} on chain {origin.id}"
+        elif status.state != "not opened":
+            step.state = "sent"
+        return status.state

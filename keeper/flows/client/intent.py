@@ -1,0 +1,127 @@
+"""Intents, and the files in which the client records their progress."""
+
+import fcntl
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+
+from keeper.common.amounts import dollars
+from keeper.common.errors import ConfigError
+from keeper.common.files import read_text
+
+FINAL_STATES = ("completed", "refunded", "failed")
+
+
+class IntentStep(msgspec.Struct):
+    """One step of an intent.
+
+    Args:
+        action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health.
+        chain: where the step's first transaction is sent; 0 for "monitor".
+        text: the step in words.
+        terms: the step's inputs.
+        state: "planned", "sent", "done", "refunded" or "failed".
+        result: what the step has observed, such as `transaction`, `order` and `filler`.
+    """
+
+    action: Literal["withdraw", "order", "trade", "monitor"]
+    chain: int
+    text: str
+    terms: dict[str, Any]
+    state: str = "planned"
+    result: dict[str, Any] = {}
+
+
+class Intent(msgspec.Struct):
+    """An outcome, the plan that achieves it, and its progress.
+
+    Args:
+        kind: "deliver", "withdraw", "hold" or "protect".
+        goal: the outcome in words.
+        steps: the plan. It is empty if the outcome already holds.
+        fees_uusd: the fees of fillers and venues.
+        gas_uusd: an estimate of the owner's gas cost.
+        notes: warnings, and the alternatives that were considered.
+        state: "planned", "running", "waiting", "interrupted", "completed", "refunded" or "failed".
+        detail: the result, or the cause of the state.
+        index: the index of the owner's margin account.
+        id: identifies the intent on this machine.
+        created: unix time.
+    """
+
+    kind: str
+    goal: str
+    steps: list[IntentStep]
+    fees_uusd: int = 0
+    gas_uusd: int = 0
+    notes: list[str] = []
+    state: str = "planned"
+    detail: str = ""
+    index: int = 0
+    id: str = msgspec.field(default_factory=lambda: secrets.token_hex(6))
+    created: int = msgspec.field(default_factory=lambda: int(time.time()))
+
+    def __str__(self) -> str:
+        lines = [f"{self.goal}: {self.state}" + (f" ({self.detail})" if self.detail else "")]
+        lines += [f"  {at}. {step.text} [{step.state}]" for at, step in enumerate(self.steps, 1)]
+        lines.append(
+            f"  cost: {dollars(self.fees_uusd)} in fees, about {dollars(self.gas_uusd)} in gas"
+        )
+        return "\n".join([*lines, *(f"  note: {note}" for note in self.notes)])
+
+
+class IntentStore:
+    """One owner's intents on one network, each in a JSON file."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def save(self, intent: Intent) -> None:
+        """Write an intent atomically."""
+        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        scratch = self._folder / f"{intent.id}.new"
+        scratch.write_bytes(msgspec.json.encode(intent))
+        scratch.replace(scratch.with_suffix(".json"))
+
+    def ids(self, prefix: str = "") -> list[str]:
+        """Return the ids that begin with a prefix."""
+        names = (path.stem for path in self._folder.glob("*.json"))
+        return sorted(name for name in names if name.startswith(prefix.strip().lower()))
+
+    def load(self, prefix: str) -> Intent:
+        """Return the only intent whose id begins with a prefix.
+
+        Raises:
+            ConfigError: there is no such intent, there are several, or its file is damaged.
+        """
+        ids = self.ids(prefix)
+        if len(ids) != 1:
+            raise ConfigError(
+                f"{len(ids)} intents begin with {prefix!r}",
+                remedy="`keeper intent status` lists them",
+            )
+        path = self._folder / f"{ids[0]}.json"
+        try:
+            return msgspec.json.decode(read_text(path), type=Intent)
+        except (msgspec.DecodeError, ValueError) as error:
+            raise ConfigError(
+                f"the intent's file is damaged: {error}", where=str(path), remedy="remove the file"
+            ) from None
+
+    @contextmanager
+    def lock(self, intent_id: str) -> Iterator[bool]:
+        """Try to become the only process that runs an intent; yield whether that succeeded."""
+        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with (self._folder / f"{intent_id}.lock").open("w") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                locked = False
+            else:
+                locked = True
+            yield locked

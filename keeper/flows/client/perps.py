@@ -1,0 +1,260 @@
+"""Credit and orders at a `Perps` venue.
+
+order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ keepers fill it
+"""
+
+import time
+from dataclasses import dataclass, replace
+
+from keeper.common.amounts import dollars, figure
+from keeper.common.errors import ConfigError
+from keeper.common.plan import Step, StepKind
+from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
+from keeper.contracts import encode_call, topic
+from keeper.contracts.calls import step_call
+from keeper.contracts.records.events import signed, unsigned
+from keeper.flows.client.account import pending_orders, read_account, read_venue
+from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.errors import RefusedError, refusal
+from keeper.settings.network import ChainSpec
+
+CREDIT_SLACK_PPM = 50_000
+"""Credit requested beyond the need, because the price moves between the request and the fill."""
+CREDIT_LEFT_S = 60
+"""A credit must outlast the fill, and an order's price can take 40 s."""
+SELF_FILL_S = 90.0
+"""After this time the client fills its own order. Keepers skip orders that pay too little."""
+_NO_CREDIT = ("perps: credit expired", "perps: above the credit")
+
+
+@dataclass(frozen=True, slots=True)
+class Market:
+    """A market at one venue, with its latest price. `fill_fee` is None if orders trade at once."""
+
+    chain: ChainSpec
+    name: str
+    decimals: int
+    price_e8: int
+    initial_ppm: int
+    fee_ppm: int
+    max_funding_ppm: int
+    skew_scale: int
+    gap_ppm: int
+    fill_fee: int | None
+
+    def notional(self, size: int) -> int:
+        """Return the value of a size in µUSD."""
+        return ceil_div(abs(size) * self.price_e8, 10 ** (self.decimals + 2))
+
+    def fees(self, size: int) -> int:
+        """Return the trading and fill fees of an order in µUSD."""
+        return ppm_ceil(self.notional(size), self.fee_ppm) + (self.fill_fee or 0)
+
+    def describe(self, size: int, close: bool) -> str:
+        """Return an order in words."""
+        action = "close" if close else "open a long of" if size > 0 else "open a short of"
+        return f"{action} {figure(abs(size), self.decimals)} {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Credit:
+    """A credit that the keepers granted."""
+
+    chain: ChainId
+    limit_uusd: int
+    expiry: int
+    transaction: str
+
+
+@dataclass(frozen=True, slots=True)
+class Trade:
+    """An order. `size` and `price_e8` are those of the fill, and 0 while it is pending.
+
+    `state` is "to be filled", "filled", or "traded" at a venue that executes orders at once.
+    """
+
+    chain: ChainId
+    market: str
+    transaction: str
+    block: int
+    number: int
+    state: str
+    size: int = 0
+    price_e8: int = 0
+
+
+def read_market(connection: Connection, chain: ChainSpec, name: str) -> Market:
+    """Read a market of a chain's venue.
+
+    Raises:
+        ConfigError: the chain has no venue, or the venue does not list the market.
+    """
+    listed = [symbol_text(one) for one in read_venue(connection, chain, "markets")[0]]
+    found = next((one for one in listed if one.lower() == name.strip().lower()), None)
+    if found is None:
+        raise ConfigError(
+            f"there is no market {name!r} on chain {chain.id}",
+            where="MARKET",
+            remedy=f"one of {', '.join(listed)}",
+        )
+    (row,) = read_venue(connection, chain, "market", symbol(found))
+    price = connection.read(chain.id, bytes.fromhex(row[1][2:]), "DevFeed", "latestRoundData")[1]
+    try:
+        (fill_fee,) = read_venue(connection, chain, "fill_fee")
+    except RefusedError:
+        fill_fee = None
+    return Market(chain, found, row[3], price, row[4], row[6], row[8], row[9], row[11], fill_fee)
+
+
+def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
+    """Return the initial margin and unrealised loss of the positions at a venue, in µUSD."""
+    ((initial, _, unrealised),) = read_venue(connection, chain, "exposure", connection.account)
+    return int(initial + max(0, -unrealised))
+
+
+def credit_needed(connection: Connection, market: Market, size: int) -> int:
+    """Return the credit to request for opening a size, in µUSD."""
+    more = ppm_ceil(market.notional(size), market.initial_ppm) + market.fees(size)
+    return ppm_ceil(credit_in_use(connection, market.chain) + more, PPM + CREDIT_SLACK_PPM)
+
+
+def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
+    """Refuse a credit that the keepers would leave unanswered.
+
+    Raises:
+        RefusedError: by the estimate, the collateral does not cover the credit.
+    """
+    reading, place = read_account(connection), (chain.id, connection.address(chain, "Perps"))
+    if missing := reading.shortfall({**reading.credits, place: limit}):
+        raise RefusedError(
+            f"a credit of {dollars(limit)} needs about {dollars(missing)} more collateral",
+            where=f"chain {chain.id}",
+            remedy="deposit on any chain with `keeper account deposit`, or ask for less",
+        )
+
+
+def request_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit:
+    """Request a credit limit in µUSD, and wait until the keepers have granted it."""
+    venue, account = connection.address(chain, "Perps"), connection.account
+    call = ContractCall(venue, encode_call("Perps", "request_credit", connection.index, limit))
+    receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
+    event = topic("Perps", "CreditRequested")
+    nonce = next(unsigned(log.data, 1) for log in receipt.logs if log.topics[0] == event)
+
+    def granted() -> Credit | None:
+        ((given, given_nonce, expiry, _),) = read_venue(connection, chain, "credit", account)
+        if given_nonce >= nonce and given != limit:
+            raise RefusedError(
+                f"the credit was set to {dollars(given)} instead of {dollars(limit)}",
+                where=f"chain {chain.id}",
+                remedy="a newer request replaced this one, or the account is insolvent",
+            )
+        if given_nonce >= nonce or (not limit and connection.clock(chain.id) > expiry):
+            return Credit(chain.id, limit, expiry, receipt.transaction)
+        return Credit(chain.id, 0, expiry, receipt.transaction) if not limit and not given else None
+
+    return connection.wait(
+        "the keepers to grant the credit",
+        granted,
+        "the request stays open; keepers grant it once the deposit is final, the collateral"
+        " covers it, prices are fresh, and no exit or circuit breaker is active",
+    )
+
+
+def place_order(
+    connection: Connection,
+    market: Market,
+    size: int,
+    *,
+    close: bool,
+    worst_e8: int = 0,
+    check: bool = True,
+    renew: bool = True,
+) -> Trade:
+    """Place an order, after requesting credit if the order needs it.
+
+    Args:
+        connection: the account.
+        market: the market and its venue.
+        size: the signed size to open, or the positive size to close.
+        close: whether the order reduces a position.
+        worst_e8: the worst acceptable price; 0 for any.
+        check: estimate first whether the collateral covers the credit.
+        renew: also replace a credit that suffices now but might not at the fill.
+    """
+    chain = market.chain
+    arguments = (("index", connection.index), ("limit", worst_e8), ("market", symbol(market.name)))
+    kind, venue = StepKind.REDUCE if close else StepKind.OPEN, connection.address(chain, "Perps")
+    step = Step("trade", chain.id, kind, venue, (*arguments, ("size", size)))
+    call = step_call(step, at_once=market.fill_fee is None)
+    try:
+        connection.call(chain.id, call.to, call.data)
+        needs_credit = renew and not close and _credit_is_tight(connection, market, size)
+    except RefusedError as error:
+        if error.reason not in _NO_CREDIT:
+            raise
+        needs_credit = True
+    if needs_credit:
+        connection.wait(
+            "earlier orders to be filled",  # the venue accepts no new credit before that
+            lambda: None if pending_orders(connection, chain) else True,
+            "run `keeper account fill`",
+        )
+        limit = credit_needed(connection, market, size)
+        if check:
+            check_collateral(connection, chain, limit)
+        request_credit(connection, chain, limit)
+    receipt = connection.send(
+        chain.id, [ContractCall(call.to, call.data)], market.describe(size, close)
+    )
+    event = topic("Perps", "Ordered")
+    number = next((unsigned(log.data, 0) for log in receipt.logs if log.topics[0] == event), 0)
+    state = "traded" if market.fill_fee is None else "to be filled"
+    return Trade(chain.id, market.name, receipt.transaction, receipt.block, number, state)
+
+
+def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
+    ((limit, _, expiry, _),) = read_venue(connection, market.chain, "credit", connection.account)
+    needed = credit_needed(connection, market, size) * PPM // (PPM + CREDIT_SLACK_PPM // 2)
+    return bool(limit < needed or expiry < connection.clock(market.chain.id) + CREDIT_LEFT_S)
+
+
+def fill_oldest(connection: Connection, chain: ChainSpec) -> str:
+    """Fill the account's oldest order, keep the fill fee, and return the transaction's hash."""
+    data = encode_call("Perps", "fill", connection.account, connection.account)
+    call = ContractCall(connection.address(chain, "Perps"), data)
+    return connection.send(chain.id, [call], "fill the oldest pending order").transaction
+
+
+def wait_for_fill(connection: Connection, trade: Trade) -> Trade:
+    """Wait until an order is filled.
+
+    Raises:
+        RefusedError: the venue cancelled the order.
+    """
+    if trade.state != "to be filled":
+        return trade
+    chain = connection.chain(trade.chain)
+    venue, account = connection.address(chain, "Perps"), connection.account
+    fills = connection.watch(chain.id, venue, (topic("Perps", "Filled"), account), trade.block)
+    self_fill_at = time.monotonic() + SELF_FILL_S
+
+    def filled() -> bytes | None:
+        nonlocal self_fill_at
+        data = next((log.data for log in fills() if unsigned(log.data, 0) == trade.number), None)
+        if data is None and time.monotonic() >= self_fill_at:
+            self_fill_at = time.monotonic() + SELF_FILL_S
+            try:
+                fill_oldest(connection, chain)
+            except RefusedError as error:
+                connection.progress(f"the order cannot be filled yet: {error.what}")
+        return data
+
+    data = connection.wait(
+        "the next price and the fill", filled, "the order stays pending; run `keeper account fill`"
+    )
+    if not signed(data, 2):
+        cause = refusal(data[128:160].rstrip(b"\0").decode(errors="replace"), chain.id)
+        cause.what = f"the venue cancelled the order: {cause.what}"
+        raise cause
+    return replace(trade, state="filled", size=signed(data, 2), price_e8=unsigned(data, 3))

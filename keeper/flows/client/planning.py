@@ -1,0 +1,319 @@
+"""Turn an outcome into steps and a cost. Planning reads the chains and sends nothing."""
+
+from dataclasses import dataclass, field
+
+from eth_utils.address import to_checksum_address
+
+from keeper.common.amounts import dollars, figure, units_of
+from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
+from keeper.contracts.order import Order
+from keeper.contracts.records.positions import house_account
+from keeper.flows.client import account, perps, settler, vault
+from keeper.flows.client.connection import LOG_SPAN, Connection, find_token, hex_of
+from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.intent import Intent, IntentStep
+from keeper.flows.migration import need
+from keeper.settings.network import ChainSpec, Token
+
+MIN_WITHIN_S, MAX_WITHIN_S = 10, 30 * 86_400
+"""An order's deadline. The upper bound catches a timestamp that was given as a duration."""
+_GAS = {"withdraw": 100_000, "order": 350_000, "trade": 250_000, "monitor": 0}
+"""Approximate gas of each action, including its approval or credit request."""
+
+
+@dataclass
+class Planner:
+    """Builds one intent."""
+
+    connection: Connection
+    check: bool
+    steps: list[IntentStep] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    fees_uusd: int = 0
+
+    def __post_init__(self) -> None:
+        self.prices = account.prices(self.connection)
+
+    def _finish(self, kind: str, goal: str) -> Intent:
+        gas = 0
+        for step in self.steps:
+            if step.chain:
+                chain = self.connection.chain(step.chain)
+                gas += settler.gas_cost(self.connection, chain, _GAS[step.action], self.prices)
+                if not self.connection.gas_balance(chain.id):
+                    raise RefusedError(
+                        "the wallet has no native token to pay for gas",
+                        where=f"chain {chain.id}",
+                        remedy="fund it; on a devnet, run `keeper devnet fund ADDRESS`",
+                    )
+        notes = list(dict.fromkeys(self.notes))
+        return Intent(
+            kind, goal, self.steps, self.fees_uusd, gas, notes, index=self.connection.index
+        )
+
+    def _price(self, token: Token) -> int:
+        if token.asset not in self.prices:
+            raise RefusedError(
+                f"{symbol_text(token.asset)} has no price", remedy="try again when its feed works"
+            )
+        return self.prices[token.asset]
+
+    def _value(self, amount: int, token: Token) -> int:
+        return ceil_div(amount * self._price(token), 10 ** (token.decimals + 2))
+
+    def _input_for(
+        self, amount: int, asked: Token, given: Token, there: ChainSpec, fee: str
+    ) -> int:
+        """Return what an order must lock so that `amount` is delivered."""
+        same = ceil_div(amount * 10**given.decimals, 10**asked.decimals)
+        gas = settler.gas_cost(self.connection, there, settler.FILL_GAS, self.prices)
+        usual = settler.default_fee(same, given, self._price(given), gas)
+        if not fee:
+            return same + usual
+        offered = 0 if fee.strip("0. ") == "" else units_of(fee, given.decimals, "--fee")
+        if offered < usual // 2:
+            self.notes.append(
+                f"the fee is far below the usual {vault.amount_text(usual, given)}, so the order"
+                " may expire and be refunded"
+            )
+        return same + offered
+
+    def _add_order(self, origin: ChainSpec, order: Order, within_s: int) -> None:
+        if not MIN_WITHIN_S <= within_s <= MAX_WITHIN_S:
+            raise ConfigError(f"a deadline in {within_s} s is not between 10 seconds and 30 days")
+        there = self.connection.chain(order.destination_chain)
+        given = self.connection.token(origin, hex_of(order.input_token))
+        asked = self.connection.token(there, hex_of(order.output_token[12:]))
+        self.connection.address(origin, "Intents")
+        self.fees_uusd += self._value(order.input_amount, given) - self._value(
+            order.output_amount, asked
+        )
+        text = (
+            f"lock {vault.amount_text(order.input_amount, given)} on chain {origin.id}; a filler"
+            f" delivers {vault.amount_text(order.output_amount, asked)} on chain {there.id} within"
+            f" {within_s} s, or the lock is refunded to your wallet"
+        )
+        terms = {"order": hex_of(order.encode()), "within_s": within_s}
+        self.steps.append(IntentStep("order", origin.id, text, terms))
+        if not settler.has_recent_fills(self.connection, there):
+            self.notes.append(
+                f"no filler is known: chain {there.id} had no fill in its last {LOG_SPAN} blocks"
+            )
+
+    def order(self, origin: ChainSpec, order: Order, within_s: int) -> Intent:
+        """Plan an order whose amounts are given."""
+        token = self.connection.token(origin, hex_of(order.input_token))
+        vault.check_wallet(self.connection, origin, token, order.input_amount)
+        self._add_order(origin, order, within_s)
+        recipient = order.recipient if any(order.vault) else order.recipient[12:]
+        return self._finish(
+            "deliver", f"deliver to {_name(recipient)} on chain {order.destination_chain}"
+        )
+
+    def deliver(
+        self,
+        amount: str,
+        name: str,
+        there: ChainSpec,
+        recipient: bytes,
+        source: ChainSpec | None,
+        within_s: int,
+        fee: str,
+    ) -> Intent:
+        """Plan a delivery, paid from the wallet on the other chain that holds the most."""
+        connection = self.connection
+        asked = connection.token(there, name)
+        units, name = units_of(amount, asked.decimals, "AMOUNT"), symbol_text(asked.asset)
+        sources = [
+            (self._value(connection.token_balance(chain.id, token), token), chain.id)
+            for chain in connection.chains
+            if chain != there and chain.contract("Intents") and (token := find_token(chain, name))
+        ]
+        if source is None and not sources:
+            raise ConfigError(f"no other chain has {name} and a settler")
+        origin = source or connection.chain(max(sources)[1])
+        given = connection.token(origin, name)
+        locked = self._input_for(units, asked, given, there, fee)
+        vault.check_wallet(connection, origin, given, locked)
+        order = settler.make_order(connection, (given, locked), there, (asked, units), recipient)
+        self._add_order(origin, order, within_s)
+        what = vault.amount_text(units, asked)
+        return self._finish("deliver", f"deliver {what} to {_name(recipient)} on chain {there.id}")
+
+    def withdraw(
+        self, amount: str, name: str, there: ChainSpec, to: bytes, within_s: int, fee: str
+    ) -> Intent:
+        """Plan a withdrawal: from the destination's vault first, then from the largest others."""
+        connection = self.connection
+        asked = connection.token(there, name)
+        units, name = units_of(amount, asked.decimals, "AMOUNT"), symbol_text(asked.asset)
+        holdings = [
+            (chain, token, vault.largest_balance(connection, chain, token)[0])
+            for chain in connection.chains
+            if (chain == there or chain.contract("Intents")) and (token := find_token(chain, name))
+        ]
+        holdings.sort(key=lambda one: (one[0] != there, -self._value(one[2], one[1])))
+        left, parts = units, []
+        for chain, token, held in holdings:
+            part = taken = min(left, held * 10**asked.decimals // 10**token.decimals)
+            if part > 0 and chain != there:
+                taken = self._input_for(part, asked, token, there, fee)
+                if taken > held:  # the fee comes out of this part
+                    part -= ceil_div((taken - held) * 10**asked.decimals, 10**token.decimals)
+                    taken = held
+            if part <= 0:
+                continue
+            receiver = to if chain == there else connection.owner
+            text = (
+                f"withdraw {vault.amount_text(taken, token)} from the vault on chain {chain.id} to"
+                f" {'your wallet' if receiver == connection.owner else _name(receiver)}"
+            )
+            terms = {"token": name, "amount": str(taken), "to": hex_of(receiver)}
+            self.steps.append(IntentStep("withdraw", chain.id, text, terms))
+            if chain != there:
+                order = settler.make_order(connection, (token, taken), there, (asked, part), to)
+                self._add_order(chain, order, within_s)
+            parts.append((chain, token, taken))
+            left -= part
+        if left:
+            raise RefusedError(
+                f"after fees, the account's {name} on all chains covers only"
+                f" {vault.amount_text(units - left, asked)}",
+                remedy="withdraw at most this amount",
+            )
+        for venue in vault.credits_to_lower(connection, parts, check=self.check):
+            self.notes.append(f"unused credit on chain {venue} is given back first")
+        what = vault.amount_text(units, asked)
+        return self._finish("withdraw", f"withdraw {what} to {_name(to)} on chain {there.id}")
+
+    def hold(self, name: str, size: str, slippage_ppm: int) -> Intent:
+        """Plan the trades after which the account holds a net size, all on one side."""
+        markets = self._markets(name)
+        decimals, name = markets[0].decimals, markets[0].name
+        digits = size.strip().removeprefix("-")
+        target = 0 if digits and not digits.strip("0.") else units_of(digits, decimals, "SIZE")
+        target = -target if size.strip().startswith("-") else target
+        state = account.read_account(self.connection).state
+        if any(venue.pending_orders for venue in state.venues):
+            raise RefusedError(
+                "the account has pending orders", remedy="wait for their fills, and try again"
+            )
+        held = {one.chain: one.size for one in state.positions if one.market == name}
+        kept = sum(abs(one) for one in held.values() if one * target > 0)
+        for market in sorted(markets, key=lambda one: one.fee_ppm):
+            position = held.get(market.chain.id, 0)
+            closed = abs(position)
+            if position * target > 0:
+                closed = min(closed, max(0, kept - abs(target)))
+                kept -= closed
+            if closed:
+                self._add_trade(market, closed, slippage_ppm, buys=position < 0, close=True)
+        if kept < abs(target):
+            more = target - kept if target > 0 else target + kept
+            market = self._cheapest(markets, more)
+            if self.check and not self.steps:
+                limit = perps.credit_needed(self.connection, market, more)
+                perps.check_collateral(self.connection, market.chain, limit)
+            self._add_trade(market, more, slippage_ppm, buys=more > 0, close=False)
+        return self._finish("hold", f"hold {figure(target, decimals)} {name}")
+
+    def _markets(self, name: str) -> list[perps.Market]:
+        markets, errors = [], []
+        for chain in self.connection.venues:
+            try:
+                markets.append(perps.read_market(self.connection, chain, name))
+            except ConfigError as error:
+                errors.append(error)
+        if not markets:
+            raise errors[0] if errors else ConfigError("the network has no venue")
+        return markets
+
+    def _add_trade(
+        self, market: perps.Market, size: int, slippage_ppm: int, *, buys: bool, close: bool
+    ) -> None:
+        worst = market.price_e8 * (PPM + (slippage_ppm if buys else -slippage_ppm)) // PPM
+        text = (
+            f"{market.describe(size, close)} on chain {market.chain.id} at about"
+            f" {dollars(market.price_e8 // 100)}, and no worse than {dollars(worst // 100)}"
+        )
+        terms = {"market": market.name, "size": str(size), "close": close, "worst_e8": worst}
+        self.steps.append(IntentStep("trade", market.chain.id, text, terms))
+        self.fees_uusd += market.fees(size)
+
+    def _cheapest(self, markets: list[perps.Market], size: int) -> perps.Market:
+        """Return the usable venue with the lowest sum of fees, gas, price and a day's funding."""
+        costs, side = [], 1 if size > 0 else -1
+        best_price = min(side * market.price_e8 for market in markets)
+        for market in markets:
+            try:
+                cost = self._opening_cost(market, size)
+            except (RefusedError, UnreachableError) as error:
+                self.notes.append(f"chain {market.chain.id} is not usable: {error.what}")
+                continue
+            cost += (side * market.price_e8 - best_price) * abs(size) // 10 ** (market.decimals + 2)
+            costs.append((cost, market.chain.id, market))
+            self.notes.append(
+                f"chain {market.chain.id} costs {dollars(cost)} with gas and one day of funding"
+            )
+        if not costs:
+            raise RefusedError(f"no venue can open the position: {'; '.join(self.notes)}")
+        return min(costs, key=lambda one: one[:2])[2]
+
+    def _opening_cost(self, market: perps.Market, size: int) -> int:
+        connection, chain, name = self.connection, market.chain, symbol(market.name)
+        if not connection.gas_balance(chain.id):
+            raise RefusedError("the wallet has no gas there")
+        account.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
+        if market.fill_fee is not None:
+            pool = house_account(connection.spec, chain.id)
+            ((limit, _, expiry, _),) = account.read_venue(connection, chain, "credit", pool)
+            (at_risk,) = account.read_venue(connection, chain, "at_risk")
+            added = ppm_ceil(market.notional(size), market.gap_ppm)
+            if expiry < connection.clock(chain.id) or at_risk + added > limit:
+                raise RefusedError("its liquidity pool cannot cover the position")
+        (skew,) = account.read_venue(connection, chain, "skew", name)
+        pressure = max(-market.skew_scale, min(market.skew_scale, skew + size))
+        daily = (
+            market.notional(size) * market.max_funding_ppm * pressure // (market.skew_scale * PPM)
+        )
+        gas = settler.gas_cost(connection, chain, _GAS["trade"], self.prices)
+        return int(market.fees(size) + gas + (daily if size > 0 else -daily))
+
+    def protect(
+        self, floor_ppm: int, target_ppm: int, budget_uusd: int, reduce: bool, duration_s: int
+    ) -> Intent:
+        """Plan to keep the health above a floor with deposits, and then by reducing positions."""
+        if not PPM < floor_ppm < target_ppm:
+            raise ConfigError("the health level must be above 1, and the target above the level")
+        if not budget_uusd and not reduce:
+            raise ConfigError("nothing may be done", remedy="give --budget, --reduce or both")
+        state = account.read_account(self.connection).state
+        actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
+            budget_uusd
+        )
+        actions += ["reduce all positions by the same share"] * reduce
+        text = (
+            f"for {duration_s} s, whenever the health is below {figure(floor_ppm, 6)}, restore"
+            f" {figure(target_ppm, 6)}: {', then '.join(actions)}"
+        )
+        terms = {
+            "floor_ppm": floor_ppm, "target_ppm": target_ppm, "budget_uusd": budget_uusd,
+            "reduce": reduce, "duration_s": duration_s,
+        }  # fmt: skip
+        self.steps.append(IntentStep("monitor", 0, text, terms))
+        if state.health_ppm is not None:
+            note = f"the health is {state.health_ppm / PPM:.2f} now"
+            if state.health_ppm < floor_ppm:
+                missing = need(state.equity_uusd or 0, state.requirement_uusd or 0, target_ppm)
+                note += f", so {dollars(missing)} is needed at once"
+            self.notes.append(note)
+        self.notes.append("each deposit costs gas, and each reduction the venue's fees")
+        self.notes.append("the account is protected only while this program runs")
+        return self._finish("protect", f"keep the health above {figure(floor_ppm, 6)}")
+
+
+def _name(recipient: bytes) -> str:
+    return (
+        f"account {hex_of(recipient)}" if len(recipient) == 32 else to_checksum_address(recipient)
+    )

@@ -1,0 +1,153 @@
+"""Keep an account's health above a floor: deposit from the wallet, then reduce positions.
+
+Margin spans all chains, so a deposit on any chain helps and no bridge is needed.
+"""
+
+import time
+from collections.abc import Callable
+
+from keeper.common.amounts import dollars
+from keeper.common.errors import FlowkeeperError
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ceil_div
+from keeper.flows.client import perps, vault
+from keeper.flows.client.account import Reading, read_account
+from keeper.flows.client.connection import Connection
+from keeper.flows.client.errors import RefusedError, StillPendingError
+from keeper.flows.client.intent import IntentStep
+from keeper.flows.migration import need
+from keeper.margin.marks import Unpriced
+
+POLL_S = 3.0
+
+
+def monitor(connection: Connection, step: IntentStep, report: Callable[[str], None]) -> str:
+    """Protect the account until the step's end, and return a summary.
+
+    `report` saves the step and records the current condition. A failed round is reported and
+    retried, because giving up would leave the account unprotected.
+
+    Raises:
+        RefusedError: the health was below the floor, or unknown, at the end.
+    """
+    result = step.result
+    result.setdefault("until", int(time.time()) + step.terms["duration_s"])
+    result.setdefault("deposited_uusd", 0)
+    result.setdefault("reductions", 0)
+    step.state = "sent"
+    while True:
+        try:
+            trouble = _round(connection, step, report)
+        except FlowkeeperError as error:
+            trouble = str(error)
+        summary = (
+            f"deposited {dollars(result['deposited_uusd'])}; reductions: {result['reductions']}"
+        )
+        report(
+            f"NOT PROTECTED: {trouble}" if trouble else f"the health is above the level; {summary}"
+        )
+        if time.time() >= result["until"]:
+            if trouble:
+                raise RefusedError(f"{trouble}; {summary}")
+            return summary
+        time.sleep(min(POLL_S, max(0.0, result["until"] - time.time())))
+
+
+def _round(connection: Connection, step: IntentStep, report: Callable[[str], None]) -> str:
+    """Restore the health if necessary. Return the reason if it is still too low."""
+    floor, reading = step.terms["floor_ppm"], read_account(connection)
+    if reading.state.equity_uusd is None:
+        return "the health is unknown because a price is missing"
+    health = reading.state.health_ppm
+    if health is None or health >= floor:
+        return ""
+    problems = _deposit(connection, step, reading, report)
+    reading = read_account(connection)
+    health = reading.state.health_ppm
+    if health is not None and health < floor and step.terms["reduce"]:
+        problems += _reduce(connection, step, reading)
+        health = read_account(connection).state.health_ppm
+    if health is None or health >= floor:
+        return ""
+    causes = "; ".join(problems) or "the budget or the wallet is exhausted"
+    return f"the health is {health / PPM:.2f}: {causes}"
+
+
+def _deposit(
+    connection: Connection, step: IntentStep, reading: Reading, report: Callable[[str], None]
+) -> list[str]:
+    """Deposit from the wallets, least discounted token first, and return what went wrong."""
+    state, result, problems = reading.state, step.result, []
+    missing = need(state.equity_uusd or 0, state.requirement_uusd or 0, step.terms["target_ppm"])
+    sources = []
+    for balance in state.balances:
+        chain = connection.chain(balance.chain)
+        token = connection.token(chain, balance.token)
+        try:
+            rate = reading.engine.marks.rate(
+                Leg(chain.id, chain.vault, token.asset, LegKind.COLLATERAL, 1)
+            )
+        except Unpriced:
+            continue
+        if balance.wallet and rate.weight:
+            sources.append((rate, chain, token, balance.wallet))
+    for rate, chain, token, held in sorted(sources, key=lambda one: -one[0].weight):
+        budget = step.terms["budget_uusd"] - result["deposited_uusd"]
+        wanted = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
+        amount = min(held, wanted, budget * rate.divisor // rate.price)
+        if amount <= 0:
+            continue
+        value = ceil_div(amount * rate.price, rate.divisor)
+        # Saved before sending: a deposit with an unknown outcome must count against the budget.
+        result["deposited_uusd"] += value
+        report(f"the health is {(state.health_ppm or 0) / PPM:.2f}; depositing {dollars(value)}")
+        try:
+            vault.deposit(connection, chain, token, amount)
+        except RefusedError as error:
+            result["deposited_uusd"] -= value
+            problems.append(str(error))
+            continue
+        except FlowkeeperError as error:
+            problems.append(str(error))
+            continue
+        missing -= value * rate.weight // PPM
+    return problems
+
+
+def reduction_ppm(equity: int, requirement: int, closing_fees: int, target_ppm: int) -> int:
+    """Return the share of all positions to close so that the health reaches a target.
+
+    It solves `equity - share * fees = target * (1 - share) * requirement`.
+    """
+    scaled = ceil_div(requirement * target_ppm, PPM)
+    if scaled <= closing_fees:
+        return PPM
+    return max(0, min(PPM, ceil_div((scaled - equity) * PPM, scaled - closing_fees)))
+
+
+def _reduce(connection: Connection, step: IntentStep, reading: Reading) -> list[str]:
+    state, problems, trades = reading.state, [], []
+    if any(venue.pending_orders for venue in state.venues):
+        return ["earlier orders are still pending"]
+    markets = [
+        (perps.read_market(connection, connection.chain(one.chain), one.market), abs(one.size))
+        for one in state.positions
+    ]
+    fees = sum(market.fees(size) for market, size in markets)
+    share = reduction_ppm(
+        state.equity_uusd or 0, state.requirement_uusd or 0, fees, step.terms["target_ppm"]
+    )
+    for market, size in markets:  # all are placed before any wait, so that hedges shrink together
+        try:
+            trades.append(
+                perps.place_order(connection, market, ceil_div(size * share, PPM), close=True)
+            )
+        except FlowkeeperError as error:
+            problems.append(str(error))
+    for trade in trades:
+        try:
+            perps.wait_for_fill(connection, trade)
+            step.result["reductions"] += 1
+        except (RefusedError, StillPendingError) as error:
+            problems.append(str(error))
+    return problems

@@ -1,0 +1,115 @@
+"""Cross-chain orders (ERC-7683): price, open and track them."""
+
+from dataclasses import dataclass
+
+from keeper.common.abi import word
+from keeper.common.hashing import keccak
+from keeper.common.units import ceil_div, ppm_ceil, symbol
+from keeper.contracts import encode_call, topic
+from keeper.contracts.order import OnchainOrder, Order, resolve
+from keeper.contracts.records.events import address
+from keeper.flows.client.account import vaults
+from keeper.flows.client.connection import LOG_SPAN, Connection, ContractCall
+from keeper.flows.client.vault import amount_text, check_wallet
+from keeper.settings.network import ChainSpec, Token
+
+FEE_PPM, FEE_UUSD = 2_000, 50_000
+"""The default offer, before gas. It is about three times the built-in filler's minimum."""
+FILL_GAS = 500_000
+"""Twice the gas of a fill, because the gas price may rise before it."""
+_GAS_COINS = (symbol("ETH-USD"), symbol("WETH"))
+
+
+@dataclass(frozen=True, slots=True)
+class OrderStatus:
+    """An order's state at the chains' heads.
+
+    `state` is "not opened", "open", "filled", "refunding" or "refunded". `filler` is the address
+    that is paid for the fill.
+    """
+
+    state: str
+    filler: bytes = b""
+
+
+def gas_cost(connection: Connection, chain: ChainSpec, gas: int, prices: dict[bytes, int]) -> int:
+    """Return the cost of gas in µUSD, valued as ether; 0 if the network has no ether price."""
+    coin_e8 = next((prices[name] for name in _GAS_COINS if name in prices), 0)
+    return ceil_div(gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * coin_e8, 10**20)
+
+
+def default_fee(amount: int, token: Token, price_e8: int, gas_uusd: int) -> int:
+    """Return the fee to offer for delivering an amount, in the token's smallest unit."""
+    fixed = ceil_div((FEE_UUSD + gas_uusd) * 10 ** (token.decimals + 2), price_e8)
+    return ppm_ceil(amount, FEE_PPM) + fixed
+
+
+def has_recent_fills(connection: Connection, chain: ChainSpec) -> bool:
+    """Return whether any order was filled on a chain in the last `LOG_SPAN` blocks."""
+    first = max(chain.start_block, connection.head(chain.id).number - LOG_SPAN + 64)
+    settler = connection.address(chain, "Intents")
+    return bool(connection.watch(chain.id, settler, (topic("Intents", "Filled"),), first)())
+
+
+def make_order(
+    connection: Connection,
+    given: tuple[Token, int],
+    destination: ChainSpec,
+    asked: tuple[Token, int],
+    recipient: bytes,
+) -> Order:
+    """Return an order. A recipient of 32 bytes is a margin account, and one of 20 an address."""
+    vault = vaults(connection, destination)[-1] if len(recipient) == 32 else b""
+    return Order(
+        input_token=given[0].address,
+        input_amount=given[1],
+        output_token=word(asked[0].address),
+        output_amount=asked[1],
+        recipient=word(recipient),
+        vault=word(vault),
+        destination_chain=destination.id,
+        destination_settler=word(connection.address(destination, "Intents")),
+    )
+
+
+def next_order_id(connection: Connection, origin: ChainSpec, order: Order, deadline: int) -> bytes:
+    """Return the id that an order gets if it is the owner's next one on its origin."""
+    settler = connection.address(origin, "Intents")
+    (nonce,) = connection.read(origin.id, settler, "Intents", "nonces", connection.owner)
+    opened = OnchainOrder(deadline, order.encode())
+    return resolve(
+        connection.spec.id, origin.id, settler, user=connection.owner, nonce=nonce, order=opened
+    ).order_id
+
+
+def open_order(
+    connection: Connection, origin: ChainSpec, order: Order, deadline: int
+) -> tuple[bytes, str]:
+    """Lock an order's input, and return the order's id and the transaction's hash."""
+    token = connection.token(origin, "0x" + order.input_token.hex())
+    check_wallet(connection, origin, token, order.input_amount)
+    settler, opened = connection.address(origin, "Intents"), OnchainOrder(deadline, order.encode())
+    data = encode_call("Intents", "open", (deadline, opened.order_data_type, opened.order_data))
+    approval = connection.approval(origin.id, token, settler, order.input_amount)
+    description = f"lock {amount_text(order.input_amount, token)} in an order"
+    receipt = connection.send(origin.id, [*approval, ContractCall(settler, data)], description)
+    event = topic("Intents", "Open")
+    order_id = next(log.topics[1] for log in receipt.logs if log.topics[:1] == (event,))
+    return order_id, receipt.transaction
+
+
+def order_status(connection: Connection, origin: ChainSpec, order_id: bytes) -> OrderStatus:
+    """Read an order's state from its origin and its destination."""
+    settler = connection.address(origin, "Intents")
+    row = connection.read(origin.id, settler, "Intents", "orders", order_id)[0]
+    user, _, locked, data_hash, chain, far_settler, deadline = row
+    if not int(user, 16):
+        return OrderStatus("not opened")
+    destination = connection.chain(chain).id
+    late = connection.head(destination).timestamp > deadline  # read before the fill, which it ends
+    (payee,) = connection.read(
+        destination, address(far_settler), "Intents", "filled", keccak(order_id + data_hash)
+    )
+    if any(payee):
+        return OrderStatus("filled", address(payee))
+    return OrderStatus("refunded" if not locked else "refunding" if late else "open")

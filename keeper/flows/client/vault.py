@@ -1,0 +1,198 @@
+"""Deposits into and withdrawals from a chain's vault."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from eth_utils.address import to_checksum_address
+
+from keeper.common.abi import word
+from keeper.common.amounts import dollars, figure
+from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
+from keeper.contracts import encode_call, topic
+from keeper.contracts.records.events import unsigned
+from keeper.flows.client.account import read_account, vaults
+from keeper.flows.client.connection import Connection, ContractCall, hex_of
+from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.perps import CREDIT_SLACK_PPM, credit_in_use, request_credit
+from keeper.settings.network import ChainSpec, Token
+
+
+@dataclass(frozen=True, slots=True)
+class Withdrawal:
+    """A withdrawal. `state` is "requested" or "paid"; `amount` is in the token's smallest unit."""
+
+    chain: ChainId
+    vault: str
+    token: str
+    amount: int
+    to: str
+    transaction: str
+    block: int
+    nonce: int
+    state: str = "requested"
+
+
+def amount_text(amount: int, token: Token) -> str:
+    """Return an amount with its token's symbol."""
+    return f"{figure(amount, token.decimals)} {symbol_text(token.asset)}"
+
+
+def check_wallet(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> None:
+    """Refuse to spend more than the wallet holds.
+
+    Raises:
+        RefusedError: the wallet holds less than `amount`.
+    """
+    held = connection.token_balance(chain.id, token)
+    if held < amount:
+        raise RefusedError(
+            f"the wallet holds {amount_text(held, token)}, not {amount_text(amount, token)}",
+            where=f"chain {chain.id}",
+            remedy=f"fund {to_checksum_address(connection.owner)}; on a devnet, run"
+            " `keeper devnet fund ADDRESS`",
+        )
+
+
+def deposit(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> str:
+    """Approve and deposit tokens, and return the deposit's transaction hash."""
+    check_wallet(connection, chain, token, amount)
+    vault = vaults(connection, chain)[-1]
+    data = encode_call("Vault", "deposit", connection.index, token.address, amount)
+    calls = [*connection.approval(chain.id, token, vault, amount), ContractCall(vault, data)]
+    return connection.send(chain.id, calls, f"deposit {amount_text(amount, token)}").transaction
+
+
+def largest_balance(connection: Connection, chain: ChainSpec, token: Token) -> tuple[int, bytes]:
+    """Return the account's largest balance among a chain's vaults, and that vault."""
+    arguments = ("Vault", "balance_of", connection.account, token.address)
+    return max(
+        (int(connection.read(chain.id, vault, *arguments)[0]), vault)
+        for vault in vaults(connection, chain)
+    )
+
+
+def credits_to_lower(
+    connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]], *, check: bool
+) -> dict[ChainId, int]:
+    """Return the lower credit limits that withdrawals need; keepers count a credit as fully used.
+
+    Raises:
+        RefusedError: with `check`, the positions need the collateral even then.
+    """
+    reading = read_account(connection)
+    for chain, token, amount in parts:
+        vault = largest_balance(connection, chain, token)[1]
+        reading = reading.without(chain.id, vault, token.asset, amount)
+    if not reading.shortfall(reading.credits):
+        return {}
+    lowered = {}
+    for place, limit in reading.credits.items():
+        used = credit_in_use(connection, connection.chain(place[0]))
+        lowered[place] = min(limit, ppm_ceil(used, PPM + CREDIT_SLACK_PPM))
+    if check and (missing := reading.shortfall(lowered)):
+        raise RefusedError(
+            f"the open positions need about {dollars(missing)} of this collateral",
+            remedy="withdraw that much less, or close positions first",
+        )
+    return {place[0]: limit for place, limit in lowered.items() if limit < reading.credits[place]}
+
+
+def request_withdrawal(
+    connection: Connection, chain: ChainSpec, token: Token, amount: int, to: bytes, *, check: bool
+) -> Withdrawal:
+    """Give back credit that would block a withdrawal, and request the withdrawal.
+
+    Raises:
+        RefusedError: the vault holds less, or positions need the collateral.
+    """
+    held, vault = largest_balance(connection, chain, token)
+    if held < amount:
+        raise RefusedError(
+            f"the account holds {amount_text(held, token)} here, not {amount_text(amount, token)}",
+            where=f"chain {chain.id}",
+            remedy="withdraw less, or use collateral of other chains with `keeper intent withdraw`",
+        )
+    for venue, limit in credits_to_lower(connection, [(chain, token, amount)], check=check).items():
+        connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
+        request_credit(connection, connection.chain(venue), limit)
+    data = encode_call("Vault", "request_withdraw", connection.index, token.address, amount, to)
+    description = f"request a withdrawal of {amount_text(amount, token)}"
+    receipt = connection.send(chain.id, [ContractCall(vault, data)], description)
+    event = topic("Vault", "WithdrawRequested")
+    nonce = next(unsigned(log.data, 2) for log in receipt.logs if log.topics[0] == event)
+    return Withdrawal(
+        chain.id, hex_of(vault), symbol_text(token.asset), amount, to_checksum_address(to),
+        receipt.transaction, receipt.block, nonce,
+    )  # fmt: skip
+
+
+def cancel_withdrawal(connection: Connection, chain: ChainSpec, token: Token) -> str:
+    """Cancel the pending withdrawal of a token, and return the transaction's hash."""
+    data = encode_call("Vault", "cancel_withdraw", connection.index, token.address)
+    call = ContractCall(largest_balance(connection, chain, token)[1], data)
+    return connection.send(chain.id, [call], "cancel the withdrawal").transaction
+
+
+def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdrawal:
+    """Wait until the vault has paid a withdrawal, including any time in the vault's queue.
+
+    Raises:
+        RefusedError: the request was cancelled or replaced, or the balance fell below it.
+    """
+    chain, vault = connection.chain(withdrawal.chain), bytes.fromhex(withdrawal.vault[2:])
+    token, where = connection.token(chain, withdrawal.token), f"chain {chain.id}"
+    topics = (topic("Vault", "WithdrawRequested"), connection.account, word(token.address))
+    requests = connection.watch(chain.id, vault, topics, withdrawal.block)
+    low_polls = 0
+
+    def released() -> bytes | None:
+        nonlocal low_polls
+        held = connection.read(
+            chain.id, vault, "Vault", "balance_of", connection.account, token.address
+        )[0]
+        for log in requests():
+            amount, to, nonce = (unsigned(log.data, at) for at in range(3))
+            if nonce == withdrawal.nonce and not amount and to:
+                return log.transaction
+            if nonce > withdrawal.nonce or (nonce == withdrawal.nonce and not amount):
+                raise RefusedError("the withdrawal was cancelled or replaced", where=where)
+        low_polls = low_polls + 1 if held < withdrawal.amount else 0
+        if low_polls > 3:  # the logs of an endpoint can lag behind its state
+            cancel_withdrawal(connection, chain, token)
+            raise RefusedError(
+                f"the balance fell to {amount_text(held, token)}, so the request was cancelled",
+                where=where,
+                remedy="fees or losses were settled meanwhile; withdraw at most this amount",
+            )
+        return None
+
+    release = connection.wait(
+        "the keepers to release the withdrawal",
+        released,
+        "the request stays open until keepers can approve it; `keeper account withdraw --cancel`"
+        " cancels it",
+    )
+    receipt = connection.receipt(chain.id, hex_of(release))
+    for log in receipt.logs:
+        if log.topics[:1] == (topic("Vault", "Queued"),) and log.topics[2] == connection.account:
+            _wait_for_queue(connection, chain.id, vault, log.topics[1], receipt.block)
+    return replace(withdrawal, state="paid")
+
+
+def _wait_for_queue(
+    connection: Connection, chain: ChainId, vault: bytes, leaf: bytes, block: int
+) -> None:
+    delay = connection.read(chain, vault, "Vault", "delays")[0]
+    finished = connection.watch(chain, vault, (topic("Vault", "Finished"), leaf), block)
+    stopped = connection.watch(chain, vault, (topic("Vault", "Stopped"), leaf), block)
+    outcome = connection.wait(
+        f"the vault's queue, which delays amounts above its hourly limit by {delay} s",
+        lambda: "paid" if finished() else "stopped" if stopped() else None,
+        "keepers pay the queued withdrawal without further action",
+        extra_s=delay,
+    )
+    if outcome == "stopped":
+        raise RefusedError(
+            "the queued withdrawal was stopped, and the tokens are back in the account",
+            where=f"chain {chain}",
+        )
