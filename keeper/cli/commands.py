@@ -12,6 +12,7 @@ class Command(NamedTuple):
 
 SECTIONS: dict[str, dict[str, Command]] = {
     "Get started": {
+        "portfolio": Command("portfolio", "Show an address's positions and liquidation prices."),
         "guard": Command("guard.app", "Protect positions from liquidation."),
         "devnet": Command("devnet", "Run a complete network on local chains."),
         "init": Command("init", "Create a keeper home with settings and encrypted keys."),

@@ -15,9 +15,11 @@ from urllib.parse import urlencode
 import typer
 
 from keeper.cli.common.output import Home
+from keeper.cli.portfolio import home_sections
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
+from keeper.guard.portfolio import read_portfolio
 from keeper.node.dashboard import liquidation_history
 from keeper.settings import config
 from keeper.settings.config import Config
@@ -117,6 +119,16 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         found = liquidation_history.liquidations_at(settings.home / "records", end_ms)
         happened = ask("/history", until=end_ms)["rows"]
         return found | {"happened_until_then": happened, "proof": ask("/proof", at=end_ms)}
+
+    @server.tool(annotations=ToolAnnotations(read_only_hint=True, open_world_hint=True))
+    def portfolio(address: str, venues: list[str] | None = None) -> dict[str, Any]:
+        """Show an address's loans and derivatives: liquidation prices, net delta, moves of 20 %.
+
+        It reads the venues' public APIs. `venues` limits them, such as hyperliquid or aave_v3@base.
+        Positions on a venue under `unknown` are missing from all totals.
+        """
+        options = {"rpc": settings.endpoints, "sections": home_sections(settings)}
+        return read_portfolio(address, venues=venues or (), **options).to_json()
 
     return server
 

@@ -105,6 +105,13 @@ class Config(Section, frozen=True, kw_only=True):
             "carries; see docs/how-to/configure-bridges.md."
         ),
     ] = msgspec.field(default_factory=dict)
+    exchanges: Annotated[
+        dict[str, dict[str, Any]],
+        msgspec.Meta(
+            description="[exchanges.NAME]: venues with margin accounts; see "
+            "docs/how-to/guard-derivatives.md."
+        ),
+    ] = msgspec.field(default_factory=dict)
     routing: RoutingLimits = RoutingLimits()
     notify: Notify = Notify()
     signer: SignerSection = SignerSection()
@@ -294,6 +301,7 @@ _ROWS: dict[str, Any] = {
     "policy": dict[str, Any],
     "venues": dict[str, Any],
     "bridges": dict[str, Any],
+    "exchanges": dict[str, Any],
 }
 """Sections that hold others; what is wrong in one of these is said with its name."""
 

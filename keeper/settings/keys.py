@@ -15,7 +15,7 @@ from typing import Any
 from coincurve import PrivateKey
 
 from keeper.common.errors import KeyFileError
-from keeper.common.files import read_json, read_text
+from keeper.common.files import read_json, read_text, text_of, toml_of
 from keeper.common.hashing import keccak
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
@@ -79,6 +79,22 @@ def read_secret(path: Path, password: Callable[[], str]) -> bytes:
             remedy="give 64 hex digits, or an Ethereum keystore (version 3) and its password",
         ) from None  # the cause may quote the key
     return raw
+
+
+def read_api_key(path: Path) -> dict[str, str]:
+    """Return an exchange's credentials from a TOML file that only its owner can read.
+
+    Raises:
+        KeyFileError: it is missing, other users can read it, or it has other content.
+    """
+    try:
+        found = toml_of(text_of(read_private(path.expanduser())))
+    except ValueError:
+        found = {}  # the parser's message could quote the secret
+    if found.keys() - {"password"} != {"api_key", "secret"}:
+        remedy = 'write the lines api_key = "…" and secret = "…", and for OKX password = "…"'
+        raise KeyFileError("this is not an API key file", where=str(path), remedy=remedy)
+    return {name: str(value).strip() for name, value in found.items()}
 
 
 def _decrypt_keystore(keystore: Any, password: str) -> bytes:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from keeper.common.units import symbol, symbol_text
 from keeper.flows.standing.margin_table import Row, Sheet, SheetOwner
 from keeper.margin.proof import dumps
 from keeper.snapshot.archive import Archive
@@ -11,6 +12,8 @@ from keeper.snapshot.summary import account_of, prove_account, prove_decisions, 
 
 WAITING = 8
 """Final snapshots kept until their seal comes: a seal is late by a view or two."""
+OWNER_ACCOUNTS = 32
+"""An account's id is a hash of its owner and a number, so only the first numbers are searched."""
 
 
 class SnapshotRoutes:
@@ -38,6 +41,27 @@ class SnapshotRoutes:
     def account(self, account: bytes) -> dict[str, Any] | None:
         """Return what the newest sealed snapshot says of an account."""
         return None if self.sealed is None else account_of(self.sealed, account)
+
+    def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:
+        """Return an owner's first accounts with prices and decimals; None without a snapshot."""
+        if self.sealed is None:
+            return None
+        margin, prices = self.sealed.parameters(self._setting).margin, self.sealed.book.prices
+        assets = {one.symbol: (one.underlying, one.decimals) for one in margin.assets}
+        markets = {one.symbol: (one.underlying, one.decimals) for one in margin.markets}
+        found = []
+        for number in range(OWNER_ACCOUNTS):
+            value = self.account(self._setting.network.account(owner, number))
+            if value is not None:
+                for leg in value["legs"]:
+                    name = symbol(leg["market"])
+                    underlying, places = (markets if leg["kind"] == "perp" else assets).get(
+                        name, (name, 0)
+                    )
+                    leg |= {"underlying": symbol_text(underlying), "decimals": places}
+                    leg["price_e8"] = prices[name].price_e8 if name in prices else None
+                found.append(value | {"number": number})
+        return found
 
     def sheet(self, owners: Mapping[bytes, SheetOwner]) -> Sheet | None:
         """Return every margin of the newest sealed snapshot, or None where none is sealed."""

@@ -19,6 +19,7 @@ from urllib.parse import parse_qs
 import trio
 
 from keeper import __version__
+from keeper.common.hex_input import read_address
 from keeper.common.metrics import Metrics
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.web.server import Response, Route
@@ -81,6 +82,7 @@ class StatusRoutes:
             ),
             "/status": lambda _: json_response(self.status()),
             "/account": self._account,
+            "/accounts": self._accounts,
             "/proof": self._proof,
         }
 
@@ -107,6 +109,18 @@ class StatusRoutes:
         if value is None:
             return Response(b'{"error": "no such account in the newest sealed snapshot"}', 404)
         return json_response(value)
+
+    def _accounts(self, query: str) -> Response:
+        """Answer /accounts?owner=0x…: an owner's accounts, with the prices of their legs."""
+        try:
+            owner = read_address(parse_qs(query).get("owner", [""])[0])
+        except ValueError:
+            return Response(b'{"error": "owner is not an address"}', 400)
+        shown = self._shown()
+        found = None if shown is None else shown.accounts_of(owner)
+        if found is None:
+            return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
+        return json_response(found)
 
     def _proof(self, query: str) -> Response:
         """Answer /proof?id=0x…: proof files of an account; ?at=: of what was decided at a time."""

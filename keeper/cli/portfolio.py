@@ -1,0 +1,174 @@
+"""`keeper portfolio`: an address's positions on all venues, and what a price move does to them."""
+
+from collections.abc import Sequence
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+import typer
+
+from keeper.cli.common.output import JsonFlag, console, print_json, print_table
+from keeper.common.endpoint_url import parse
+from keeper.common.errors import ConfigError
+from keeper.common.text import printable
+from keeper.common.units import ChainId
+from keeper.guard.formatting import dollars
+from keeper.guard.portfolio import Portfolio, PortfolioOptions, fetch_portfolio, view
+from keeper.guard.portfolio.sources import PUBLIC_RPC
+from keeper.settings import config
+from keeper.venues.margin_account import decimal_of, net_delta
+
+app = typer.Typer()
+
+WATCH_S = 15.0
+"""One view of Hyperliquid weighs about 100 of the 1,200 that it allows per minute."""
+
+
+def percent_of(text: str, option: str, lowest: int, highest: int) -> Decimal:
+    """Return `-20%` or `-20` as a fraction.
+
+    Raises:
+        ConfigError: it is not a number in the range.
+    """
+    try:
+        number = decimal_of(text.replace("−", "-").strip().removesuffix("%").strip())
+    except ValueError:
+        number = None
+    if number is None or not lowest <= number <= highest:
+        remedy = f"give a percentage from {lowest}% to {highest}%"
+        raise ConfigError(f"{text!r} is not possible", where=option, remedy=remedy)
+    return number / 100
+
+
+def _assignments(texts: Sequence[str] | None, option: str, example: str) -> list[tuple[str, str]]:
+    rows = [text.partition("=") for text in texts or ()]
+    if not all(name.strip() and value.strip() for name, _, value in rows):
+        raise ConfigError(
+            "a name or a value is missing", where=option, remedy=f"write {option} {example}"
+        )
+    return [(name.strip(), value.strip()) for name, _, value in rows]
+
+
+def _chain_id(name: str) -> ChainId:
+    if name.isascii() and name.isdecimal():
+        return ChainId(int(name))
+    if name.lower() not in PUBLIC_RPC:
+        remedy = f"give a chain id, or one of {', '.join(PUBLIC_RPC)}"
+        raise ConfigError(f"{name!r} is not a known chain", where="--rpc", remedy=remedy)
+    return ChainId(PUBLIC_RPC[name.lower()][0])
+
+
+def home_sections(settings: config.Config) -> dict[str, dict[str, Any]]:
+    """Return a home's venues and exchanges, and its own network, as portfolio sections."""
+    sections = dict(settings.venues)
+    for name, row in settings.exchanges.items():
+        sections[name] = {"kind": name, **row}
+        if "api_key_file" in row:
+            sections[name]["api_key_file"] = settings.home / Path(row["api_key_file"]).expanduser()
+    if not settings.alone:
+        host = "127.0.0.1" if settings.http.host in ("0.0.0.0", "::") else settings.http.host  # noqa: S104
+        url = f"http://{f'[{host}]' if ':' in host else host}:{settings.http.port}"
+        sections["flowkeeper"] = {"kind": "flowkeeper", "url": url}
+    return sections
+
+
+@app.command()
+def portfolio(
+    address: Annotated[str, typer.Argument(help="The owner's address.")],
+    venue: Annotated[
+        list[str] | None,
+        typer.Option(help="Read only this venue or kind, such as aave_v3@base or gmx; repeat it."),
+    ] = None,
+    move: Annotated[
+        list[str] | None, typer.Option(help="A price move to show. Default: -20% and +20%.")
+    ] = None,
+    url: Annotated[
+        list[str] | None,
+        typer.Option(help="VENUE=URL of its API; flowkeeper=URL names a keeper of a network."),
+    ] = None,
+    rpc: Annotated[
+        list[str] | None, typer.Option(help="CHAIN=URL, in place of a public endpoint.")
+    ] = None,
+    api_key: Annotated[
+        list[str] | None, typer.Option(help="EXCHANGE=FILE with a read-only API key.")
+    ] = None,
+    home: Annotated[
+        Path | None, typer.Option(help="Also use the venues and endpoints of this home.")
+    ] = None,
+    watch: Annotated[bool, typer.Option("--watch", help="Repeat every 15 seconds.")] = False,
+    as_json: JsonFlag = False,
+) -> None:
+    """Show positions, liquidation prices and net delta. It needs no home and no key.
+
+    A venue that cannot be read is listed as unknown. The exit status is 1 if none could be read.
+    """
+    moves = [percent_of(text, "--move", -99, 1_000) for text in move or ()] or view.MOVES
+    settings = None if home is None else config.load(home.expanduser().resolve())
+    endpoints: dict[ChainId, list[str]] = {}
+    for name, value in _assignments(rpc, "--rpc", "base=https://…"):
+        endpoints.setdefault(_chain_id(name), []).append(value)
+    urls = dict(_assignments(url, "--url", "hyperliquid=https://…"))
+    for value in urls.values():
+        parse(value, ("http", "https"))
+    options = PortfolioOptions(
+        [name for text in venue or () for name in text.split(",")],
+        urls,
+        {**(settings.endpoints if settings else {}), **endpoints},
+        {name: Path(file) for name, file in _assignments(api_key, "--api-key", "binance=FILE")},
+        home_sections(settings) if settings else {},
+    )
+
+    async def show() -> Portfolio:
+        while True:
+            found = await fetch_portfolio(address, options)
+            if as_json:
+                print_json(found.to_json(moves))
+            else:
+                if watch:
+                    console().clear()
+                _print(found, moves)
+            if not watch:
+                return found
+            console().file.flush()
+            await trio.sleep(WATCH_S)
+
+    if not trio.run(show).read:
+        raise typer.Exit(1)
+
+
+def _print(found: Portfolio, moves: Sequence[Decimal]) -> None:
+    rows, lines = [], []
+    for account in found.accounts:
+        name = f"{account.venue} {account.name}"
+        positions = [
+            (view.holding_text(one), view.liquidation_text(account, one))
+            for one in account.holdings
+        ]
+        (position, price), *others = positions or [("", "")]
+        distance = "" if account.distance is None else f"{account.distance:.1%}"
+        outcomes = [view.outcome_text(account, move) for move in moves]
+        rows.append(
+            [name, position, dollars(view.micro(account.equity)), price, distance, *outcomes]
+        )
+        rows += [["", position, "", price, "", *[""] * len(moves)] for position, price in others]
+        if account.mismatch:
+            lines.append(f"warning: {name}: {account.mismatch}; the table follows the venue")
+        if account.unsupported:
+            lines.append(f"note: {name} cannot be guarded: {account.unsupported}")
+    if rows:
+        columns = "account", "position", "equity", "liquidated at", "distance"
+        print_table(
+            [*columns, *(f"at {view.move_text(move)}" for move in moves)], rows, found.address
+        )
+        deltas = ", ".join(
+            f"{view.size_text(size, name)} ({dollars(abs(view.micro(value)))})"
+            for name, (size, value) in net_delta(found.accounts).items()
+        )
+        partial = ", without the unknown venues" if found.unknown else ""
+        lines.insert(0, f"net delta{partial}: {deltas or 'none'}")
+    if empty := [name for name in found.read if all(one.venue != name for one in found.accounts)]:
+        lines.append(f"no positions on {', '.join(empty)}")
+    lines += [f"unknown: {name}: {error}" for name, error in found.unknown.items()]
+    for line in lines:
+        console().print(printable(line), markup=False)

@@ -1,0 +1,268 @@
+"""The stand-in's markets, accounts and margin arithmetic.
+
+It uses the formulas of the venue's documentation and none of the keeper's own, so that the guard's
+check of liquidation prices compares two implementations. Every market has one margin tier.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+
+from keeper.venues.hyperliquid.markets import dex_of
+
+ZERO = Decimal(0)
+FEE = Decimal("0.00045")
+
+
+def text(number: Decimal) -> str:
+    """Format a number as the venue's answers do."""
+    plain = f"{round(number, 10).normalize():f}"
+    return plain if "." in plain else plain + ".0"
+
+
+@dataclass(slots=True)
+class Listing:
+    """One market."""
+
+    size_decimals: int
+    max_leverage: int
+    mark: Decimal
+
+    @property
+    def rate(self) -> Decimal:
+        """Its maintenance margin rate."""
+        return 1 / Decimal(2 * self.max_leverage)
+
+
+@dataclass(slots=True)
+class OpenPosition:
+    """One position; `margin` is what an isolated one was given, and None for a cross one."""
+
+    size: Decimal
+    entry: Decimal
+    margin: Decimal | None = None
+
+
+@dataclass(slots=True)
+class Trader:
+    """One address. `cash` is by dex, and also has the key "spot"."""
+
+    mode: str = "disabled"
+    master: str = ""
+    name: str = ""
+    cash: dict[str, Decimal] = field(default_factory=lambda: defaultdict(Decimal))
+    positions: dict[str, OpenPosition] = field(default_factory=dict)
+    updates: list[dict[str, Any]] = field(default_factory=list)
+    fills: list[dict[str, Any]] = field(default_factory=list)
+    orders: dict[str, dict[str, Any]] = field(default_factory=dict)
+    volume: Decimal = ZERO
+    actions: int = 0
+    last_action_ms: int = 0
+    liquidations: int = 0
+
+
+class Ledger:
+    """All accounts. `clock` returns unix seconds."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self.markets = {
+            "BTC": Listing(5, 40, Decimal(60_000)),
+            "ETH": Listing(4, 25, Decimal(2_000)),
+            "kPEPE": Listing(0, 10, Decimal("0.01")),
+            "xyz:TSLA": Listing(3, 10, Decimal(400)),
+        }
+        self.traders: dict[str, Trader] = defaultdict(Trader)
+        self._updates = 0
+
+    @property
+    def now_ms(self) -> int:
+        """The venue's time."""
+        return int(self._clock() * 1000)
+
+    @property
+    def dexes(self) -> list[str]:
+        """The names of the dexes; the first is empty."""
+        return list(dict.fromkeys(map(dex_of, self.markets)))
+
+    def pool(self, trader: Trader, dex: str) -> str:
+        """Return which of a trader's balances backs a dex."""
+        return dex if trader.mode in ("disabled", "default") else "spot"
+
+    def _crossed(self, trader: Trader, pool: str) -> dict[str, OpenPosition]:
+        return {
+            coin: one
+            for coin, one in trader.positions.items()
+            if one.margin is None and self.pool(trader, dex_of(coin)) == pool
+        }
+
+    def _profit(self, coin: str, position: OpenPosition) -> Decimal:
+        return position.size * (self.markets[coin].mark - position.entry)
+
+    def _notional(self, coin: str, position: OpenPosition) -> Decimal:
+        return abs(position.size) * self.markets[coin].mark
+
+    def cross(self, trader: Trader, pool: str) -> tuple[Decimal, Decimal, Decimal]:
+        """Return (equity, maintenance margin, notional) of a cross account."""
+        rows = self._crossed(trader, pool).items()
+        return (
+            trader.cash[pool] + sum(self._profit(*row) for row in rows),
+            sum((self._notional(*row) * self.markets[row[0]].rate for row in rows), ZERO),
+            sum((self._notional(*row) for row in rows), ZERO),
+        )
+
+    def withdrawable(self, trader: Trader, pool: str) -> Decimal:
+        """Return what may leave a cross account: all but a tenth of its notional."""
+        equity, _, notional = self.cross(trader, pool)
+        return max(equity - notional / 10, ZERO)
+
+    def _margin(self, trader: Trader, coin: str) -> tuple[Decimal, Decimal]:
+        """Return (equity, maintenance margin) of the margin account that holds a position."""
+        one = trader.positions[coin]
+        if one.margin is None:
+            return self.cross(trader, self.pool(trader, dex_of(coin)))[:2]
+        return one.margin + self._profit(coin, one), self._notional(coin, one) * self.markets[
+            coin
+        ].rate
+
+    def record(self, delta: dict[str, Any], *users: str) -> None:
+        """Add an entry to the ledger updates of some addresses."""
+        self._updates += 1
+        for user in set(users):
+            entry = {"time": self.now_ms, "hash": f"0x{self._updates:064x}", "delta": delta}
+            self.traders[user].updates.append(entry)
+
+    def deposit(self, user: str, amount: Decimal | int, dex: str = "") -> None:
+        """Credit USDC from outside."""
+        trader = self.traders[user]
+        trader.cash[self.pool(trader, dex)] += amount
+        delta = {"type": "send", "user": "0x" + "20" * 20, "destination": user, "token": "USDC"}
+        self.record(delta | {"destinationDex": dex, "amount": text(Decimal(amount))}, user)
+
+    def open(self, user: str, coin: str, size: Decimal | int, margin: int | None = None) -> None:
+        """Give an address a position at the mark price; with `margin` it is isolated."""
+        given = None if margin is None else Decimal(margin)
+        self.traders[user].positions[coin] = OpenPosition(
+            Decimal(size), self.markets[coin].mark, given
+        )
+
+    def trade(self, user: str, coin: str, size: Decimal, price: Decimal) -> None:
+        """Fill a signed size. An isolated position releases margin in proportion."""
+        trader = self.traders[user]
+        pool, one = (
+            self.pool(trader, dex_of(coin)),
+            trader.positions.setdefault(coin, OpenPosition(ZERO, price)),
+        )
+        trader.cash[pool] -= abs(size) * price * FEE
+        trader.volume += abs(size) * price
+        if one.size * size < 0:
+            closed = min(abs(size), abs(one.size)).copy_sign(one.size)
+            trader.cash[pool] += closed * (price - one.entry)
+            if one.margin is not None:
+                released = one.margin * closed / one.size
+                trader.cash[pool], one.margin = trader.cash[pool] + released, one.margin - released
+            one.size, size = one.size - closed, size + closed
+        if size:
+            one.entry = (one.entry * one.size + price * size) / (one.size + size)
+            one.size += size
+        if not one.size:
+            del trader.positions[coin]
+
+    def deleverage(self, user: str, coin: str, size: Decimal | int) -> None:
+        """Close part of a position at the mark price, as auto-deleveraging does."""
+        signed = -Decimal(size).copy_sign(self.traders[user].positions[coin].size)
+        self.trade(user, coin, signed, self.markets[coin].mark)
+        self._forced_fill(user, coin, signed, dir="Auto-Deleveraging")
+
+    def _forced_fill(self, user: str, coin: str, size: Decimal, **fields: object) -> None:
+        self._updates += 1
+        fill = {"coin": coin, "sz": text(abs(size)), "px": text(self.markets[coin].mark)}
+        self.traders[user].fills.append(
+            {**fill, "time": self.now_ms, "tid": self._updates, **fields}
+        )
+
+    def set_mark(self, coin: str, price: Decimal | int) -> None:
+        """Move a mark price, and liquidate every margin account below its maintenance margin."""
+        self.markets[coin].mark = Decimal(price)
+        for user, trader in list(self.traders.items()):
+            if coin not in trader.positions:
+                continue
+            equity, required = self._margin(trader, coin)
+            if equity >= required:
+                continue
+            isolated, pool = (
+                trader.positions[coin].margin is not None,
+                self.pool(trader, dex_of(coin)),
+            )
+            for name in [coin] if isolated else list(self._crossed(trader, pool)):
+                facts = {"liquidatedUser": user, "method": "backstop"}
+                self._forced_fill(user, name, trader.positions.pop(name).size, liquidation=facts)
+            trader.cash[pool] *= isolated
+            trader.liquidations += 1
+
+    def _position(self, trader: Trader, coin: str) -> dict[str, Any]:
+        one, market = trader.positions[coin], self.markets[coin]
+        (equity, required), side = self._margin(trader, coin), Decimal(1).copy_sign(one.size)
+        price = market.mark - side * (equity - required) / abs(one.size) / (1 - side * market.rate)
+        notional = self._notional(coin, one)
+        return {
+            "coin": coin,
+            "szi": text(one.size),
+            "entryPx": text(one.entry),
+            "leverage": {"type": "cross" if one.margin is None else "isolated", "value": 10},
+            "positionValue": text(notional),
+            "unrealizedPnl": text(self._profit(coin, one)),
+            "returnOnEquity": text(self._profit(coin, one) * 10 / notional),
+            "marginUsed": text(notional / 10 if one.margin is None else equity),
+            "liquidationPx": text(price) if price > 0 else None,
+            "maxLeverage": market.max_leverage,
+        }
+
+    def _isolated(self, trader: Trader, coins: list[str]) -> Decimal:
+        held = (coin for coin in coins if trader.positions[coin].margin is not None)
+        return sum((self._margin(trader, coin)[0] for coin in held), ZERO)
+
+    def state(self, user: str, dex: str) -> dict[str, Any]:
+        """Return the answer to `clearinghouseState`."""
+        trader = self.traders.get(user, Trader())
+        coins = [coin for coin in trader.positions if dex_of(coin) == dex]
+        equity, required, notional = self.cross(trader, dex)
+
+        def summary(value: Decimal) -> dict[str, str]:
+            figures = value, notional, trader.cash[dex], notional / 10
+            names = "accountValue", "totalNtlPos", "totalRawUsd", "totalMarginUsed"
+            return dict(zip(names, map(text, figures), strict=True))
+
+        return {
+            "marginSummary": summary(equity + self._isolated(trader, coins)),
+            "crossMarginSummary": summary(equity),
+            "crossMaintenanceMarginUsed": text(required),
+            "withdrawable": text(self.withdrawable(trader, dex)),
+            "assetPositions": [
+                {"type": "oneWay", "position": self._position(trader, coin)} for coin in coins
+            ],
+            "time": self.now_ms,
+        }
+
+    def spot_state(self, user: str) -> dict[str, Any]:
+        """Return the answer to `spotClearinghouseState`."""
+        trader = self.traders.get(user, Trader())
+        total, required, _ = self.cross(trader, "spot")
+        ratio = (
+            {"portfolioMarginRatio": text(required / total)}
+            if trader.mode == "portfolioMargin"
+            else {}
+        )
+        if self.pool(trader, "") == "spot":
+            total += self._isolated(trader, list(trader.positions))
+        hold = total - self.withdrawable(trader, "spot")
+        row = {
+            "coin": "USDC",
+            "token": 0,
+            "total": text(total),
+            "hold": text(hold),
+            "entryNtl": "0.0",
+        }
+        return {"balances": [row] if total else [], **ratio}

@@ -1,0 +1,160 @@
+"""Loans on Aave v3 and Morpho Blue as margin accounts, read without a cache."""
+
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from itertools import islice
+from typing import Any
+
+from keeper.chain.port import Call, Chain
+from keeper.chain.reads import read
+from keeper.common.abi import address, answers, calldata
+from keeper.common.text import printable
+from keeper.common.units import PPM
+from keeper.guard.position import TokenPosition
+from keeper.venues.margin_account import ONE, ZERO, Holding, MarginAccount
+from keeper.venues.morpho_blue import calls as morpho
+from keeper.venues.tokens import name_of, name_read, price_read
+from keeper.venues.underlyings import underlying_of
+
+_GAS = 3_000_000
+
+
+def loan_account(
+    venue: str,
+    name: str,
+    collaterals: Sequence[TokenPosition],
+    debts: Sequence[TokenPosition],
+) -> MarginAccount:
+    """Return a loan as a margin account whose surplus is zero at a health factor of 1."""
+
+    def holding(part: TokenPosition, kind: str) -> Holding:
+        size, price = Decimal(part.amount).scaleb(-part.decimals), Decimal(part.price).scaleb(-8)
+        size, rate = (
+            (-size, ZERO) if kind == "debt" else (size, ONE - Decimal(part.threshold_ppm) / PPM)
+        )
+        return Holding(
+            part.symbol, underlying_of(part.symbol)[0], size, price, kind, ((rate, ZERO),)
+        )
+
+    holdings = [holding(part, "collateral") for part in collaterals]
+    holdings += [holding(part, "debt") for part in debts]
+    equity = sum((one.value for one in holdings), ZERO)
+    return MarginAccount(venue, name, tuple(holdings), equity, can_be_liquidated=bool(debts))
+
+
+async def _outputs(chain: Chain, calls: Sequence[Call]) -> tuple[list[bytes], int]:
+    reading = await read(chain, calls, gas=_GAS)
+    return [one.output if one.ok else b"" for one in reading.results], reading.timestamp
+
+
+def _words(output: bytes, count: int, what: str) -> list[int]:
+    if len(output) < 32 * count:
+        raise ValueError(f"{what} failed; check the endpoint's chain and the contract's address")
+    return [int.from_bytes(output[at : at + 32], "big") for at in range(0, 32 * count, 32)]
+
+
+def _symbol(output: bytes, token: bytes) -> str:
+    return printable(name_of(output)) or "0x" + token.hex()[:8]
+
+
+async def read_aave(
+    chain: Chain, section: Mapping[str, Any], venue: str, owner: bytes
+) -> list[MarginAccount]:
+    """Return an owner's account in an Aave v3 pool, if it has one, in two round trips.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+        ValueError: the contracts do not answer as Aave's.
+    """
+    pool, data, oracle = (bytes.fromhex(section[key][2:]) for key in ("pool", "data", "oracle"))
+    totals_read = Call(pool, calldata("getUserAccountData(address)", owner))
+    (listed, totals), _ = await _outputs(
+        chain, [Call(pool, calldata("getReservesList()")), totals_read]
+    )
+    if not any(_words(totals, 2, "getUserAccountData of the pool")):
+        return []
+    tokens, calls = [address(one) for one in answers(("address[]",), listed)[0]], [totals_read]
+    for token in tokens:
+        calls += [
+            Call(data, calldata("getUserReserveData(address,address)", token, owner)),
+            Call(data, calldata("getReserveConfigurationData(address)", token)),
+            price_read(oracle, token),
+            name_read(token),
+        ]
+    (totals, *rest), _ = await _outputs(chain, calls)
+    outputs, pledged, debts = iter(rest), [], []
+    for token in tokens:
+        held, terms, price, name = islice(outputs, 4)
+        supplied, stable, variable, *_, enabled = _words(held, 9, "getUserReserveData")
+        if not ((supplied and enabled) or stable or variable):
+            continue
+        decimals, _, threshold_bps = _words(terms, 3, "getReserveConfigurationData")
+        facts, (usd,) = (token, _symbol(name, token), decimals), _words(price, 1, "getAssetPrice")
+        if supplied and enabled:
+            pledged.append(TokenPosition(*facts, supplied, usd, threshold_bps * 100))
+        if stable or variable:
+            debts.append(TokenPosition(*facts, stable + variable, usd))
+    # An efficiency mode raises the thresholds. The pool reports their true weighted average.
+    average = _words(totals, 4, "getUserAccountData of the pool")[3] * 100
+    value = max(sum(part.value for part in pledged), 1)
+    raised = average - sum(part.value * part.threshold_ppm for part in pledged) // value
+    collaterals = [
+        TokenPosition(p.token, p.symbol, p.decimals, p.amount, p.price, p.threshold_ppm + raised)
+        for p in pledged
+    ]
+    return [loan_account(venue, "loan", collaterals, debts)]
+
+
+async def read_morpho(
+    chain: Chain, section: Mapping[str, Any], venue: str, owner: bytes, markets: Sequence[bytes]
+) -> list[MarginAccount]:
+    """Return an owner's loans in some markets of Morpho Blue, in two round trips.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+        ValueError: a market does not exist, or a price is missing.
+    """
+    blue, oracle = (bytes.fromhex(section[key][2:]) for key in ("blue", "oracle"))
+    calls = []
+    for market in markets:
+        totals_read = Call(blue, calldata("market(bytes32)", market))
+        calls += [
+            morpho.params_read(blue, market),
+            morpho.position_read(blue, market, owner),
+            totals_read,
+        ]
+    outputs = iter((await _outputs(chain, calls))[0] if calls else ())
+    used, calls = [], []
+    for market in markets:
+        raw_params, raw_position, totals = islice(outputs, 3)
+        if not any(raw_params):
+            raise ValueError(
+                f"0x{market.hex()} is not a market of Morpho Blue at {section['blue']}"
+            )
+        params, position = morpho.market_of(market, raw_params), morpho.position_of(raw_position)
+        if position.shares or position.collateral:
+            used.append((params, position, totals))
+            calls += [morpho.state_reads(blue, params)[1], morpho.rate_read(params, totals)]
+            for token in (params.loan, params.collateral):
+                calls += [name_read(token), Call(token, calldata("decimals()"))]
+            calls.append(price_read(oracle, params.loan))
+    rest, now_s = await _outputs(chain, calls) if calls else ([], 0)
+    outputs, found = iter(rest), []
+    for params, position, totals in used:
+        price, rate, loan_name, loan_places, name, places, loan_usd = islice(outputs, 7)
+        (loan_decimals,), (decimals,) = (
+            _words(one, 1, "decimals") for one in (loan_places, places)
+        )
+        symbol, pool = _symbol(loan_name, params.loan), morpho.pool_of((totals, price, rate), now_s)
+        usd = int.from_bytes(loan_usd[:32], "big") or (0 if underlying_of(symbol)[0] else 10**8)
+        if not usd or not pool.price:
+            raise ValueError(f"there is no dollar price for market 0x{params.id.hex()} ({symbol})")
+        debt = TokenPosition(params.loan, symbol, loan_decimals, pool.owed(position.shares), usd)
+        collateral = TokenPosition(
+            params.collateral, _symbol(name, params.collateral), decimals, position.collateral,
+            pool.price * 10**decimals * usd // (morpho.PRICE_SCALE * 10**loan_decimals),
+            params.lltv * PPM // morpho.WAD,
+        )  # fmt: skip
+        label = "0x" + params.id.hex()[:8]
+        found.append(loan_account(venue, label, [collateral], [debt] if debt.amount else []))
+    return found

@@ -1,0 +1,125 @@
+"""A portfolio and its forms for machines and people. Pure."""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import dollars
+from keeper.venues.margin_account import Holding, MarginAccount, net_delta, price_text
+
+MOVES = (Decimal("-0.2"), Decimal("0.2"))
+
+
+def micro(amount: Decimal) -> int:
+    """Convert dollars to µUSD, or a fraction to ppm, rounding down."""
+    return math.floor(amount * PPM)
+
+
+def size_text(size: Decimal, name: str) -> str:
+    """Format a signed size with at most six decimals."""
+    return f"{size:+,.6f}".rstrip("0").rstrip(".") + f" {name}"
+
+
+def move_text(move: Decimal) -> str:
+    """Format a price move in percent."""
+    return f"{(move * 100).normalize():+f}%"
+
+
+def after_move(account: MarginAccount, move: Decimal) -> tuple[Decimal, Decimal]:
+    """Return (equity, missing margin) after every underlying has moved by the same fraction."""
+    moved = account.moved(dict.fromkeys(account.adverse, move))
+    return moved.equity, max(-moved.surplus({}), Decimal(0)) * account.can_be_liquidated
+
+
+def outcome_text(account: MarginAccount, move: Decimal) -> str:
+    """Describe what a price move does to an account."""
+    missing = after_move(account, move)[1]
+    return f"liquidated, lacks {dollars(micro(missing))}" if missing else "holds"
+
+
+def liquidation_text(account: MarginAccount, holding: Holding) -> str:
+    """Format a holding's liquidation price with its distance from the mark price."""
+    price = account.liquidation_price(holding)
+    return (
+        f"{price_text(price)} ({price / holding.price - 1:+.1%})" if price and holding.price else ""
+    )
+
+
+def holding_text(holding: Holding) -> str:
+    """Format a holding's size. A perpetual is named after its underlying."""
+    if holding.kind == "perp":
+        return size_text(holding.size, holding.underlying or holding.symbol)
+    return f"{size_text(holding.size, holding.symbol)} {holding.kind}"
+
+
+@dataclass(frozen=True, slots=True)
+class Portfolio:
+    """The accounts of an address.
+
+    Args:
+        address: the owner.
+        accounts: those with positions or funds.
+        read: the venues that answered.
+        unknown: by venue, why it could not be read. Its positions are missing from all totals.
+    """
+
+    address: str
+    accounts: Sequence[MarginAccount]
+    read: Sequence[str] = ()
+    unknown: Mapping[str, str] = field(default_factory=dict)
+
+    def to_json(self, moves: Sequence[Decimal] = MOVES) -> dict[str, Any]:
+        """Return plain values. Sizes and prices are decimal strings, and money is µUSD."""
+        return {
+            "address": self.address,
+            "complete": not self.unknown,
+            "equity_uusd": sum(micro(account.equity) for account in self.accounts),
+            "accounts": [_account_json(account, moves) for account in self.accounts],
+            "net_delta": [
+                {"underlying": name, "size": _number(size), "value_uusd": micro(value)}
+                for name, (size, value) in net_delta(self.accounts).items()
+            ],
+            "read": list(self.read),
+            "unknown": [{"venue": venue, "error": error} for venue, error in self.unknown.items()],
+        }
+
+
+def _number(value: Decimal | None) -> str | None:
+    return None if value is None else f"{Decimal(f'{value:.15g}').normalize():f}"
+
+
+def _account_json(account: MarginAccount, moves: Sequence[Decimal]) -> dict[str, Any]:
+    outcomes = [(move, *after_move(account, move)) for move in moves]
+    return {
+        "venue": account.venue,
+        "account": account.name,
+        "equity_uusd": micro(account.equity),
+        "maintenance_uusd": -micro(-account.maintenance),
+        "distance_ppm": None if account.distance is None else micro(account.distance),
+        "mismatch": account.mismatch or None,
+        "unsupported": account.unsupported or None,
+        "positions": [
+            {
+                "symbol": one.symbol,
+                "underlying": one.underlying or None,
+                "kind": one.kind,
+                "size": _number(one.size),
+                "price": _number(one.price),
+                "value_uusd": micro(one.value),
+                "liquidation_price": _number(account.liquidation_price(one)),
+            }
+            for one in account.holdings
+        ],
+        "moves": [
+            {
+                "move_ppm": micro(move),
+                "equity_uusd": micro(equity),
+                "liquidated": missing > 0,
+                "lacks_uusd": -micro(-missing),
+            }
+            for move, equity, missing in outcomes
+        ],
+    }

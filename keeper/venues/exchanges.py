@@ -1,0 +1,213 @@
+"""Linear perpetuals on Binance, Bybit and OKX, through the optional package ccxt.
+
+ccxt unifies positions and orders. The equity of a cross account and a key's permissions come from
+each exchange's raw answers. ccxt gets API keys only and never a wallet key, because it signs fee
+approvals with one by itself. Its synchronous client runs in a thread, one call at a time.
+"""
+
+import importlib
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
+
+import trio
+
+from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.text import printable
+from keeper.venues.margin_account import ONE, ZERO, Holding, MarginAccount, decimal_of
+from keeper.venues.underlyings import underlying_of
+
+CROSS = "cross"
+TIMEOUT_MS = 8_000
+
+
+@dataclass(frozen=True, slots=True)
+class ExchangeKind:
+    """ccxt's names at one exchange: its class, the wallet for deposits, and the one for margin."""
+
+    client: str
+    funding: str
+    trading: str
+    adds_isolated_margin: bool
+
+
+KINDS = {
+    "binance": ExchangeKind("binanceusdm", "spot", "linear", True),
+    "bybit": ExchangeKind("bybit", "funding", "unified", False),
+    "okx": ExchangeKind("okx", "funding", "trading", True),
+}
+
+
+class ExchangeRefusal(RemoteFault):
+    """The exchange answered and did not carry out the request."""
+
+
+class ExchangeClient:
+    """One API key at one exchange.
+
+    Args:
+        venue: the name that accounts and errors get.
+        kind: a key of `KINDS`.
+        key: `api_key`, `secret`, and for OKX `password`.
+        url: replaces scheme and host of all of the exchange's URLs.
+
+    Raises:
+        ConfigError: ccxt is not installed.
+    """
+
+    def __init__(self, venue: str, kind: str, key: Mapping[str, str], url: str = "") -> None:
+        try:
+            self._ccxt = importlib.import_module("ccxt")
+        except ImportError as error:
+            remedy = 'pip install "flowkeeper[exchanges]"'
+            raise ConfigError(f"{kind} needs the package ccxt", remedy=remedy) from error
+        self.venue, self.kind = venue, kind
+        options = {"defaultType": "swap", "defaultSubType": "linear", "fetchCurrencies": False}
+        markets = {"types": ["swap" if kind == "okx" else "linear"]}
+        self.api = getattr(self._ccxt, KINDS[kind].client)(
+            {
+                "apiKey": key["api_key"],
+                "secret": key["secret"],
+                "password": key.get("password", ""),
+                "timeout": TIMEOUT_MS,
+                "options": options | {"fetchMarkets": markets},
+            }
+        )
+        if url:
+            self.api.urls["api"] = {
+                name: url.rstrip("/") + urlsplit(old).path
+                for name, old in self.api.urls["api"].items()
+            }
+        self._one_at_a_time = trio.Lock()
+
+    async def call(self, method: str, *arguments: object) -> Any:
+        """Call a method of ccxt.
+
+        Raises:
+            ExchangeRefusal: the exchange refused it.
+            RemoteFault: there is no usable answer, so it may or may not have taken effect.
+        """
+        ccxt = self._ccxt
+        try:
+            async with self._one_at_a_time:
+                return await trio.to_thread.run_sync(partial(getattr(self.api, method), *arguments))
+        except ccxt.BaseError as error:
+            # The text of a network error contains the signed URL.
+            refused = isinstance(error, ccxt.ExchangeError)
+            detail = printable(str(error).partition("?")[0][:200])
+            fault = ExchangeRefusal if refused else RemoteFault
+            raise fault(
+                self.venue, Reason.ENDPOINT_DOWN, f"{type(error).__name__}: {detail}"
+            ) from None
+
+    async def can_withdraw(self) -> bool:
+        """Return whether the key has the permission to withdraw."""
+        if self.kind == "binance":
+            answer = await self.call("sapiGetAccountApiRestrictions")
+            return str(answer["enableWithdrawals"]).lower() != "false"
+        if self.kind == "bybit":
+            answer = await self.call("privateGetV5UserQueryApi")
+            return "Withdraw" in answer["result"]["permissions"].get("Wallet", ())
+        return "withdraw" in (await self.call("privateGetAccountConfig"))["data"][0]["perm"]
+
+    async def accounts(self) -> list[MarginAccount]:
+        """Return the cross accounts and the isolated positions.
+
+        Raises:
+            RemoteFault: the exchange cannot be read.
+        """
+        try:
+            positions = await self.call("fetch_positions")
+            balance = await self.call("fetch_balance")
+            return accounts_of(self.venue, self.kind, positions, balance["info"], self.api.markets)
+        except (LookupError, TypeError, ValueError, ArithmeticError) as error:
+            detail = f"an answer has an unknown format ({type(error).__name__}: {str(error)[:80]})"
+            raise RemoteFault(self.venue, Reason.MALFORMED, detail) from error
+
+
+def settlement_of(account: MarginAccount) -> str:
+    """Return the currency of an account's margin: USDT for ETH/USDT:USDT."""
+    return (
+        account.holdings[0].symbol.rpartition(":")[2].partition("-")[0]
+        if account.holdings
+        else "USDT"
+    )
+
+
+def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> Holding:
+    underlying, multiple = underlying_of(market["base"])
+    unit = decimal_of(market["contractSize"] or 1) * multiple
+    size = decimal_of(position["contracts"]) * unit * (ONE if position["side"] == "long" else -ONE)
+    price = decimal_of(position["markPrice"]) / multiple
+    # The exchange's maintenance margin includes its tier's deduction, which the rate leaves out.
+    margin, notional = decimal_of(position["maintenanceMargin"] or 0), abs(size) * price
+    rate = max(decimal_of(position["maintenanceMarginPercentage"] or 0), margin / notional)
+    reported = position["liquidationPrice"]
+    return Holding(
+        position["symbol"], underlying, size, price, tiers=((rate, notional * rate - margin),),
+        reported=decimal_of(reported) / multiple if reported else None,
+        lot=decimal_of(market["precision"]["amount"]) * unit,
+    )  # fmt: skip
+
+
+def _cross(kind: str, info: Any, currency: str) -> tuple[str, Decimal, Decimal]:
+    """Return (name, equity, withdrawable) of the cross account that settles in a currency."""
+    name = CROSS if currency == "USDT" else f"{currency}:{CROSS}"
+    row: Mapping[str, Any]
+    if kind == "bybit":
+        row = info["result"]["list"][0]
+        equity, free = row["totalMarginBalance"] or 0, row["totalAvailableBalance"] or 0
+        return CROSS, decimal_of(equity), decimal_of(free)
+    if kind == "okx":
+        total = info["data"][0]
+        row = next((one for one in total["details"] if one["ccy"] == currency), {})
+        free = decimal_of(row.get("availBal") or 0)
+        if total.get("adjEq"):  # only the multi-currency modes have it
+            return CROSS, decimal_of(total["adjEq"]), free
+        return name, decimal_of(row.get("eq") or 0) - decimal_of(row.get("isoEq") or 0), free
+    row = next((one for one in info["assets"] if one["asset"] == currency), {})
+    equity = decimal_of(row.get("crossWalletBalance", 0)) + decimal_of(row.get("crossUnPnl", 0))
+    return name, equity, decimal_of(row.get("maxWithdrawAmount", 0))
+
+
+def accounts_of(
+    venue: str,
+    kind: str,
+    positions: Sequence[Mapping[str, Any]],
+    info: Any,
+    markets: Mapping[str, Any],
+) -> list[MarginAccount]:
+    """Build the accounts from ccxt's positions and the raw answer about the balance."""
+    found, unsupported = [], ""
+    crossed: dict[tuple[str, Decimal, Decimal], list[Holding]] = defaultdict(list)
+    crossed[_cross(kind, info, "USDT")] = []
+    for position in positions:
+        if not position["contracts"]:
+            continue
+        market = markets[position["symbol"]]
+        if not market["linear"] or not (market["swap"] or market["future"]):
+            raise ValueError(f"{position['symbol']} is not a linear contract")
+        if position.get("hedged"):
+            unsupported = "the account is in hedge mode; the guard needs one-way mode"
+        holding = _holding(position, market)
+        if position["marginMode"] != "isolated":
+            crossed[_cross(kind, info, market["settle"])].append(holding)
+            continue
+        equity = decimal_of(position["collateral"])
+        found.append(
+            MarginAccount(
+                venue, market["id"], (holding,), equity, unsupported=unsupported, isolated=True
+            )
+        )
+    for (name, equity, free), holdings in crossed.items():
+        if kind == "bybit" and holdings and not info["result"]["list"][0]["totalMarginBalance"]:
+            raise ValueError("Bybit's isolated margin mode is not supported")
+        found.append(
+            MarginAccount(venue, name, tuple(holdings), equity, ZERO, free, unsupported=unsupported)
+        )
+    return [account.checked() for account in found]

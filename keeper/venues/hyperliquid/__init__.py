@@ -1,0 +1,1 @@
+"""A client of Hyperliquid: markets, margin accounts, signatures and the rate limit."""

@@ -1,0 +1,231 @@
+"""Read the margin accounts of a Hyperliquid address.
+
+| mode            | one margin account is                                   | name             |
+| standard        | the cross positions of one dex                          | cross, DEX:cross |
+| unified         | the cross positions of all dexes with the same token    | of the first dex |
+| portfolio       | everything; shown with the venue's own figures          | cross            |
+| any             | one isolated position                                   | its coin         |
+
+In the last two modes the equity is in the spot state, and a dex's `accountValue` is not used.
+Source: "Account abstraction modes", "Margining" and "Portfolio margin" in the venue's docs.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+from keeper.chain.concurrent import gather
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.venues.hyperliquid.client import HyperliquidClient
+from keeper.venues.hyperliquid.markets import USDC, PerpMarkets, dex_of, markets_of, tiers_of
+from keeper.venues.margin_account import ONE, ZERO, Holding, MarginAccount, decimal_of
+from keeper.venues.underlyings import underlying_of
+
+CROSS, SPOT = "cross", "spot"
+STANDARD = ("disabled", "default")
+UNIFIED, PORTFOLIO = "unifiedAccount", "portfolioMargin"
+
+
+@contextmanager
+def parsing() -> Iterator[None]:
+    """Report an answer of an unexpected shape as the venue's fault."""
+    try:
+        yield
+    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
+        detail = f"an answer has an unknown format ({type(error).__name__}: {str(error)[:80]})"
+        raise RemoteFault("Hyperliquid", Reason.MALFORMED, detail) from error
+
+
+@dataclass(frozen=True, slots=True)
+class UserState:
+    """The raw answers about one address: its mode, its states by dex, and its spot state."""
+
+    mode: str
+    dexes: Mapping[str, Any]
+    spot: Any = None
+
+    def balance(self, token: int) -> tuple[Decimal, Decimal]:
+        """Return (total, free) of a spot token."""
+        for row in self.spot["balances"] if self.spot else ():
+            if row.get("token") == token:
+                total = decimal_of(row["total"])
+                return total, max(total - decimal_of(row["hold"]), ZERO)
+        return ZERO, ZERO
+
+
+def cross_name(dex: str) -> str:
+    """Return the name of a dex's cross account."""
+    return f"{dex}:{CROSS}" if dex else CROSS
+
+
+def dexes_sharing(dex: str, mode: str, markets: PerpMarkets) -> list[str]:
+    """Return the dexes whose cross positions are in one margin account with those of a dex."""
+    tokens = markets.collateral
+    if mode == UNIFIED:
+        return [name for name, token in tokens.items() if token == tokens[dex]]
+    return list(tokens) if mode == PORTFOLIO else [dex]
+
+
+def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> Holding:
+    coin, size = position["coin"], decimal_of(position["szi"])
+    underlying, multiple = underlying_of(coin)
+    market = markets.by_coin.get(coin)
+    return Holding(
+        coin, underlying, size * multiple,
+        decimal_of(position["positionValue"]) / abs(size) / multiple,
+        tiers=market.tiers if market else tiers_of([(ZERO, position["maxLeverage"])]),
+        reported=max(decimal_of(position["liquidationPx"] or 0), ZERO) / multiple,
+        lot=market.lot * multiple if market else ZERO,
+    )  # fmt: skip
+
+
+def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[MarginAccount]:
+    """Return the cross accounts, even empty ones, and the isolated positions of an address."""
+    unsupported = ""
+    if user.mode not in (*STANDARD, UNIFIED):
+        unsupported = (
+            f"the account mode {user.mode} is not supported; use the standard or unified mode"
+        )
+    if user.mode == PORTFOLIO:
+        ratio = decimal_of(user.spot.get("portfolioMarginRatio", "0"))
+        unsupported += f". The venue's margin ratio is {ratio:.1%}, and it liquidates above 95%"
+    found = []
+    for group in dict.fromkeys(tuple(dexes_sharing(dex, user.mode, markets)) for dex in user.dexes):
+        holdings, set_aside = [], ZERO
+        for row in (row for dex in group for row in user.dexes[dex]["assetPositions"]):
+            position = row["position"]
+            if not decimal_of(position["szi"]) or not decimal_of(position["positionValue"]):
+                continue
+            holding = _holding(position, markets)
+            if position["leverage"]["type"] == CROSS:
+                holdings.append(holding)
+                continue
+            margin = decimal_of(position["marginUsed"])
+            set_aside += margin
+            found.append(
+                MarginAccount(
+                    venue,
+                    holding.symbol,
+                    (holding,),
+                    margin,
+                    unsupported=unsupported,
+                    isolated=True,
+                )
+            )
+        if user.mode in (UNIFIED, PORTFOLIO):
+            total, free = user.balance(markets.collateral[group[0]])
+            equity = total - set_aside
+        else:
+            state = user.dexes[group[0]]
+            equity = decimal_of(state["crossMarginSummary"]["accountValue"])
+            free = decimal_of(state["withdrawable"])
+        found.append(
+            MarginAccount(
+                venue, cross_name(group[0]), tuple(holdings), equity, withdrawable=free,
+                unsupported=unsupported,
+            )
+        )  # fmt: skip
+    return [account.checked() for account in found]
+
+
+def spot_account(
+    venue: str, user: UserState, markets: PerpMarkets, spot_meta: Any
+) -> MarginAccount:
+    """Return the spot balances that no margin account counts already."""
+    meta, contexts = spot_meta
+    marks = {row["coin"]: row["markPx"] for row in contexts}
+    prices = {
+        pair["tokens"][0]: decimal_of(marks[pair["name"]])
+        for pair in meta["universe"]
+        if pair["tokens"][1] == USDC and pair["name"] in marks
+    }
+    counted = {UNIFIED: set(markets.collateral.values()), PORTFOLIO: {USDC}}.get(user.mode, set())
+    holdings = []
+    for row in user.spot["balances"]:
+        size, token = decimal_of(row["total"]), row.get("token")
+        if size and token not in counted:
+            underlying, multiple = underlying_of(row["coin"])
+            price = prices.get(token, ZERO if underlying else ONE)
+            holdings.append(
+                Holding(row["coin"], underlying, size * multiple, price / multiple, SPOT)
+            )
+    equity = sum((one.value for one in holdings), ZERO)
+    return MarginAccount(venue, SPOT, tuple(holdings), equity, can_be_liquidated=False)
+
+
+async def read_user(
+    client: HyperliquidClient, user: str, mode: str, dexes: Sequence[str], *, spot: bool
+) -> UserState:
+    """Read some dexes of an address, and its spot state if asked, in one round trip."""
+    reads = [partial(client.info, "clearinghouseState", user=user, dex=dex) for dex in dexes]
+    reads += [partial(client.info, "spotClearinghouseState", user=user)] if spot else []
+    answers = await gather(reads)
+    return UserState(mode, dict(zip(dexes, answers, strict=False)), answers[-1] if spot else None)
+
+
+async def master_of(client: HyperliquidClient, user: str) -> str:
+    """Return the address whose agent wallets act for an address.
+
+    Raises:
+        ValueError: the address is an agent wallet, which has no positions.
+    """
+    role = await client.info("userRole", user=user)
+    with parsing():
+        kind, data = role["role"], role.get("data") or {}
+    if kind == "agent":
+        raise ValueError(
+            f"{user} is an agent wallet and holds no positions; use its owner's address,"
+            f" {data.get('user')}"
+        )
+    return str(data.get("master", user))
+
+
+async def read_all(client: HyperliquidClient, venue: str, owner: str) -> list[MarginAccount]:
+    """Return every non-empty account of an address and its sub-accounts, in up to 3 round trips.
+
+    Raises:
+        RemoteFault: the venue cannot be read.
+        ValueError: the address is an agent wallet.
+    """
+    metas, spot_meta, subs = await gather(
+        [
+            partial(client.info, "allPerpMetas"),
+            partial(client.info, "spotMetaAndAssetCtxs"),
+            partial(client.info, "subAccounts", user=owner),
+        ]
+    )
+    with parsing():
+        markets = markets_of(metas)
+        users = {owner: ""} | {row["subAccountUser"]: f"{row['name']}/" for row in subs or ()}
+
+    async def read_one(user: str) -> list[MarginAccount]:
+        reads: list[Any] = [
+            partial(client.info, "userAbstraction", user=user),
+            partial(read_user, client, user, "", list(markets.collateral), spot=True),
+        ]
+        mode, state = await gather(reads)
+        with parsing():
+            state = replace(state, mode=str(mode))
+            accounts = margin_accounts(venue, state, markets)
+            accounts.append(spot_account(venue, state, markets, spot_meta))
+        return [
+            replace(one, name=users[user] + one.name)
+            for one in accounts
+            if one.holdings or one.equity
+        ]
+
+    found = [
+        one for part in await gather([partial(read_one, user) for user in users]) for one in part
+    ]
+    if not found:
+        await master_of(client, owner)
+    return found
+
+
+def pool_of(name: str, mode: str, markets: PerpMarkets) -> str:
+    """Return the name of the cross account that holds the free margin for an account's dex."""
+    return cross_name(dexes_sharing(dex_of(name), mode, markets)[0])

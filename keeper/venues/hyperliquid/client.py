@@ -1,0 +1,101 @@
+"""Hyperliquid's HTTP API, within its limit of 1,200 weight per minute and IP address.
+
+Source: "Rate limits and user limits" and "Info endpoint" in the venue's documentation.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import trio
+
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.text import printable
+from keeper.web.client import HttpResponse, request
+
+MAINNET_URL = "https://api.hyperliquid.xyz"
+TESTNET_URL = "https://api.hyperliquid-testnet.xyz"
+WEIGHT_LIMIT, WINDOW_S = 1_200, 61.0
+"""The window is a second longer than the venue's, because requests take time to arrive."""
+READ_LIMIT, BACKGROUND_LIMIT = 1_150, 950
+"""Reads leave weight for actions, and background reads leave weight for account states."""
+TIMEOUT_S = 8.0
+_WEIGHTS = {
+    "clearinghouseState": 2, "spotClearinghouseState": 2, "orderStatus": 2, "allMids": 2,
+    "l2Book": 2, "exchangeStatus": 2, "userRole": 60,
+}  # fmt: skip
+Post = Callable[[str, Mapping[str, Any]], Awaitable[HttpResponse]]
+"""Sends a JSON body to a path."""
+
+
+def weight_of(kind: str) -> int:
+    """Return the weight of an info request."""
+    return _WEIGHTS.get(kind, 20)
+
+
+class HyperliquidClient:
+    """Sends requests, and delays those that would exceed the rate limit.
+
+    Args:
+        url: the API's base URL.
+        post: replaces HTTP.
+    """
+
+    def __init__(self, url: str = MAINNET_URL, post: Post | None = None) -> None:
+        self._url, self._post = url, post or self._over_http
+        self._spent: deque[tuple[float, int]] = deque()
+
+    async def _over_http(self, path: str, body: Mapping[str, Any]) -> HttpResponse:
+        return await request("POST", self._url, path=path, json=body, timeout_s=TIMEOUT_S)
+
+    def _used(self) -> int:
+        while self._spent and self._spent[0][0] + WINDOW_S <= trio.current_time():
+            self._spent.popleft()
+        return sum(weight for _, weight in self._spent)
+
+    def has_headroom(self, kind: str) -> bool:
+        """Return whether a read that can wait fits into the rate limit now."""
+        return self._used() + weight_of(kind) <= BACKGROUND_LIMIT
+
+    async def _send(self, path: str, body: Mapping[str, Any], weight: int, limit: int) -> Any:
+        while self._used() + weight > limit:  # noqa: ASYNC110 it waits for a known time
+            await trio.sleep_until(self._spent[0][0] + WINDOW_S)
+        self._spent.append((trio.current_time(), weight))
+        response = await self._post(path, body)
+        if response.status != 200:
+            detail = printable(response.body[:120].decode(errors="replace"))
+            if response.status == 429:
+                detail = (
+                    "the rate limit of this IP address is used up; another program may share it"
+                )
+            raise RemoteFault(
+                response.origin, Reason.ENDPOINT_DOWN, f"HTTP {response.status}: {detail}"
+            )
+        return response.json()
+
+    async def info(self, kind: str, **fields: object) -> Any:
+        """Return the answer to an info request.
+
+        Raises:
+            RemoteFault: there is no usable answer.
+        """
+        return await self._send("/info", {"type": kind, **fields}, weight_of(kind), READ_LIMIT)
+
+    async def exchange(self, signed: Mapping[str, Any]) -> str:
+        """Send a signed action; return the venue's refusal, or an empty string.
+
+        Raises:
+            RemoteFault: there is no usable answer, so the action may or may not have taken effect.
+        """
+        answer = await self._send("/exchange", signed, 1, WEIGHT_LIMIT)
+        match answer:
+            # A refused order has the status "ok" too.
+            case {"status": "ok", "response": {"data": {"statuses": [{"error": refusal}]}}}:
+                return printable(str(refusal)[:200])
+            case {"status": "ok"}:
+                return ""
+            case {"status": "err", "response": refusal}:
+                return printable(str(refusal)[:200]) or "refused"
+            case _:
+                raise RemoteFault("Hyperliquid", Reason.MALFORMED, "an action got no status")

@@ -1,0 +1,228 @@
+"""One model for every account that can be liquidated. Pure.
+
+    surplus = equity − maintenance margin          the account is liquidated below zero
+    maintenance margin of a holding = max over its tiers of (|value| · rate − deduction)
+
+A loan fits the same model: collateral is a long holding with the rate 1 − liquidation threshold,
+and debt is a short holding with the rate 0. Amounts are exact decimals in dollars, as venues report
+them; the guard converts them to integers.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from decimal import Decimal, InvalidOperation
+from functools import cached_property
+
+ZERO, ONE = Decimal(0), Decimal(1)
+TOLERANCE = Decimal("0.001")
+"""Our liquidation price may differ from the venue's by this fraction of the account's exposure."""
+_MAX_TIERS = 32
+Tiers = tuple[tuple[Decimal, Decimal], ...]
+"""(maintenance rate, deduction), by rising rate."""
+Moves = Mapping[str, Decimal]
+"""By underlying, the relative change of its price."""
+
+
+def decimal_of(value: object) -> Decimal:
+    """Return a number of a venue's answer.
+
+    Raises:
+        ValueError: it is not a finite number of a plausible size.
+    """
+    try:
+        number = Decimal(str(value))
+    except InvalidOperation:
+        number = Decimal("NaN")
+    if not number.is_finite() or number.adjusted() > 24:
+        raise ValueError(f"{str(value)[:40]!r} is not a number")
+    return number
+
+
+def price_text(price: Decimal) -> str:
+    """Format a price with cents, or with five significant digits if it is small."""
+    return f"{price:,.{max(2, 4 - price.adjusted()) if 0 < price < 10 else 2}f}"
+
+
+@dataclass(frozen=True, slots=True)
+class Holding:
+    """A position, a collateral or a debt.
+
+    Args:
+        symbol: the venue's name for it.
+        underlying: the asset whose price it follows; empty for a dollar stablecoin.
+        size: in units of the underlying; negative for a short or a debt.
+        price: the mark price of one unit of the underlying.
+        kind: perp, spot, collateral or debt.
+        tiers: its maintenance margin.
+        reported: the venue's liquidation price. 0 means that the venue states that there is none,
+            and None that it states nothing.
+        lot: the step of an order's size.
+    """
+
+    symbol: str
+    underlying: str
+    size: Decimal
+    price: Decimal
+    kind: str = "perp"
+    tiers: Tiers = ((ZERO, ZERO),)
+    reported: Decimal | None = None
+    lot: Decimal = ZERO
+
+    @property
+    def value(self) -> Decimal:
+        """Its signed value."""
+        return self.size * self.price
+
+    def margin(self, move: Decimal = ZERO) -> tuple[Decimal, Decimal]:
+        """Return (maintenance margin, its rate) after a price move."""
+        notional = abs(self.value) * (1 + move)
+        return max((notional * rate - deduction, rate) for rate, deduction in self.tiers)
+
+    def gain(self, move: Decimal) -> Decimal:
+        """Return what a price move adds to the account's surplus."""
+        return self.value * move - self.margin(move)[0] + self.margin()[0]
+
+
+@dataclass(frozen=True)
+class MarginAccount:
+    """Holdings that are liquidated together.
+
+    Args:
+        venue: the venue's name.
+        name: which of the owner's accounts it is there, such as "cross" or an isolated symbol.
+        holdings: its positions.
+        equity: its value at the mark prices.
+        other_margin: maintenance margin that does not depend on the holdings' prices.
+        withdrawable: what the venue would let leave.
+        mismatch: how our liquidation price differed from the venue's. `other_margin` is then
+            adjusted, so that all figures follow the venue's price.
+        unsupported: why the guard does not act on it.
+        can_be_liquidated: False for a plain balance.
+        isolated: it is one position with its own margin.
+    """
+
+    venue: str
+    name: str
+    holdings: tuple[Holding, ...]
+    equity: Decimal
+    other_margin: Decimal = ZERO
+    withdrawable: Decimal = ZERO
+    mismatch: str = ""
+    unsupported: str = ""
+    can_be_liquidated: bool = True
+    isolated: bool = False
+
+    @cached_property
+    def maintenance(self) -> Decimal:
+        """Its maintenance margin."""
+        return sum((one.margin()[0] for one in self.holdings), self.other_margin)
+
+    @cached_property
+    def exposure(self) -> Decimal:
+        """The absolute value of its holdings, without stablecoins."""
+        return sum((abs(one.value) for one in self.holdings if one.underlying), ZERO)
+
+    @cached_property
+    def adverse(self) -> dict[str, Decimal]:
+        """By underlying, the direction that lowers the surplus: 1 for a rise and −1 for a fall."""
+        slopes: dict[str, Decimal] = defaultdict(Decimal)
+        for one in self.holdings:
+            if one.underlying:
+                slopes[one.underlying] += one.value - abs(one.value) * one.margin()[1]
+        return {name: -ONE if slope > 0 else ONE for name, slope in slopes.items()}
+
+    def against(self, fraction: Decimal) -> dict[str, Decimal]:
+        """Return the moves of every underlying by a fraction in its adverse direction."""
+        return {name: direction * fraction for name, direction in self.adverse.items()}
+
+    def surplus(self, moves: Moves) -> Decimal:
+        """Return equity minus maintenance margin after price moves."""
+        total = self.equity - self.other_margin
+        for one in self.holdings:
+            move = moves.get(one.underlying, ZERO)
+            total += one.value * move - one.margin(move)[0]
+        return total
+
+    def moved(self, moves: Moves) -> "MarginAccount":
+        """Return the account after price moves."""
+        holdings = tuple(
+            replace(one, price=one.price * (1 + moves.get(one.underlying, ZERO)))
+            for one in self.holdings
+        )
+        gain = sum((one.value for one in holdings), ZERO) - sum(one.value for one in self.holdings)
+        return replace(self, holdings=holdings, equity=self.equity + gain)
+
+    def _root(self, directions: Moves) -> Decimal | None:
+        """Return the move along some directions at which the surplus is zero, if there is one.
+
+        The surplus is concave and piecewise linear, so Newton's method ends on the exact value.
+        """
+        fraction, previous = ZERO, None
+        for _ in range(_MAX_TIERS):
+            moves = {name: direction * fraction for name, direction in directions.items()}
+            slope = sum(
+                directions[one.underlying]
+                * (one.value - abs(one.value) * one.margin(moves[one.underlying])[1])
+                for one in self.holdings
+                if one.underlying in directions
+            )
+            if slope >= 0:
+                return None
+            if slope == previous:
+                break
+            fraction, previous = fraction - self.surplus(moves) / slope, slope
+        return None if fraction >= 1 and max(directions.values()) < 0 else fraction
+
+    @cached_property
+    def distance(self) -> Decimal | None:
+        """The fraction by which every underlying must move against it until it is liquidated.
+
+        It is negative if the account can be liquidated now, and None if no price liquidates it.
+        """
+        return self._root(self.adverse) if self.can_be_liquidated else None
+
+    def liquidation_price(self, holding: Holding) -> Decimal | None:
+        """Return the price of a holding that liquidates the account if no other price moves."""
+        if self.mismatch and holding.reported is not None:
+            return holding.reported or None
+        if not holding.underlying or not self.can_be_liquidated:
+            return None
+        direction = self.adverse[holding.underlying]
+        fraction = self._root({holding.underlying: direction})
+        price = ZERO if fraction is None else holding.price * (1 + direction * fraction)
+        return price if price > 0 else None
+
+    def size_of(self, underlying: str) -> Decimal:
+        """Return its net size in an underlying."""
+        return sum((one.size for one in self.holdings if one.underlying == underlying), ZERO)
+
+    def checked(self) -> "MarginAccount":
+        """Compare with the venue's liquidation prices, and follow those on a mismatch."""
+        surplus, wrong = self.surplus({}), []
+        for one in self.holdings:
+            if one.reported is None or (not one.reported and one.size < 0):
+                continue
+            error = surplus + one.gain(one.reported / one.price - 1)
+            if (abs(error) if one.reported else -error) > TOLERANCE * self.exposure:
+                wrong.append((abs(one.reported / one.price - 1), error, one))
+        if not wrong:
+            return self
+        _, error, nearest = min(wrong, key=lambda row: row[0])
+        ours, theirs = (
+            price_text(price) if price else "none"
+            for price in (self.liquidation_price(nearest), nearest.reported)
+        )
+        text = f"the venue's liquidation price of {nearest.symbol} is {theirs}, and ours is {ours}"
+        return replace(self, other_margin=self.other_margin + error, mismatch=text)
+
+
+def net_delta(accounts: Iterable[MarginAccount]) -> dict[str, tuple[Decimal, Decimal]]:
+    """Return (net size, net value) by underlying, the largest value first."""
+    totals: dict[str, tuple[Decimal, Decimal]] = {}
+    for account in accounts:
+        for one in account.holdings:
+            if one.underlying:
+                size, value = totals.get(one.underlying, (ZERO, ZERO))
+                totals[one.underlying] = size + one.size, value + one.value
+    return dict(sorted(totals.items(), key=lambda row: -abs(row[1][1])))

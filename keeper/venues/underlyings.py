@@ -1,0 +1,42 @@
+"""Map the symbols of venues to the assets whose price they follow. Pure.
+
+Staked tokens, such as wstETH, are assets of their own, because they can trade below their peer.
+"""
+
+import re
+
+_WRAPPED = {
+    "WETH": "ETH", "WETH.E": "ETH", "UETH": "ETH",
+    "WBTC": "BTC", "WBTC.E": "BTC", "CBBTC": "BTC", "BTC.B": "BTC", "BTCB": "BTC", "UBTC": "BTC",
+    "USOL": "SOL", "WAVAX": "AVAX", "WBNB": "BNB", "WPOL": "POL", "WHYPE": "HYPE",
+}  # fmt: skip
+_DOLLARS = frozenset(
+    {
+        "USD", "USDC", "USDC.E", "USDBC", "USDT", "USDT0", "USD0", "USDT.E", "USDH", "USDE",
+        "DAI", "DAI.E", "SDAI", "WXDAI", "USDS", "SUSDS", "GHO", "PYUSD", "FDUSD", "RLUSD", "LUSD",
+        "FRAX", "CRVUSD", "SUSDE",
+    }
+)  # fmt: skip
+_ON_EVERY_DEX = frozenset({"BTC", "ETH", "SOL", "HYPE"})
+"""Other names on a HIP-3 dex keep their prefix, because a stock and a token can share a ticker."""
+_MULTIPLES = (
+    (re.compile(r"k(?P<name>[A-Z]{2,})"), 1_000),
+    (re.compile(r"1000000(?P<name>[A-Z]+)"), 1_000_000),
+    (re.compile(r"10000(?P<name>[A-Z]+)"), 10_000),
+    (re.compile(r"1000(?P<name>[A-Z]+)"), 1_000),
+    (re.compile(r"(?P<name>[A-Z]+)1000"), 1_000),
+)
+
+
+def underlying_of(symbol: str) -> tuple[str, int]:
+    """Return the underlying asset and its units per unit of the symbol: kPEPE is (PEPE, 1000).
+
+    A dollar stablecoin has the empty underlying. Price scenarios leave it unchanged.
+    """
+    dex, _, name = symbol.rpartition(":")
+    if dex:
+        return (name if name in _ON_EVERY_DEX else symbol), 1
+    for pattern, multiple in _MULTIPLES:
+        if found := pattern.fullmatch(name):
+            return found["name"], multiple
+    return ("" if name.upper() in _DOLLARS else _WRAPPED.get(name.upper(), name)), 1

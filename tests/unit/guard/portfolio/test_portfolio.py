@@ -1,0 +1,154 @@
+import json
+from decimal import Decimal
+
+import pytest
+import trio
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.common.errors import ConfigError
+from keeper.devnet.hyperliquid.exchange import StandInExchange
+from keeper.devnet.hyperliquid.server import serve
+from keeper.guard.portfolio import read_portfolio
+from keeper.guard.portfolio.loans import loan_account
+from keeper.guard.position import TokenPosition
+from keeper.venues.hyperliquid.accounts import read_all
+from tests.support.hyperliquid import LATENCY_S, Wire
+
+OWNER, SUB, AGENT = ("0x" + digits * 20 for digits in ("11", "22", "33"))
+
+
+def short_ether(exchange):
+    exchange.set_mark("ETH", 3_000)
+    exchange.deposit(OWNER, 30_000)
+    exchange.open(OWNER, "ETH", -100)
+
+
+@pytest.fixture
+def venue():
+    exchange = StandInExchange()
+    short_ether(exchange)
+    with serve(exchange.handle) as url:
+        yield exchange, url
+
+
+def run(url, *words, address=OWNER):
+    base = ["portfolio", address, "--venue", "hyperliquid", "--url", f"hyperliquid={url}"]
+    return CliRunner().invoke(app, [*base, *words])
+
+
+def test_the_table_shows_the_liquidation_price_and_both_moves(venue):
+    output = run(venue[1]).output
+    for text in ("-100 ETH", "$30,000", "3,235.29 (+7.8%)", "holds", "liquidated, lacks $37,200"):
+        assert text in output
+
+
+def test_json_has_the_given_moves(venue):
+    found = json.loads(run(venue[1], "--move", "-20%", "--move", "+5%", "--json").output)
+    (account,) = found["accounts"]
+    assert account["distance_ppm"] == 78_431
+    assert [(one["move_ppm"], one["equity_uusd"]) for one in account["moves"]] == [
+        (-200_000, 90_000 * 10**6),
+        (50_000, 15_000 * 10**6),
+    ]
+    assert found["net_delta"] == [
+        {"underlying": "ETH", "size": "-100", "value_uusd": -300_000 * 10**6}
+    ]
+
+
+def test_a_venue_that_cannot_be_read_is_unknown_and_not_empty(venue):
+    with serve(lambda *_: (200, {"unexpected": 1})) as other:
+        result = run(venue[1], "--venue", "flowkeeper", "--url", f"flowkeeper={other}")
+        alone = run(other)
+    assert "unknown: flowkeeper" in result.output
+    assert "net delta, without the unknown venues: -100 ETH" in result.output
+    assert (result.exit_code, alone.exit_code) == (0, 1)
+    assert "no positions" not in alone.output
+
+
+def test_an_agent_wallets_address_gets_the_owners(venue):
+    venue[0].agents[AGENT] = OWNER, "bot", 1 << 62
+    assert f"use its owner's address, {OWNER}" in run(venue[1], address=AGENT).output
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["--venue", "hyperliqid"], "did you mean hyperliquid"),
+        (["--venue", "binance"], "add --api-key binance=FILE"),
+        (["--move", "-120%"], "from -99%"),
+        (["--rpc", "bse=http://127.0.0.1:1"], "not a known chain"),
+        (["--url", "http://127.0.0.1:1"], "a name or a value is missing"),
+    ],
+)
+def test_bad_options_get_one_message(venue, words, message):
+    error = run(venue[1], *words).exception
+    assert isinstance(error, ConfigError)
+    assert message in str(error)
+
+
+async def test_all_kinds_of_accounts_are_read_in_two_round_trips(autojump_clock):
+    wire = Wire()
+    exchange = wire.exchange
+    short_ether(exchange)
+    exchange.open(OWNER, "kPEPE", 1_000_000, margin=2_000)
+    exchange.deposit(OWNER, 5_000, "xyz")
+    exchange.open(OWNER, "xyz:TSLA", 50)
+    exchange.traders[SUB].master, exchange.traders[SUB].name = OWNER, "carry"
+    exchange.traders[SUB].mode = "unifiedAccount"
+    exchange.deposit(SUB, 9_000)
+    exchange.open(SUB, "BTC", 1)
+    exchange.open(SUB, "xyz:TSLA", -10)
+    exchange.open(SUB, "ETH", 1, margin=500)
+    found = {one.name: one for one in await read_all(wire.client(), "hyperliquid", OWNER)}
+    assert trio.current_time() == pytest.approx(2 * LATENCY_S)
+    assert {name: one.equity for name, one in found.items()} == {
+        "cross": 30_000, "kPEPE": 2_000, "xyz:cross": 5_000, "carry/cross": 9_000, "carry/ETH": 500,
+    }  # fmt: skip
+    assert not any(one.mismatch for one in found.values())
+    assert found["kPEPE"].size_of("PEPE") == 10**9
+    assert len(found["carry/cross"].holdings) == 2
+
+
+async def test_portfolio_margin_is_shown_with_the_venues_ratio(autojump_clock):
+    wire = Wire()
+    wire.exchange.traders[OWNER].mode = "portfolioMargin"
+    short_ether(wire.exchange)
+    (account,) = await read_all(wire.client(), "hyperliquid", OWNER)
+    assert account.equity == 30_000
+    assert "margin ratio is 20.0%" in account.unsupported
+
+
+def test_a_loan_is_liquidated_where_its_health_factor_is_one():
+    weth = TokenPosition(b"", "WETH", 18, 100 * 10**18, 3_000 * 10**8, 830_000)
+    account = loan_account(
+        "aave", "loan", [weth], [TokenPosition(b"", "USDC", 6, 150_000 * 10**6, 10**8)]
+    )
+    assert round(account.liquidation_price(account.holdings[0])) == 1_807
+    assert round(1 / (1 - account.distance), 9) == Decimal("1.66")
+    assert account.size_of("ETH") == 100
+
+
+def test_a_networks_accounts_are_read_from_a_keeper():
+    legs = [
+        {
+            "market": "USDC",
+            "underlying": "USD",
+            "kind": "collateral",
+            "size": 10**9,
+            "decimals": 6,
+            "price_e8": 10**8,
+        },
+        {
+            "market": "ETH-USD",
+            "underlying": "ETH",
+            "kind": "perp",
+            "size": -5 * 10**18,
+            "decimals": 18,
+            "price_e8": 2 * 10**11,
+        },
+    ]
+    row = {"number": 0, "legs": legs, "equity_uusd": 10**9, "mmr_uusd": 5 * 10**8}
+    with serve(lambda path, _: (200, [row] if path == f"/accounts?owner={OWNER}" else [])) as url:
+        (account,) = read_portfolio(OWNER, venues=["flowkeeper"], urls={"flowkeeper": url}).accounts
+    assert (account.size_of("ETH"), account.maintenance) == (-5, 500)
