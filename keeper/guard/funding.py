@@ -21,6 +21,7 @@ from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
 from keeper.guard.unwind_quote import GAS as UNWIND_GAS
 from keeper.guard.unwind_quote import UnwindQuote
 from keeper.route.risk import failure_ppm
+from keeper.venues.underlyings import underlying_of
 
 REPAY_GAS = 300_000
 """The expected gas of a repayment with its approval."""
@@ -173,6 +174,7 @@ class SourceFinder:
             below_ppm=order.below_ppm,
             above_ppm=order.above_ppm,
             whole=quote.whole_only,
+            underlying=underlying_of(sold.symbol)[0] or sold.symbol,
         )
 
 

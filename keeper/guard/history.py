@@ -67,7 +67,7 @@ def usage_of(rescues: Iterable[Rescue], progress: Mapping[bytes, Progress], now_
         phase = phase_of(rescue, progress)
         is_pending = phase in (Phase.SENDING, Phase.IN_TRANSIT)
         recent = now_s - rescue.began_s < DAY_S or rescue.state is RescueState.OPEN
-        if phase is Phase.FAILED or not recent:
+        if (phase is Phase.FAILED and not rescue.missing) or rescue.outgoing or not recent:
             continue
         if is_pending and (pending is None or due_s(rescue) < due_s(pending)):
             pending = rescue
@@ -128,13 +128,16 @@ def route_record(
     blocked: dict[str, str] = {}
     times: dict[str, list[int]] = {}
     for rescue in rescues:
-        if rescue.method is not RescueMethod.BRING:
+        if rescue.method is not RescueMethod.BRING or rescue.outgoing:
             continue
         age = now_s - rescue.began_s
         if rescue.arrived_s and age < DAY_S:
             times.setdefault(rescue.source, []).append(rescue.arrived_s - rescue.began_s)
         if rescue.missing and age < DAY_S:
-            blocked[rescue.source] = "a delivered transfer did not raise the keeper's balance"
+            cause = "a delivered transfer did not raise the keeper's balance"
+            blocked[rescue.source] = (
+                f"a transfer failed: {rescue.result}" if rescue.venue else cause
+            )
         elif rescue.returned and age < BACK_S:
             blocked[rescue.source] = "a transfer was not delivered and is being refunded"
         elif phase_of(rescue, progress) in (Phase.SENDING, Phase.IN_TRANSIT) and (

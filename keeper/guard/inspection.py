@@ -11,6 +11,8 @@ from keeper.common.errors import StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.margin.directory import AllVenues
+from keeper.guard.margin.store import MarginStore
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard
 from keeper.guard.venues import LendingVenues
@@ -46,7 +48,8 @@ async def inspect(
             store = stack.enter_context(closing(open_store(config)))
             executor = Executor(_ledger(config, stack), chains, Mode.SHADOW, {})
             markets, bridges = Markets(config, chains), bridges_of_home(config)
-            venues = LendingVenues(chains, markets.get, bridges, executor, funds, store)
+            lending = LendingVenues(chains, markets.get, bridges, executor, funds, store)
+            venues = AllVenues(config, lending, MarginStore(store.database), live=False)
             guard = Guard(store, venues, Mode(config.node.mode), Metrics())
             guard.watch(list({one.key: one for one in (*guard.accounts, *changed)}.values()))
             await guard.inspect()

@@ -48,10 +48,11 @@ class PlannedAccount:
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """Use `amount` µUSD from a source."""
+    """Use `amount` µUSD from a source. `why` is set if its reason is not the health factor."""
 
     source: FundingSource
     amount: int
+    why: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,9 +270,8 @@ def _add_unwind(draft: _Draft) -> None:
         if source.unusable or source.capacity <= 0 or not draft.endangered:
             continue
         if state.health_ppm >= below:
-            draft.obstacles.append(
-                (Shortage.FUNDS, f"collateral is sold only below {ratio(below)}")
-            )
+            what = "the position is reduced" if source.wording else "collateral is sold"
+            draft.obstacles.append((Shortage.FUNDS, f"{what} only below {ratio(below)}"))
             continue
         target = min(state.rule.unwind_to_ppm, source.above_ppm - CEILING_MARGIN_PPM)
         amount = min(state.needs(source, target), source.capacity)
@@ -313,7 +313,7 @@ def _decision(draft: _Draft, reserves: Mapping[str, int]) -> Decision:
             shortage = Shortage.SOURCE if Shortage.SOURCE in kinds else Shortage.FUNDS
     why = f"the health factor is {ratio(state.health_ppm)}"
     if state.health_ppm >= NO_DEBT:
-        why = "the account has no debt"
+        why = "no price move can liquidate the account" if state.debt else "the account has no debt"
     elif not draft.endangered:
         why += f", and the guard starts below {ratio(draft.trigger)}"
     else:
@@ -344,4 +344,5 @@ def describe(state: AccountState, action: Action) -> str:
     if source.method is RescueMethod.BRING:
         return f"transfer {amount} of {source.name} ({cost})"
     after = ratio(state.after(source, action.amount))
-    return f"repay {amount} with {source.name} (health factor then {after}, {cost})"
+    what = (source.wording or "repay {amount} with {name}").format(amount=amount, name=source.name)
+    return f"{what} (health factor then {after}, {cost})"

@@ -35,6 +35,8 @@ class FundingSource:
         threshold_ppm: for an unwind, the liquidation threshold of the collateral that is sold.
         below_ppm, above_ppm: for an unwind, the range of health factors that its owner allows.
         whole: an unwind that repays all of the debt or nothing.
+        underlying: for an unwind, the asset whose position it reduces.
+        wording: describes its use with `{amount}` and `{name}`, if that is not a repayment.
     """
 
     method: RescueMethod
@@ -52,6 +54,8 @@ class FundingSource:
     below_ppm: int = NO_DEBT
     above_ppm: int = NO_DEBT
     whole: bool = False
+    underlying: str = ""
+    wording: str = ""
 
     def cost(self, amount: int) -> int:
         """Return the cost of using it for an amount, rounded up."""
@@ -125,11 +129,27 @@ class AccountState(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class Withdrawal:
+    """A way to move an account's profit to its partner, with the venue's daily limit in µUSD."""
+
+    source: FundingSource
+    daily_limit: int
+
+
+@dataclass(frozen=True, slots=True)
 class AccountReading:
-    """An account and its funding sources, including those that are unusable."""
+    """An account and its funding sources, including those that are unusable.
+
+    Args:
+        state, sources: for every plan.
+        reductions: unwinds that are used only for the legs of a hedged pair.
+        withdrawals: by the venue of a pair's other leg.
+    """
 
     state: AccountState
     sources: tuple[FundingSource, ...]
+    reductions: tuple[FundingSource, ...] = ()
+    withdrawals: Mapping[str, Withdrawal] = field(default_factory=dict)
 
 
 class Phase(StrEnum):
@@ -191,6 +211,7 @@ class VenueReading:
         interval_s: the shortest useful time between two readings.
         age_s, stalled: how far the venue's data may lag behind, and why.
         liquidations: those found since the previous reading.
+        pause_s: the time until the next reading, if the venue's rate limit sets it.
     """
 
     accounts: Mapping[bytes, AccountReading | str]
@@ -200,6 +221,7 @@ class VenueReading:
     age_s: float = 0.0
     stalled: str = ""
     liquidations: Sequence[Liquidation] = ()
+    pause_s: float = 0.0
 
 
 class GuardedVenue(Protocol):

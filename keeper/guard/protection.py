@@ -42,6 +42,7 @@ class Protection:
         endangered: the health factor is below the trigger.
         liquidatable: the health factor is below 1.
         deadline_s: when the pending rescue becomes overdue; 0 if there is none.
+        open_delta: the unmatched value of a hedged pair that it is a leg of, in µUSD.
     """
 
     state: ProtectionState
@@ -51,6 +52,7 @@ class Protection:
     endangered: bool = False
     liquidatable: bool = False
     deadline_s: int = 0
+    open_delta: int = 0
 
 
 def unknown(reason: str) -> Protection:
@@ -89,7 +91,8 @@ def assess(
     shortage = decision.shortage
     if pending is not None:
         what = {RescueMethod.BRING: "a transfer", RescueMethod.UNWIND: "an unwind"}
-        subject = f"{what.get(pending.method, 'a repayment')} of {dollars(pending.amount)}"
+        payment = "a top-up" if pending.venue else "a repayment"
+        subject = f"{what.get(pending.method, payment)} of {dollars(pending.amount)}"
         known = progress.get(pending.id)
         cause = f" ({known.detail})" if known and known.detail else ""
         late = now_s > deadline or health < PPM
@@ -132,7 +135,10 @@ def _at_rest(
         return ProtectionState.UNPROTECTED, "; ".join((reason, *notes))
     reason = f"the funds cover a price fall of {percent(covered)}"
     if unwinds:
-        reason += ", and collateral can be sold after that"
+        reduces = any(source.wording for source in account.sources)
+        reason += (
+            f", and {'the pair can be reduced' if reduces else 'collateral can be sold'} after that"
+        )
     elif decision.available < decision.full_rescue:
         needed, usable = dollars(decision.full_rescue), dollars(decision.available)
         notes.insert(0, f"a full rescue needs {needed}, and {usable} is usable")

@@ -110,7 +110,11 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         below_ppm: a conditional repayment takes effect only below this health factor.
         delivered: a transfer has been seen at its destination.
         returned: the bridge did not deliver the transfer and refunds it at its origin.
-        missing: the bridge reported a delivery that did not raise the keeper's balance.
+        missing: the bridge reported a delivery that did not raise the keeper's balance, or funds
+            may have left for an exchange and did not show there.
+        venue, action: the exchange that carries it out, and the signed request as JSON.
+        paid_from: the id of its reserve, if that is at an exchange.
+        outgoing: it withdraws the account's profit for the other leg of a pair.
     """
 
     id: bytes
@@ -140,11 +144,17 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
     delivered: bool = False
     returned: bool = False
     missing: bool = False
+    venue: str = ""
+    action: bytes = b""
+    paid_from: str = ""
+    outgoing: bool = False
 
     @property
     def reserve(self) -> str:
         """The id of the reserve that pays for it, or an empty string."""
-        return reserve_id(self.sends[-1].chain, self.token) if self.token and self.sends else ""
+        if self.token and self.sends:
+            return reserve_id(self.sends[-1].chain, self.token)
+        return self.paid_from
 
     def key(self, index: int) -> bytes:
         """Return the executor's idempotency key for one of its transactions."""

@@ -20,6 +20,9 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
 from keeper.guard.history import backoff, phase_of, route_record, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
+from keeper.guard.margin.hedging import Hedging
+from keeper.guard.margin.pairs import HedgeFacts
+from keeper.guard.margin.store import MarginStore
 from keeper.guard.planner import Decision, PlannedAccount, plan
 from keeper.guard.port import (
     AccountReading,
@@ -101,6 +104,7 @@ class Guard:
         self._store, self.venues, self._clock = store, venues, clock
         self.mode, self.live = mode, mode is Mode.LIVE
         self.journal = RescueJournal(store, blocking)
+        self.hedging = Hedging(MarginStore(store.database), blocking)
         self.progress: dict[bytes, Progress] = {}
         self.liquidations: deque[Liquidation] = deque(maxlen=KEPT_LIQUIDATIONS)
         self._known: dict[bytes, _Known] = {}
@@ -126,6 +130,7 @@ class Guard:
         version = self._store.version()
         if version != self._version:
             self._version = version
+            self.hedging.reload()
             self.watch(self._store.wards())
 
     def watch(self, accounts: Sequence[GuardedAccount]) -> None:
@@ -200,6 +205,7 @@ class Guard:
         acting = self._acting(watch)
         for transfers in (False, True):  # a transfer waits for its quote, and a repayment must not
             await self._start(watch, acting, nursery, transfers=transfers)
+        await self.hedging.save()
         statuses = [self._status(self._known[account.key]) for account in watch.accounts]
         self._metrics.update(statuses)
         watch.urgent = any(
@@ -208,7 +214,7 @@ class Guard:
             if status.planned and status.decision
         )
         busy = self.live and any(map(_needs_every_block, statuses))
-        return min(reading.interval_s, IDLE_S) if busy else IDLE_S
+        return reading.pause_s or (min(reading.interval_s, IDLE_S) if busy else IDLE_S)
 
     def _open_at(self, watch: _Watch) -> list[Rescue]:
         return [one for one in self.journal.open() if self.venues.for_rescue(one) is watch.venue]
@@ -278,13 +284,13 @@ class Guard:
         for rescue in self.journal.rescues.values():
             by_account[rescue.account].append(rescue)
         routes = route_record(self.journal.rescues.values(), self.progress, now_s)
-        read, inputs = [], []
+        readings, inputs = {}, {}
         for key, known in self._known.items():
             if known.reading is None:
                 continue
             own, sources = by_account.get(key, ()), []
             paused = backoff(own, self.progress, now_s)
-            for source in known.reading.sources:
+            for source in (*known.reading.sources, *known.reading.reductions):
                 reason = (
                     routes.blocked.get(source.id) or source.unusable or paused.get(source.id, "")
                 )
@@ -293,16 +299,17 @@ class Guard:
                 sources.append(
                     source if same else replace(source, unusable=reason, seconds=seconds)
                 )
-            usage = usage_of(own, self.progress, now_s)
-            known.planned = PlannedAccount(
+            usage, readings[key] = usage_of(own, self.progress, now_s), known.reading
+            inputs[key] = PlannedAccount(
                 known.account.settings, known.reading.state, sources, usage
             )
-            read.append(known)
-            inputs.append(known.planned)
         reserves = self.reserves(watch.reading if watch else None)
         values = {key: reserve.value for key, reserve in reserves.items()}
-        for known, decision in zip(read, plan(inputs, values), strict=True):
-            known.decision = decision
+        fresh = {key for key in inputs if now_s - self._known[key].read_at <= STALE_S}
+        facts = HedgeFacts(now_s, readings, fresh, self.journal.rescues.values())
+        inputs, decisions = self.hedging.plan(inputs, values, facts)
+        for key, decision in decisions.items():
+            self._known[key].planned, self._known[key].decision = inputs[key], decision
 
     def _acting(self, watch: _Watch) -> list[_Known]:
         """Return the accounts of the venue's last reading for which the plan has actions."""
@@ -430,6 +437,7 @@ class Guard:
             age_s=age, now_s=int(now), live=self.live, error=known.error,
         )  # fmt: skip
         error = protection.reason if age > STALE_S else ""
+        protection = self.hedging.amend(known.account.key, protection, int(now), live=self.live)
         return AccountStatus(known.account, protection, known.planned, known.decision, error)
 
     def status(self) -> list[dict[str, Any]]:

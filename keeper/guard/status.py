@@ -38,7 +38,7 @@ def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
     assert status.planned is not None
     assert status.decision is not None
     state, source = status.planned.state, action.source
-    why = (
+    why = action.why or (
         f"the health factor is {ratio(state.health_ppm)}, below"
         f" {ratio(status.decision.trigger_ppm)}: {describe(state, action)}"
     )
@@ -68,6 +68,7 @@ def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> dict[str, 
         "reason": protection.reason,
         "covered_fall_ppm": protection.covered_fall_ppm,
         "limit_left_uusd": left,
+        "open_delta_uusd": protection.open_delta,
         "deadline": protection.deadline_s or None,
     }
 

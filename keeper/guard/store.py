@@ -26,7 +26,7 @@ class GuardStore:
     """The guard's tables. Commands write accounts and orders while the keeper writes rescues."""
 
     def __init__(self, store: Store) -> None:
-        self._store = store
+        self._store = self.database = store
         self._edits = 0
         store.table("guard", 1, *_TABLES)
 

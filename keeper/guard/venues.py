@@ -63,9 +63,9 @@ class LendingVenues:
         self._order_quotes = OrderQuotes(account, clock)
         self._orders: dict[bytes, SignedOrder] = {}
         self._version: tuple[int, int] | None = None
+        self.tracker = RescueTracker(executor, self.balances, self.routes, clock, fetch)
         services = LendingServices(
-            self.balances, self.routes, self._order_quotes,
-            RescueTracker(executor, self.balances, self.routes, clock, fetch),
+            self.balances, self.routes, self._order_quotes, self.tracker,
             market_of, self._current_orders, self.refresh, clock,
         )  # fmt: skip
         self.chains = {chain: LendingChain(chain, services) for chain in chains}

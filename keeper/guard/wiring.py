@@ -15,6 +15,8 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.guard.margin.directory import AllVenues
+from keeper.guard.margin.store import MarginStore
 from keeper.guard.market import LendingMarket
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
@@ -22,7 +24,7 @@ from keeper.guard.venues import LendingVenues
 from keeper.settings import config as settings
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
-from keeper.transactions.request import SenderRole
+from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import venues_of
@@ -116,5 +118,7 @@ def guard_of(
         ConfigError: a bridge section is invalid.
     """
     bridges, store = bridges_of_home(config), open_store(config)
-    venues = LendingVenues(chains, Markets(config, chains).get, bridges, executor, account, store)
+    lending = LendingVenues(chains, Markets(config, chains).get, bridges, executor, account, store)
+    live = executor.mode is Mode.LIVE
+    venues = AllVenues(config, lending, MarginStore(store.database), live=live)
     return Guard(store, venues, executor.mode, metrics)

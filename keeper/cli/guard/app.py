@@ -18,7 +18,7 @@ from keeper.cli.common.output import (
     print_rows,
     print_table,
 )
-from keeper.cli.guard import report
+from keeper.cli.guard import margin, report
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.context import GuardContext, read_status
 from keeper.cli.guard.options import (
@@ -39,14 +39,15 @@ from keeper.guard.rescue import AUTO, GuardedAccount
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 
-app = typer.Typer(no_args_is_help=True, help="Keep borrowing positions from liquidation.")
+app = typer.Typer(no_args_is_help=True, help="Protect loans and derivatives from liquidation.")
 
-Address = Annotated[str, typer.Argument(help="The borrower's address.")]
+Address = Annotated[str, typer.Argument(help="The owner's address.")]
 VenueName = Annotated[
     str,
     typer.Option(
         "--venue",
-        help="Where it borrows: KIND@PLACE or a section of [venues], at Morpho with /MARKET.",
+        help="KIND@PLACE or a section of [venues], at Morpho with /MARKET; or an exchange such as"
+        " hyperliquid, with /SYMBOL for an isolated position.",
     ),
 ]
 OneVenue = Annotated[str, typer.Option("--venue", help="The venue, if it is guarded at several.")]
@@ -87,24 +88,27 @@ def add(
         return None if source is not None and source.name == "DEFAULT" else value
 
     guard, owner = GuardContext(home), address_of(address, "ADDRESS")
-    name = guard.propose_venue(venue)
+    exchange = guard.is_exchange(venue)
+    name = margin.account_venue(guard, owner, venue) if exchange else guard.propose_venue(venue)
     with guard.book() as store:
         stored = next(
             (one for one in store.wards() if (one.owner, one.venue) == (owner, name)), None
         )
     settings = settings_of(
         given("floor", floor), given("target", target), given("most", most),
-        stored.settings if stored else None,
+        stored.settings if stored else margin.DEFAULTS if exchange else None,
     )  # fmt: skip
     places = stored.sources if stored else ()
     if sources:
         places = () if sources == ["all"] else tuple(map(place_of, sources))
-        guard.check_sources(places)
+        if not exchange:
+            guard.check_sources(places)
     account = GuardedAccount(owner, name, settings, places)
 
     async def explain_new(running: Guard) -> report.Rows:
         status = read_status(running, account)
-        _check_change(status, stored)
+        margin.check_account(status)
+        _check_change(status, stored, exchange=exchange)
         return report.explanation(running, status)
 
     rows = guard.inspect(explain_new, account)
@@ -114,11 +118,11 @@ def add(
     _print_report(rows, as_json)
 
 
-def _check_change(status: AccountStatus, stored: GuardedAccount | None) -> None:
+def _check_change(status: AccountStatus, stored: GuardedAccount | None, *, exchange: bool) -> None:
     """Refuse a likely mistake: a new account without debt, or a floor above its health factor."""
     assert status.planned is not None
     account, health = status.account, status.planned.state.health_ppm
-    if stored is None and health >= NO_DEBT:
+    if stored is None and health >= NO_DEBT and not exchange:
         raise ConfigError(
             f"{to_checksum_address(account.owner)} owes nothing at {account.venue}",
             where="ADDRESS",
@@ -262,9 +266,14 @@ def remove(address: Address, venue: OneVenue = "", home: Home = Path()) -> None:
     account = guard.account(address, venue)
     with guard.book() as store:
         store.leave(account)
+        margin.drop_pairs(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
     console().print(f"{to_checksum_address(account.owner)} is no longer under guard")
 
 
+app.command()(margin.key)
+app.command()(margin.pair)
+app.command()(margin.pairs)
+app.command()(margin.unpair)
 app.command()(backtest)
 app.command()(order)
 app.command()(deploy_helper)

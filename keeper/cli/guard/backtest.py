@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
+from keeper.cli.guard import pair_backtest
 from keeper.cli.guard.options import (
     DAILY_LIMIT,
     FLOOR,
@@ -39,6 +40,7 @@ from keeper.guard.backtest import (
     replay,
 )
 from keeper.guard.formatting import dollars, ratio
+from keeper.guard.margin.backtest import TICK_S, replay_pairs
 from keeper.guard.rescue import AUTO, GuardSettings
 from policies.api import COLLATERAL, DEBT, MarketView, legs_of
 from policies.backtest.trial import load
@@ -77,14 +79,34 @@ def backtest(
             " just above the trigger."
         ),
     ] = "",
-    positions: Annotated[int, typer.Option(min=1, max=10_000, help="How many loans.")] = 100,
+    positions: Annotated[
+        int, typer.Option(min=1, max=10_000, help="How many loans or pairs.")
+    ] = 100,
     seed: Annotated[int, typer.Option(help="Draws their health factors, funds and delays.")] = 1,
     block_time: Annotated[
         int, typer.Option(min=1, max=30, help="Seconds per block: 2 on Base, 12 on Ethereum.")
     ] = BLOCK_S,
+    pair: Annotated[
+        bool, typer.Option("--pair", help="Replay hedged pairs of perpetuals in place of loans.")
+    ] = False,
+    leverage: Annotated[int, typer.Option(min=2, max=25, help="Of each leg of a pair.")] = 10,
+    reserve: Annotated[str, typer.Option(help="A pair's reserve, of one leg's value.")] = "10%",
     as_json: JsonFlag = False,
 ) -> None:
     """Replay past prices for loans with the guard, with a fixed threshold, and with neither."""
+    if pair:
+        how, terms = (
+            reading(market, decimal, dates, skip_bad),
+            pair_backtest.terms_of(leverage, reserve),
+        )
+        opening = Opening(1, step_s=TICK_S)
+        with plain_errors(), as_record(scenario or record, how, opening, data, 0) as found:
+            outcomes, notes = (
+                replay_pairs(prices_in(found, market), terms, positions),
+                notes_in(found),
+            )
+        pair_backtest.show(outcomes, f"{scenario or record.name}", notes, as_json=as_json)
+        return
     settings = settings_of(floor, target, most)
     lowest = highest_trigger(settings, block_time) + MARGIN_PPM
     lowest = number_of(health, "--health", "1.01", "10") if health else lowest

@@ -18,6 +18,7 @@ from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
 from keeper.common.units import ChainId, symbol_text
 from keeper.guard.inspection import inspect
+from keeper.guard.margin.directory import exchange_section
 from keeper.guard.market import read_position
 from keeper.guard.position import Position
 from keeper.guard.rescue import GuardedAccount
@@ -46,8 +47,14 @@ class GuardContext:
         self.where = str(self.settings.home / "keeper.toml")
         self._proposed = ""
 
+    def is_exchange(self, venue: str) -> bool:
+        """Return whether a venue has margin accounts and not loans."""
+        return exchange_section(self.settings, venue) is not None
+
     def section(self, name: str) -> str:
         """Return the name of a venue's section, followed by its market if one is given."""
+        if self.is_exchange(name):
+            return name.removesuffix("/cross")
         place, slash, market = name.partition("/")
         return section_name(place, self.settings.venues) + slash + market.lower()
 
@@ -213,12 +220,12 @@ class GuardContext:
             yield
         except RemoteFault as fault:
             raise UnreachableError(
-                f"a chain cannot be read: {fault}",
+                f"a venue or a chain cannot be read: {fault}",
                 where=self.where,
                 remedy="`keeper doctor` checks every endpoint",
             ) from fault
         except ValueError as error:
-            remedy = "check the venue's addresses under [venues]"
+            remedy = "check the address, and the venue's section under [venues] or [exchanges]"
             raise ConfigError(str(error), where=self.where, remedy=remedy) from error
 
 

@@ -7,12 +7,14 @@ from eth_utils.address import to_checksum_address
 
 from keeper.common.units import PPM
 from keeper.guard.formatting import USD, dollars, duration, percent, ratio
+from keeper.guard.lending import LendingChain
+from keeper.guard.margin.state import MarginState
+from keeper.guard.margin.trigger import distance_at
 from keeper.guard.planner import Action
 from keeper.guard.port import FundingSource
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus, draft_of
-from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.guard_alerts import remedy_of
 
 Rows = list[tuple[str, str]]
@@ -43,10 +45,21 @@ def explanation(guard: Guard, status: AccountStatus) -> Rows:
         ("daily limit", f"{dollars(max(limit - planned.usage.spent, 0))} of {dollars(limit)} left"),
         ("now", decision.why),
     ]
+    if isinstance(state, MarginState):
+        now, start, end = (
+            f"{distance_at(level):.1%}"
+            for level in (state.health_ppm, decision.trigger_ppm, state.rule.unwind_below_ppm)
+        )
+        plan = f"margin is added below {start}, and a pair is reduced below {end}"
+        rows[3:5] = [("positions", holdings("perp")), ("distance", f"{now} to liquidation; {plan}")]
+    rows += [("pair", one.text or one.pair.name) for one in guard.hedging.of(account.key)]
     for fall in FALLS_PPM:
         then, choice = guard.after_fall(account.key, fall)
         sudden = "liquidated if the fall is sudden; " if then.state.health_ppm < PPM else ""
-        rows.append((f"−{percent(fall)}", sudden + choice.why))
+        name = (
+            f"{percent(fall)} against it" if isinstance(state, MarginState) else f"−{percent(fall)}"
+        )
+        rows.append((name, sudden + choice.why))
     rows.append(("funds at", guard.venues.funding_address))
     rows += [("means", _source_text(guard, source)) for source in planned.sources]
     return rows + [("to do", step) for step in _steps(guard, status)]
@@ -71,8 +84,8 @@ def _steps(guard: Guard, status: AccountStatus) -> list[str]:
     if not guard.live:
         remedies.append(remedy_of(status, guard.venues.funding_address, live=False))
     steps += [f"{one.text} {one.command}" for one in remedies if "explain" not in one.command]
-    venues = guard.venues
-    if isinstance(venues, LendingVenues) and not venues.for_account(status.account).conditional:
+    venue = guard.venues.for_account(status.account)
+    if isinstance(venue, LendingChain) and not venue.conditional:
         steps.append(
             "Optional, so that a repayment cannot coincide with your own:"
             f" keeper guard deploy-helper --venue {status.account.venue}"

@@ -7,13 +7,13 @@ from typing import Any
 
 from keeper.common.units import PPM, ChainId
 from keeper.guard.history import phase_of
+from keeper.guard.margin.directory import lending_of
 from keeper.guard.port import Phase
 from keeper.guard.protection import ProtectionState
 from keeper.guard.repay_helper import NOT_NEEDED
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
-from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.accounts import LINE
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import (
@@ -29,6 +29,7 @@ from keeper.node.dashboard.formatting import (
     title,
 )
 from keeper.node.dashboard.guard_alerts import GuardAlerts
+from keeper.node.dashboard.portfolio import portfolio_part
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 from keeper.node.monitoring.gas_balance import FEW, GAS
 
@@ -122,9 +123,15 @@ class GuardDashboard:
             step, urgency = "undone" if undone else step, Urgency.ACT
             text = f"A rescue of {name} with {amount} failed"
         elif phase not in (Phase.APPLIED, Phase.DONE):
-            if not transfer or phase is Phase.REVERTED:
+            if not transfer or rescue.outgoing or phase is Phase.REVERTED:
                 return
             step, urgency, text = "began", Urgency.SOON, f"{amount} is on its way to {name}"
+        elif rescue.outgoing:
+            urgency, text, notify = (
+                Urgency.INFO,
+                f"{amount} of profit was withdrawn from {name}",
+                True,
+            )
         elif transfer and not rescue.repays_on_arrival:
             urgency, text = Urgency.INFO, f"{amount} arrived for {name}"
         else:
@@ -133,6 +140,13 @@ class GuardDashboard:
                 RescueMethod.UNWIND: "by selling collateral",
             }
             text = f"{name} was rescued: {amount} repaid {how.get(rescue.method, '')}".rstrip()
+            if rescue.venue:
+                done = (
+                    "of its position closed"
+                    if rescue.method is RescueMethod.UNWIND
+                    else "of margin added"
+                )
+                text = f"{name} at {rescue.venue}: {amount} {done}"
             notify = self._clock() - rescue.began_s < NEWS_S
         facts = ("Amount", amount), ("Health factor before", health(rescue.health_ppm))
         why = f"{sentence(rescue.why)} {result if step != 'began' else ''}".strip()
@@ -171,8 +185,8 @@ class GuardDashboard:
 
     def _gas(self) -> Iterator[tuple[ChainId, int, int]]:
         """Yield (chain, wei, transactions that it pays) wherever the guard may have to send."""
-        venues = self._guard.venues
-        if not isinstance(venues, LendingVenues) or not self._guard.owners:
+        venues = lending_of(self._guard.venues)
+        if venues is None or not self._guard.owners:
             return
         for chain in venues.balances.in_use:
             funds = venues.balances.funds[chain]
@@ -182,8 +196,8 @@ class GuardDashboard:
 
     def coin_price(self, chain: ChainId) -> int:
         """Return a native token's price in 10**-8 USD as a guarded market reports it, or 0."""
-        venues = self._guard.venues
-        prices = venues.balances.coin_prices if isinstance(venues, LendingVenues) else {}
+        venues = lending_of(self._guard.venues)
+        prices = venues.balances.coin_prices if venues else {}
         symbols = {other: CHAINS[other][1] for other in (chain, *prices) if other in CHAINS}
         same = (prices[other] for other in prices if symbols.get(other, "") == symbols.get(chain))
         return prices.get(chain) or next(same, 0)
@@ -215,7 +229,7 @@ class GuardDashboard:
             "bridges": self._bridges(),
             "rescues": self._totals(),
         }
-        return {"guard": part}
+        return {"guard": part, "portfolio": portfolio_part(guard)}
 
     def _bridges(self) -> list[dict[str, Any]]:
         routes = {

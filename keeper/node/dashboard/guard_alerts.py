@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from keeper.guard.formatting import USD
+from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Shortage
 from keeper.guard.protection import STALE_S, ProtectionState
 from keeper.guard.status import AccountStatus
@@ -18,23 +19,30 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     """Return what the owner of an account that is not protected can do."""
     protection, account = status.protection, status.account
     owner = "0x" + account.owner.hex()
+    if protection.open_delta:
+        return Remedy("Bring both legs to the same size yourself, and check:", "keeper guard pairs")
     if protection.state is ProtectionState.UNKNOWN:
         return Remedy("Check the endpoints:", "keeper doctor")
     if protection.state is ProtectionState.OVERDUE:
-        return Remedy("Repay some debt yourself if you can. For details:", "keeper guard history")
+        return Remedy(
+            "Repay debt or add margin yourself if you can. For details:", "keeper guard history"
+        )
     if not live:
         return Remedy("Let the keeper send transactions:", "keeper mode live")
     if protection.shortage is Shortage.LIMIT:
         command = f"keeper guard add {owner} --venue {account.venue} --max DOLLARS"
         return Remedy("Raise the daily limit:", command)
     if protection.shortage is Shortage.FUNDS:
-        return Remedy("Send the token that it owes to", funding_address)
+        margin = status.planned is not None and isinstance(status.planned.state, MarginState)
+        return Remedy(f"Send {'USDC' if margin else 'the token that it owes'} to", funding_address)
     return Remedy("See all funding sources:", f"keeper guard explain {owner}")
 
 
 def _kind(status: AccountStatus, *, live: bool) -> str:
     protection, planned = status.protection, status.planned
     state = protection.state
+    if protection.open_delta and state is not ProtectionState.UNKNOWN:
+        return "delta"
     if state in _UNSETTLED:
         return {ProtectionState.UNKNOWN: "unread"}.get(state, state.value)
     assert planned is not None

@@ -1,14 +1,16 @@
 """Report the protection of every guarded account."""
 
-from keeper.common.errors import FlowkeeperError
+from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.guard.inspection import inspect
+from keeper.guard.margin.directory import AllVenues
+from keeper.guard.margin.venue import KeyCheck, MarginVenue
 from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.wiring import guards_accounts
 from keeper.node.dashboard.formatting import short
 from keeper.node.dashboard.guard_alerts import remedy_of
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, Grade, bad, fine, odd
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.transactions.accounts import account_of
@@ -22,7 +24,8 @@ async def examine(config: Config, keys: Keys | None) -> list[Finding]:
 
     async def findings(guard: Guard) -> list[Finding]:
         address = guard.venues.funding_address
-        return [judge(status, address, live=guard.live) for status in guard.statuses()]
+        found = [judge(status, address, live=guard.live) for status in guard.statuses()]
+        return found + await _key_findings(guard)
 
     try:
         if keys is None or not guards_accounts(config):
@@ -30,6 +33,23 @@ async def examine(config: Config, keys: Keys | None) -> list[Finding]:
         return await inspect(config, account_of(keys, SenderRole.SETTLEMENT), findings)
     except FlowkeeperError as error:
         return [bad("guard", str(error), "`keeper guard list` shows the guarded accounts")]
+
+
+async def _key_findings(guard: Guard) -> list[Finding]:
+    """Check the agent wallets and API keys of the exchanges that have guarded accounts."""
+    found = []
+    for name, venue in (
+        guard.venues.exchanges.items() if isinstance(guard.venues, AllVenues) else ()
+    ):
+        accounts = [one for one in guard.accounts if one.venue.partition("/")[0] == name]
+        try:
+            checks = await venue.check_keys(accounts) if isinstance(venue, MarginVenue) else []
+        except RemoteFault as fault:
+            checks = [KeyCheck(f"its keys cannot be checked: {fault}", "check its settings", True)]
+        for check in checks:
+            grade = Grade.BAD if check.fatal else Grade.ODD if check.remedy else Grade.FINE
+            found.append(Finding("exchange", grade, f"{name}: {check.text}", check.remedy))
+    return found
 
 
 def judge(status: AccountStatus, funding_address: str, *, live: bool) -> Finding:

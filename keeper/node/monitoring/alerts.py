@@ -62,6 +62,9 @@ KINDS = {
         Urgency.ACT, "An account is in danger.", "The account is above its floor again"
     ),
     "overdue": AlertKind(Urgency.ACT, "A rescue is overdue.", "The rescue has ended", settle_s=0.0),
+    "delta": AlertKind(
+        Urgency.ACT, "A hedged pair has an open delta.", "The pair is matched again", settle_s=10.0
+    ),
     "limit": AlertKind(Urgency.ACT, "A daily limit is used up.", "The daily limit has room again"),
     "unread": AlertKind(
         Urgency.ACT, "An account cannot be read.", "The account is read again", settle_s=0.0

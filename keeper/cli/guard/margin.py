@@ -1,0 +1,336 @@
+"""`keeper guard key`, `pair`, `pairs` and `unpair`, and what `add` needs for margin accounts."""
+
+import re
+import secrets
+import time
+from collections.abc import Callable
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    address_of,
+    console,
+    print_json,
+    print_rows,
+    print_table,
+)
+from keeper.cli.guard.context import GuardContext, read_status
+from keeper.cli.guard.options import DAILY_LIMIT, number_of
+from keeper.cli.portfolio import percent_of
+from keeper.common import ecdsa
+from keeper.common.errors import ConfigError
+from keeper.common.hex_input import read_bytes
+from keeper.common.units import PPM
+from keeper.guard.adapters.hyperliquid import HyperliquidVenue
+from keeper.guard.formatting import dollars, percent
+from keeper.guard.margin.directory import AllVenues
+from keeper.guard.margin.pairs import Pair, PairLeg
+from keeper.guard.margin.state import MarginState, margin_account_of
+from keeper.guard.margin.store import MarginStore
+from keeper.guard.margin.venue import MarginVenue
+from keeper.guard.port import GuardedVenue
+from keeper.guard.portfolio.view import micro, size_text
+from keeper.guard.rescue import AUTO, GuardSettings
+from keeper.guard.service import Guard
+from keeper.guard.status import AccountStatus
+from keeper.guard.store import GuardStore
+from keeper.venues.hyperliquid import signing
+from keeper.venues.underlyings import underlying_of
+
+DEFAULTS = GuardSettings(PPM, AUTO, int(DAILY_LIMIT) * PPM)
+"""A loan's default target of 1.5 would mean a third of the position's value as margin."""
+BAND_DIVISOR = 200
+AGENT_NAME = "flowkeeper"
+_LEG = re.compile(r"(?P<venue>[^:]+):(?P<symbol>.+?)(:(?P<owner>0x[0-9a-fA-F]{40}))?")
+LegArgument = Annotated[
+    str,
+    typer.Argument(help="VENUE:SYMBOL of a guarded account; add :ADDRESS if there are several."),
+]
+
+
+def _exchange(running: Guard, venue: str) -> GuardedVenue | None:
+    assert isinstance(running.venues, AllVenues)
+    return running.venues.exchange(venue)
+
+
+def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
+    """Return the full name of the account that `--venue` means.
+
+    Raises:
+        ConfigError: the owner has no such account, or several and none is named.
+    """
+    section, _, name = venue.partition("/")
+    with guard.book() as store:
+        if any((one.owner, one.venue) == (owner, guard.section(venue)) for one in store.wards()):
+            return guard.section(venue)
+
+    async def names(running: Guard) -> list[str] | None:
+        exchange = _exchange(running, section)
+        return await exchange.account_names(owner) if isinstance(exchange, MarginVenue) else None
+
+    held = guard.inspect(names)
+    if held is None:
+        return venue
+    found = [one for one in held if name.lower() in ("", one.lower())]
+    if len(found) == 1:
+        return guard.section(f"{section}/{found[0]}")
+    problem = "several accounts" if found else f"no account {name!r}" if name else "no position"
+    choices = ", ".join(f"{section}/{one}" for one in held)
+    raise ConfigError(
+        f"0x{owner.hex()} has {problem} at {section}",
+        where="--venue",
+        remedy=f"choose one of {choices}"
+        if held
+        else "check the address; a sub-account has its own",
+    )
+
+
+def check_account(status: AccountStatus) -> None:
+    """Refuse a margin account that the guard cannot act on.
+
+    Raises:
+        ConfigError: its mode is not supported, or `--from` names funds without a route.
+    """
+    if status.planned is None or not isinstance(status.planned.state, MarginState):
+        return
+    if reason := status.planned.state.account.unsupported:
+        raise ConfigError(reason, where=status.account.venue)
+    routes = {source.id for source in status.planned.sources}
+    for chain, asset in status.account.sources:
+        if f"deposit {chain}" not in routes or asset.rstrip(b"\0") != b"USDC":
+            raise ConfigError(
+                f"no route takes these funds from chain {chain} to {status.account.venue}",
+                where="--from",
+                remedy="Hyperliquid's first dex takes USDC from a CCTP chain that has an endpoint",
+            )
+
+
+def key(
+    venue: Annotated[str, typer.Argument(help="hyperliquid, or a section of that kind.")],
+    account: Annotated[str, typer.Option(help="The owner's address, if several are guarded.")] = "",
+    renew: Annotated[bool, typer.Option("--renew", help="Replace the agent wallet.")] = False,
+    days: Annotated[int, typer.Option(min=1, max=179, help="Days until the approval ends.")] = 90,
+    nonce: Annotated[int, typer.Option(min=0, help="The `nonce` of a printed approval.")] = 0,
+    signature: Annotated[str, typer.Option(help="The owner's signature of that approval.")] = "",
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Create the agent wallet with which the guard reduces positions, and print its approval.
+
+    Approve its address on Hyperliquid's API page. Or sign the printed data (eth_signTypedData_v4),
+    and repeat the command with --nonce and --signature. An agent wallet cannot withdraw.
+    """
+    guard = GuardContext(home)
+    with guard.book() as store:
+        owners = {one.owner for one in store.wards() if one.venue.partition("/")[0] == venue}
+    owners = {address_of(account, "--account")} if account else owners
+    if len(owners) != 1:
+        problem = "several addresses are" if owners else "no address is"
+        raise ConfigError(f"{problem} guarded at {venue}", remedy="name one with --account")
+    if signature and (renew or not nonce):
+        raise ConfigError(
+            "a signature needs the printed --nonce, and no --renew", where="--signature"
+        )
+    user, nonce = "0x" + owners.pop().hex(), nonce or int(time.time() * 1000)
+
+    async def approve(running: Guard) -> dict[str, Any]:
+        exchange = _exchange(running, venue)
+        if not isinstance(exchange, HyperliquidVenue):
+            remedy = "the other exchanges take an API key: see docs/how-to/guard-derivatives.md"
+            raise ConfigError(f"{venue} has no agent wallets", remedy=remedy)
+        master, stored = await exchange.master_of(user), exchange.context.store
+        salt = dict(stored.agents(venue).values()).get(master)
+        salt = secrets.token_bytes(32) if salt is None or renew else salt
+        stored.set_agent(venue, user, master, salt)
+        agent = (await exchange.agent(salt)).address
+        action = signing.user_action(
+            "approveAgent", mainnet=exchange.mainnet, agentAddress=agent,
+            agentName=f"{AGENT_NAME} valid_until {nonce + days * 86_400_000}", nonce=nonce,
+        )  # fmt: skip
+        found = {"agent": agent, "signer": master}
+        if not signature:
+            return found | {"nonce": nonce, "approval": signing.typed_data(action)}
+        signed = read_bytes(signature if signature.startswith("0x") else "0x" + signature, 65)
+        if ecdsa.signer_of(signing.user_digest(action), signed) != bytes.fromhex(master[2:]):
+            remedy = f"sign with {master}, and repeat the same --nonce and --days"
+            raise ConfigError("the signature does not match", where="--signature", remedy=remedy)
+        request = {"action": action, "nonce": nonce, "signature": signing.signature_json(signed)}
+        if refusal := await exchange.client.exchange(request):
+            raise ConfigError(f"{venue} refused the approval: {refusal}", where="--signature")
+        return found | {"approved": True}
+
+    found = guard.inspect(approve)
+    if as_json:
+        print_json(found)
+    elif signature:
+        console().print(f"the agent wallet {found['agent']} is approved for {days} days")
+    else:
+        command = f"keeper guard key {venue} --account {user} --days {days} --nonce {nonce}"
+        rows = [
+            ("address", found["agent"]),
+            ("either", f"approve it as {found['signer']} on Hyperliquid's API page"),
+            ("or", f"sign the data below, and run: {command} --signature 0x…"),
+        ]
+        print_rows("Agent wallet", rows)
+        print_json(found["approval"])
+
+
+def _leg(guard: GuardContext, running: Guard, text: str) -> tuple[str, PairLeg, Decimal]:
+    """Return the underlying, the leg and the price of `VENUE:SYMBOL[:ADDRESS]`."""
+    parts = _LEG.fullmatch(text)
+    if parts is None:
+        raise ConfigError(f"{text!r} is not a leg", remedy="write it like hyperliquid:ETH")
+    venue, symbol = guard.section(parts["venue"]), parts["symbol"]
+    wanted = {underlying_of(form)[0].lower() for form in (symbol, symbol.upper())}
+    owner = address_of(parts["owner"], text) if parts["owner"] else None
+    found, held = {}, set()
+    for account in running.accounts:
+        if venue not in (account.venue, account.venue.partition("/")[0]) or owner not in (
+            None,
+            account.owner,
+        ):
+            continue
+        planned = read_status(running, account).planned
+        margin = margin_account_of(planned.state) if planned else None
+        for one in margin.holdings if margin else ():
+            if margin and one.underlying and (size := margin.size_of(one.underlying)):
+                held.add(one.underlying)
+                if one.underlying.lower() in wanted:
+                    found[account.key] = (
+                        one.underlying,
+                        PairLeg(account.key, account.venue, size),
+                        one.price,
+                    )
+    if len(found) > 1:
+        raise ConfigError(f"several guarded accounts match {text}", remedy=f"write {text}:ADDRESS")
+    if not found:
+        remedy = (
+            f"they hold {', '.join(sorted(held))}" if held else "add one with `keeper guard add`"
+        )
+        raise ConfigError(
+            f"no guarded account at {venue} holds {symbol}", where=text, remedy=remedy
+        )
+    return next(iter(found.values()))
+
+
+def drop_pairs(store: GuardStore, matches: Callable[[Pair], bool], *added: Pair) -> int:
+    """Delete the pairs that match and add others; return how many were deleted."""
+    stored = MarginStore(store.database)
+    deleted = [one for one in stored.pairs() if matches(one)]
+    stored.replace_pairs(added, deleted)
+    return len(deleted)
+
+
+def pair(
+    first: LegArgument,
+    second: LegArgument,
+    reduce_at_most: Annotated[
+        str, typer.Option(help="The part of the pair that the guard may close in all.")
+    ] = "100%",
+    band: Annotated[
+        str, typer.Option(help="Dollars of open delta that are tolerated. Default: 0.5% of a leg.")
+    ] = "",
+    home: Home = Path(),
+    as_json: JsonFlag = False,
+) -> None:
+    """Declare that a long and a short hedge each other, in the ratio of their current sizes.
+
+    The guard then reduces both as a last resort. If one leg shrinks for any reason, it reduces the
+    other to match, so run `keeper guard unpair` before you close one leg yourself.
+    """
+    guard, limit = GuardContext(home), percent_of(reduce_at_most, "--reduce-at-most", 0, 100)
+
+    async def legs(running: Guard) -> list[tuple[str, PairLeg, Decimal]]:
+        return sorted(
+            (_leg(guard, running, text) for text in (first, second)), key=lambda row: -row[1].size
+        )
+
+    (underlying, long, price), (other, short, _) = guard.inspect(legs)
+    if underlying != other or not long.size > 0 > short.size:
+        sizes = f"{size_text(long.size, underlying)} and {size_text(short.size, other)}"
+        raise ConfigError(
+            f"{sizes} do not hedge each other", remedy="name a long and a short in one asset"
+        )
+    tolerated = (
+        number_of(band, "--band", "1", "1000000000")
+        if band
+        else micro(long.size * price) // BAND_DIVISOR
+    )
+    declared = Pair(secrets.token_bytes(8), underlying, (long, short), tolerated, micro(limit))
+    keys = {long.account, short.account}
+    with guard.book() as store:
+        drop_pairs(
+            store,
+            lambda one: (
+                one.underlying == underlying and any(leg.account in keys for leg in one.legs)
+            ),
+            declared,
+        )
+    pairs(home, as_json)
+
+
+def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
+    """List the hedged pairs with their open deltas."""
+
+    async def rows_of(running: Guard) -> list[dict[str, Any]]:
+        def unread(pair: Pair) -> str:
+            statuses = (running.status_of(leg.account) for leg in pair.legs)
+            return "; ".join(one.error for one in statuses if one and one.error)
+
+        return [
+            {
+                "id": one.pair.id.hex(),
+                "pair": one.pair.name,
+                "declared": " / ".join(
+                    size_text(leg.size, one.pair.underlying) for leg in one.pair.legs
+                ),
+                "size_ppm": one.pair.matched_ppm,
+                "delta_uusd": None if unread(one.pair) else one.delta,
+                "band_uusd": one.pair.band,
+                "max_reduce_ppm": one.pair.max_reduce_ppm,
+                "state": unread(one.pair) or one.text or one.weakness or "matched",
+            }
+            for one in running.hedging.statuses
+        ]
+
+    rows = GuardContext(home).inspect(rows_of)
+    if as_json:
+        print_json(rows)
+    elif not rows:
+        console().print("no pair is declared; `keeper guard pair` declares one")
+    else:
+        cells = [
+            (
+                row["id"], row["pair"], row["declared"], percent(row["size_ppm"]),
+                dollars(row["band_uusd"]), percent(row["max_reduce_ppm"]), row["state"],
+            )
+            for row in rows
+        ]  # fmt: skip
+        print_table(
+            ("id", "pair", "declared", "size", "band", "may close", "state"), cells, "Pairs"
+        )
+
+
+def unpair(
+    name: Annotated[
+        str, typer.Argument(metavar="PAIR", help="Its id, or one leg as VENUE:SYMBOL.")
+    ],
+    home: Home = Path(),
+) -> None:
+    """Delete a pair. Its accounts stay guarded, and no order is sent for them."""
+    with GuardContext(home).book() as store:
+        named = [
+            one
+            for one in MarginStore(store.database).pairs()
+            if name.lower() in (one.id.hex(), *one.name.lower().split(" / "))
+        ]
+        if len(named) != 1:
+            problem = "several pairs match" if named else "no pair matches"
+            raise ConfigError(f"{problem} {name!r}", remedy="`keeper guard pairs` shows the ids")
+        drop_pairs(store, named.__contains__)
+    console().print(f"{named[0].name} is no longer a pair", markup=False)

@@ -1,0 +1,43 @@
+"""The options and the report of `keeper guard backtest --pair`."""
+
+from collections.abc import Sequence
+
+from keeper.cli.common.output import console, print_json, print_table
+from keeper.cli.portfolio import percent_of
+from keeper.guard.margin.backtest import PairOutcome, PairTerms, summary
+
+
+def terms_of(leverage: int, reserve: str) -> PairTerms:
+    """Return the terms of the pairs."""
+    return PairTerms(leverage, float(percent_of(reserve, "--reserve", 0, 100)))
+
+
+def show(
+    outcomes: Sequence[PairOutcome], title: str, notes: Sequence[str], *, as_json: bool
+) -> None:
+    """Print the guarded pairs beside their unguarded twins."""
+    found = summary(outcomes)
+    if as_json:
+        print_json(found | {"notes": list(notes)})
+        return
+    kept, cost = found["size_kept"], found["cost"]
+    twins = found["unguarded_liquidated"] < found["pairs"]
+    rows = [
+        (
+            f"liquidated, of {found['pairs']}",
+            found["guarded_liquidated"],
+            found["unguarded_liquidated"],
+        ),
+        (
+            "size kept by survivors",
+            "none" if kept is None else f"{kept:.0%}",
+            "100%" if twins else "none",
+        ),
+        ("cost, of one leg's value", "none" if cost is None else f"{cost:.2%}", "0"),
+        ("reduced", found["reduced"], 0),
+        ("reduced although the twin survived", found["reduced_needlessly"], 0),
+    ]
+    print_table(("", "guarded", "unguarded, same capital"), rows, title)
+    console().print("Pairs open during the first fifth of the prices. Funding is not included.")
+    for note in notes:
+        console().print(note, markup=False)

@@ -1,0 +1,39 @@
+"""A stand-in for Circle's forwarding of CCTP transfers to Hyperliquid. Pure."""
+
+from decimal import Decimal
+from typing import Any
+
+from keeper.common.abi import answers, word
+from keeper.common.hashing import type_hash
+from keeper.devnet.hyperliquid.ledger import Ledger
+from keeper.guard.adapters.hyperliquid_deposits import FORWARDER
+
+BURNED = type_hash("Burned(uint256,uint32,bytes32,bytes32,uint256,bytes)")
+FORWARD_FEE = 200_000
+_HEADER = b"cctp-forward" + bytes(19) + b"\x18"
+
+
+def fees(path: str, _: object = None) -> tuple[int, Any]:
+    """Answer a request for the fees of a forwarded transfer."""
+    if "/19?forward=true" not in path:
+        return 404, None
+    forward = dict.fromkeys(("low", "med", "high"), FORWARD_FEE)
+    levels = (1000, 1), (2000, 0)
+    return 200, [
+        {"finalityThreshold": at, "minimumFee": bps, "forwardFee": forward} for at, bps in levels
+    ]
+
+
+def forward(ledger: Ledger, event: bytes) -> None:
+    """Credit a burn of `DevHookMessenger`. As with Circle, a wrong field loses the funds."""
+    kinds = "uint256", "uint32", "bytes32", "bytes32", "uint256", "bytes"
+    amount, domain, recipient, caller, max_fee, hook = answers(kinds, event)
+    addressed = (domain, recipient, caller, hook[:32]) == (
+        19,
+        word(FORWARDER),
+        word(FORWARDER),
+        _HEADER,
+    )
+    if addressed and max_fee >= FORWARD_FEE + amount // 10_000:
+        dex = "" if hook[52:56] == bytes(4) else "spot"
+        ledger.deposit("0x" + hook[32:52].hex(), Decimal(amount - max_fee).scaleb(-6), dex)

@@ -1,0 +1,268 @@
+"""A basis trade under guard: a long on real Aave v3, and a short on a stand-in Hyperliquid.
+
+    ether rises ─▶ the reserve on a second chain is deposited over CCTP
+                ─▶ once it is spent, the short is reduced, and Aave collateral is sold to match
+    ether crashes ─▶ the loan is unwound, and the short is reduced to match
+
+The twin has the same positions and the same capital, with the reserve split between its legs. The
+keeper is the process that an operator runs, and the operator's commands set it up. Every figure of
+the report is read from the chains and from the stand-in.
+"""
+
+import json
+import threading
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import trio
+from eth_account import Account
+from eth_account.messages import encode_typed_data
+from eth_utils.address import to_checksum_address
+
+from keeper.common.errors import LocalError
+from keeper.common.units import ChainId
+from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
+from keeper.devnet.cluster import KeeperProcess, patient
+from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
+from keeper.devnet.hyperliquid import forwarder
+from keeper.devnet.hyperliquid.exchange import StandInExchange
+from keeper.devnet.hyperliquid.server import serve
+from keeper.devnet.launch import PASSWORD
+from keeper.devnet.reaper import run_warden
+from keeper.devnet.scenarios.guard import (
+    COIN_WEI,
+    ETHER,
+    FIRST,
+    START,
+    USD,
+    GuardStage,
+    command,
+    town_of,
+)
+from keeper.settings import home as home_folder
+from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.request import SenderRole
+from p2p.frost.keyfile import QUICK
+
+GUARDED, TWIN = 6, 7
+SIZE, DEBT, MARGIN, RESERVE = 10, 14_000, 3_000, 1_000
+"""Ether in each leg; and dollars of the loan, of the short's margin, and of the reserve."""
+PRICES = (2_085, 2_150, 1_800, 1_570, 1_450, 1_350)
+BAND = 200
+"""Dollars of open delta that the pair tolerates."""
+STEP_S, STEP_LIMIT_S, FORWARD_S = 5.5, 60.0, 2.0
+"""Each price lasts for one idle reading of the guard, and then until it has nothing left to do."""
+
+
+@dataclass
+class BasisStage:
+    """The venues. `lock` is held while the stand-in is read or changed."""
+
+    town: GuardStage
+    usdc: Contract
+    messenger: Contract
+    exchange: StandInExchange = field(default_factory=StandInExchange)
+    lock: threading.Lock = field(default_factory=threading.Lock)
+    deposits: int = 0
+    peak_delta: float = 0.0
+
+    def address(self, person: int) -> str:
+        """Return a trader's address."""
+        return self.town.shop.people[person].lower()
+
+    async def open_pairs(self) -> None:
+        """Give both traders their positions."""
+        town = self.town
+        for person, extra in ((GUARDED, 0), (TWIN, RESERVE // 2)):
+            owner = town.shop.people[person]
+            await town.aave.borrow(owner, town.weth, SIZE * ETHER, town.usdc, (DEBT - extra) * USD)
+            self.exchange.deposit(owner.lower(), MARGIN + extra)
+            self.exchange.open(owner.lower(), "ETH", -SIZE)
+
+    async def sizes(self) -> tuple[float, float]:
+        """Return the guarded trader's ether on Aave, and the size of the short."""
+        town = self.town
+        held = await town.aave.data.call(
+            "getUserReserveData", town.weth.address, town.shop.people[GUARDED]
+        )
+        with self.lock:
+            short = self.exchange.traders[self.address(GUARDED)].positions.get("ETH")
+            return held[0] / ETHER, float(-short.size) if short else 0.0
+
+    async def delta(self) -> float:
+        """Return the guarded pair's open delta in dollars."""
+        long, short = await self.sizes()
+        delta = abs(long - short) * float(self.exchange.markets["ETH"].mark)
+        self.peak_delta = max(self.peak_delta, delta)
+        return delta
+
+    async def forward(self) -> None:
+        """Credit each burn on the reserve's chain, until cancelled."""
+        topics = ["0x" + forwarder.BURNED.hex()]
+        query = {"address": self.messenger.address, "topics": topics, "fromBlock": "0x0"}
+        while True:
+            logs = await self.messenger.chain.anvil.rpc.call("eth_getLogs", [query])
+            await trio.sleep(FORWARD_S)
+            with self.lock:
+                for log in logs[self.deposits :]:
+                    forwarder.forward(self.exchange, bytes.fromhex(log["data"][2:]))
+            self.deposits = len(logs)
+
+    def sections(self, url: str, circle: str) -> str:
+        """Return the venues' sections of `keeper.toml`."""
+        return f"""{self.town.sections()}liquidate = false
+
+[exchanges.hyperliquid]
+url = "{url}"
+testnet = true
+cctp_service = "{circle}"
+
+[exchanges.hyperliquid.deposits.{self.usdc.chain.anvil.chain}]
+domain = 3
+messenger = "{self.messenger.address}"
+token = "{self.usdc.address}"
+"""
+
+
+async def open_stage(
+    stack: AsyncExitStack, folder: Path, cache: Path
+) -> tuple[BasisStage, KeeperProcess]:
+    """Start the venues, and make a funded home in shadow mode that guards nothing yet."""
+    binary = await trio.to_thread.run_sync(ensure_anvil, cache)
+    reaper = await stack.enter_async_context(run_warden())
+    anvils = [
+        await stack.enter_async_context(
+            run_anvil(binary, AnvilSpec(ChainId(FIRST + at), block_time_s=1), reaper)
+        )
+        for at in range(2)
+    ]
+    town, far = await town_of(anvils[0], 0, cache / "npm"), ContractHarness(anvils[1])
+    password = folder / "password"
+    password.write_text(PASSWORD + "\n")
+    password.chmod(0o600)
+    keeper = KeeperProcess(0, folder / "keeper-0", free_port(), 0, guard=reaper)
+    keys = home_folder.make(
+        keeper.home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="shadow",
+        p2p_port=None, http_port=keeper.http_port, password_file=password, work=QUICK,
+    )  # fmt: skip
+    funds = to_checksum_address(lane_address(keys.operator, SenderRole.SETTLEMENT))
+    async with mining_at_once(anvils[0]), mining_at_once(anvils[1]):
+        usdc = await far.token("USDC", 6)
+        stage = BasisStage(town, usdc, await far.own("DevHookMessenger", usdc.address))
+        await stage.open_pairs()
+        await usdc.tx("mint", funds, RESERVE * USD)
+    for anvil in anvils:
+        for account in (funds, to_checksum_address(keys.address)):
+            await anvil.rpc.call("anvil_setBalance", [account, hex(COIN_WEI)])
+    url = stack.enter_context(serve(stage.exchange.handle, stage.lock))
+    with (keeper.home / "keeper.toml").open("a") as file:
+        file.write(stage.sections(url, stack.enter_context(serve(forwarder.fees))))
+    return stage, keeper
+
+
+def signed(stage: BasisStage, typed: Any) -> str:
+    """Return the guarded trader's signature of typed data."""
+    message = encode_typed_data(full_message=typed)
+    return (
+        "0x" + bytes(Account.sign_message(message, stage.town.anvil.key(GUARDED)).signature).hex()
+    )
+
+
+async def _guard_pair(stage: BasisStage, home: Path) -> None:
+    """Run the commands of docs/tutorials/guard-a-hedged-position.md."""
+    owner = stage.address(GUARDED)
+    await command(home, "guard", "add", owner, "--venue", "hyperliquid")
+    await command(home, "guard", "add", owner, "--venue", "aave0", "--target", "auto")
+    key = json.loads(await command(home, "guard", "key", "hyperliquid", "--json"))
+    approval = "--nonce", str(key["nonce"]), "--signature", signed(stage, key["approval"])
+    await command(home, "guard", "key", "hyperliquid", *approval)
+    await command(home, "guard", "pair", "aave0:ETH", "hyperliquid:ETH", "--band", str(BAND))
+    await command(home, "mode", "live")
+    await command(home, "guard", "deploy-helper", "--venue", "aave0")
+    order = "guard", "order", owner, "--venue", "aave0", "--collateral", "WETH", "--debt", "USDC"
+    words = *order, "--below", "2", "--above", "20"
+    typed = json.loads(await command(home, *words))
+    signatures = (
+        "--signature",
+        signed(stage, typed["order"]),
+        "--permit",
+        signed(stage, typed["permit"]),
+    )
+    await command(home, *words, "--until", str(typed["until"]), *signatures)
+
+
+async def _settled(stage: BasisStage, keeper: KeeperProcess) -> float:
+    """Wait until the guard has read both legs and is idle; return the open delta then."""
+    with trio.move_on_after(patient(STEP_LIMIT_S)):
+        while True:
+            rows = (await keeper.status() or {}).get("guards") or [{"protection": "unknown"}]
+            busy = any(row["protection"] in ("rescuing", "overdue", "unknown") for row in rows)
+            if await stage.delta() <= BAND and not busy:
+                break
+            await trio.sleep(0.3)
+    return await stage.delta()
+
+
+async def play(
+    stage: BasisStage, keeper: KeeperProcess, say: Callable[[str], None]
+) -> dict[str, Any]:
+    """Run the keeper through the prices, and return the report."""
+    lost, deltas = set[int](), []
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stage.forward)
+        try:
+            await keeper.start()
+            await _settled(stage, keeper)
+            if not await keeper.status():
+                raise LocalError("the keeper did not start", where=str(keeper.home))
+            for dollars in PRICES:
+                await stage.town.price(dollars)
+                with stage.lock:
+                    stage.exchange.set_mark("ETH", Decimal(dollars))
+                for person in (GUARDED, TWIN):
+                    health = await stage.town.aave.health(stage.town.shop.people[person])
+                    if health < ETHER or stage.exchange.traders[stage.address(person)].liquidations:
+                        lost.add(person)
+                for _ in range(10):
+                    await trio.sleep(patient(STEP_S) / 10)
+                    await stage.delta()
+                deltas.append(await _settled(stage, keeper))
+                long, short = await stage.sizes()
+                say(f"ether at ${dollars:,}: long {long:.2f}, short {short:.2f}")
+        finally:
+            with trio.CancelScope(shield=True):
+                await keeper.stop()
+        nursery.cancel_scope.cancel()
+    value = {
+        "guarded_liquidated": int(GUARDED in lost),
+        "unguarded_liquidated": int(TWIN in lost),
+        "max_open_delta_usd": round(max(deltas), 2),
+        "delta_band_usd": BAND,
+        "peak_delta_between_legs_usd": round(stage.peak_delta, 2),
+        "size_kept": round(min(await stage.sizes()) / SIZE, 4),
+        "deposits": stage.deposits,
+        "orders": sum(action["type"] == "order" for action in stage.exchange.executed),
+    }
+    checks = {
+        "the guarded pair survives": GUARDED not in lost,
+        "its unguarded twin is liquidated": TWIN in lost,
+        "the delta is inside its band after every price": max(deltas) <= BAND,
+        "the reserve came from the other chain": stage.deposits > 0,
+        "part of the pair is kept": 0 < value["size_kept"] < 1,
+    }
+    failed = [text for text, holds in checks.items() if not holds]
+    return value | {"ok": not failed, "failed": failed}
+
+
+async def run(folder: Path, cache: Path, say: Callable[[str], None]) -> dict[str, Any]:
+    """Play the scenario with the keeper's home in a folder, and return its report."""
+    async with AsyncExitStack() as stack:
+        say(f"starting two chains, Aave v3 and a stand-in Hyperliquid, with ether at ${START:,}")
+        stage, keeper = await open_stage(stack, folder, cache)
+        say("putting both legs under guard, and declaring them a pair")
+        await _guard_pair(stage, keeper.home)
+        return await play(stage, keeper, say)

@@ -1,0 +1,233 @@
+"""Binance, Bybit and OKX as guarded venues, through ccxt.
+
+These exchanges do not reliably reject a repeated request, so an action is sent once and never
+again. After a lost answer, an order is looked up by its client order id. A transfer with an unknown
+outcome counts against the daily limit, and the next reading shows whether more is needed.
+"""
+
+from collections.abc import Sequence
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from keeper.common.errors import RemoteFault
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.margin import venue as base
+from keeper.guard.margin.settings import TradingSection, section_of
+from keeper.guard.margin.state import MarginState
+from keeper.guard.margin.venue import ADD_MARGIN, Answer, KeyCheck, SignedAction, account_name
+from keeper.guard.port import AccountReading, FundingSource, Phase, Progress, Reserve, VenueReading
+from keeper.guard.portfolio.view import micro
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.settings.keys import read_api_key
+from keeper.venues.exchanges import (
+    KINDS,
+    ExchangeClient,
+    ExchangeRefusal,
+    settlement_of,
+)
+from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
+from keeper.venues.underlyings import underlying_of
+
+POLL_S, ACTION_S, WALLET_S, PERMISSIONS_S = 3.0, 3, 30, 600
+EXPIRY_S = 40
+"""An exchange refuses a request that was signed longer ago: by default 5 to 30 s."""
+MIN_ORDER = Decimal(6)
+NETWORK = "ARBONE"
+"""ccxt's name of Arbitrum One, over which profit is withdrawn as USDC."""
+
+
+class ExchangeSection(TradingSection, frozen=True, kw_only=True):
+    """`[exchanges.binance]`, `[exchanges.bybit]` or `[exchanges.okx]`."""
+
+    api_key_file: str
+
+
+class ExchangeVenue(base.MarginVenue):
+    """The accounts of one API key. An account's address is only a label here."""
+
+    def __init__(self, context: base.VenueContext, client: ExchangeClient | None = None) -> None:
+        super().__init__(context)
+        section = self.section = section_of(ExchangeSection, self.name, context.section)
+        self._kind = KINDS[section.kind]
+        path = context.home / Path(section.api_key_file).expanduser()
+        self._client = client or ExchangeClient(
+            self.name, section.kind, read_api_key(path), section.url
+        )
+        self._wallet: dict[str, int] = {}
+        self._wallet_at = self._checked_at = float("-inf")
+        self._wallet_error = ""
+        self._key = KeyCheck("the API key has not been checked yet", "keeper doctor", True)
+
+    async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
+        """Refuse a key that can withdraw, unless `move_profit` asks for one."""
+        can, wanted = await self._client.can_withdraw(), self.section.move_profit is not None
+        self._key = KeyCheck(f"the API key {'can' if can else 'cannot'} withdraw")
+        if can != wanted:
+            remedy = (
+                "remove that permission" if can else "grant that permission, or remove move_profit"
+            )
+            self._key = KeyCheck(self._key.text, remedy, can)
+        self._checked_at = self.clock()
+        return [self._key]
+
+    async def account_names(self, owner: bytes) -> list[str]:
+        """Return the names of the key's accounts with positions."""
+        return [one.name for one in await self._client.accounts() if one.holdings]
+
+    async def _read_slow_facts(self) -> None:
+        try:
+            if self.clock() - self._checked_at >= (WALLET_S if self._key.fatal else PERMISSIONS_S):
+                await self.check_keys(())
+        except RemoteFault as fault:
+            self._checked_at = self.clock()
+            if self._key.fatal:
+                self._key = KeyCheck(
+                    f"the API key cannot be checked: {fault}", "keeper doctor", True
+                )
+        if self.clock() - self._wallet_at >= WALLET_S:
+            self._wallet_at = self.clock()
+            try:
+                free = (await self._client.call("fetch_balance", {"type": self._kind.funding}))[
+                    "free"
+                ]
+                self._wallet = {
+                    name: micro(decimal_of(free.get(name) or 0)) for name in ("USDT", "USDC")
+                }
+                self._wallet_error = ""
+            except RemoteFault as fault:
+                self._wallet_error = f"it cannot be read: {fault}"
+
+    async def read_accounts(
+        self, accounts: Sequence[GuardedAccount], *, urgent: bool
+    ) -> VenueReading:
+        """Read the positions, and now and then the funding wallet and the key's permissions."""
+        await self._read_slow_facts()
+        by_name = {one.name: one for one in await self._client.accounts()}
+        reserves: dict[str, Reserve] = {}
+        found = {
+            account.key: self._reading(account_name(account), by_name, reserves)
+            for account in accounts
+        }
+        return VenueReading(found, reserves, pause_s=POLL_S)
+
+    def _reading(
+        self, name: str, by_name: dict[str, MarginAccount], reserves: dict[str, Reserve]
+    ) -> AccountReading:
+        margin = by_name.get(name, MarginAccount(self.name, name, (), ZERO))
+        key_problem = f"{self._key.text}; {self._key.remedy}" if self._key.remedy else ""
+        blocked = margin.unsupported or (key_problem if self._key.fatal else "")
+        state, currency = (
+            self.observe(margin, blocked or margin.mismatch or key_problem),
+            settlement_of(margin),
+        )
+        if margin.isolated:
+            pool = by_name.get(
+                f"{currency}:cross", by_name["cross"] if currency == "USDT" else None
+            )
+            verb, where = "margin", f"the free {currency} margin"
+            held = MarginState(pool).spare() if pool else 0
+            problem = (
+                "" if self._kind.adds_isolated_margin else "ccxt cannot add isolated margin here"
+            )
+        else:
+            verb, where = "transfer", f"{currency} in the {self._kind.funding} wallet"
+            held, problem = self._wallet.get(currency, 0), self._wallet_error
+        reserve = f"{self.name}:{verb}:{currency}"
+        reserves[reserve] = Reserve(f"{where} at {self.name}", held)
+        source = FundingSource(
+            RescueMethod.REPAY, f"{verb} {currency}", where, NO_DEBT, ACTION_S, reserve,
+            unusable=blocked or problem, wording=ADD_MARGIN,
+        )  # fmt: skip
+        not_usdc = "" if currency == "USDC" else "only USDC is withdrawn"
+        withdrawals = base.withdrawals_of(
+            self.name, self.section.move_profit, state, key_problem or not_usdc
+        )
+        return AccountReading(state, (source,), state.reductions(blocked), withdrawals)
+
+    async def sign(self, draft: Rescue) -> Rescue:
+        """Return a draft with its calls of ccxt."""
+        state, (verb, _, rest) = self.state_of(draft.account), draft.source.partition(" ")
+        amount, kind = f"{Decimal(draft.amount // 10_000).scaleb(-2):f}", self._kind
+        facts: dict[str, Any] = {}
+        if draft.outgoing:
+            assert self.section.move_profit is not None
+            to = self.section.move_profit.destinations[rest.split()[-1]]
+            calls: list[list[Any]] = [
+                ["transfer", "USDC", amount, kind.trading, kind.funding],
+                ["withdraw", "USDC", amount, to, None, {"network": NETWORK}],
+            ]
+        elif verb == "transfer":
+            calls = [["transfer", rest, amount, kind.funding, kind.trading]]
+        elif verb == "margin":
+            calls = [["add_margin", state.account.holdings[0].symbol, amount]]
+        else:
+            holding, client_id = state.position(rest), draft.id[:16].hex()
+            market, buy = self._client.api.markets[holding.symbol], holding.size < 0
+            multiple = underlying_of(market["base"])[1]
+            unit = decimal_of(market["contractSize"] or 1) * multiple
+            size = base.order_size(holding, draft.amount, MIN_ORDER) / unit
+            limit = self.section.limit(holding.price * multiple, buy=buy)
+            options = {"reduceOnly": True, "timeInForce": "IOC", "clientOrderId": client_id}
+            if self.section.kind == "okx":
+                options["marginMode"] = "isolated" if state.account.isolated else "cross"
+            side = "buy" if buy else "sell"
+            calls = [
+                ["create_order", holding.symbol, "limit", side, float(size), float(limit), options]
+            ]
+            facts = {
+                "symbol": holding.symbol,
+                "client_id": client_id,
+                "value": str(unit * holding.price),
+            }
+        paid_from = f"{self.name}:{verb}:{rest}" if draft.method is RescueMethod.REPAY else ""
+        return base.with_action(draft, facts | {"calls": calls}, paid_from=paid_from)
+
+    async def send(self, action: SignedAction) -> str:
+        """Make an action's calls in order."""
+        try:
+            for method, *arguments in action["calls"]:
+                await self._client.call(method, *arguments)
+        except ExchangeRefusal as refusal:
+            return refusal.detail
+        finally:
+            self._wallet_at = float("-inf")
+        return ""
+
+    async def _order(self, action: SignedAction) -> Any:
+        """Return an order by its client order id, or None if the exchange does not know it."""
+        symbol, client_id = action["symbol"], action["client_id"]
+        if self.section.kind == "bybit":
+            query = {"orderLinkId": client_id}
+            orders = await self._client.call(
+                "fetch_canceled_and_closed_orders", symbol, None, None, query
+            )
+            return next((one for one in orders if one["clientOrderId"] == client_id), None)
+        try:
+            return await self._client.call(
+                "fetch_order", None, symbol, {"clientOrderId": client_id}
+            )
+        except ExchangeRefusal:
+            return None
+
+    async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
+        """Return an order's fill, or what is known about a transfer."""
+        action, now = base.action_of(rescue), self.clock()
+        if "client_id" in action:
+            order = await self._order(action)
+            if order is not None and order["status"] != "open":
+                filled = decimal_of(order["filled"] or 0)
+                if not filled:
+                    return Progress(rescue, Phase.FAILED, detail="the order was not filled")
+                done = rescue.changed(amount=micro(filled * Decimal(action["value"])))
+                return Progress(done, Phase.DONE, True, f"order {order['id']} filled {filled}")
+        elif answer is not None or rescue.delivered:
+            if rescue.outgoing:
+                return base.withdrawn(rescue.changed(delivered=True), now, "accepted")
+            return Progress(rescue, Phase.DONE, True, "accepted")
+        if now < rescue.began_s + EXPIRY_S:
+            return Progress(rescue, Phase.SENDING, detail="the exchange has not confirmed it yet")
+        detail = "the exchange never confirmed it; check its history"
+        return Progress(
+            rescue.changed(missing="client_id" not in action), Phase.FAILED, detail=detail
+        )

@@ -1,0 +1,69 @@
+"""GMX v2 as a guarded venue that only raises alerts: GMX accepts no rescue from a third party."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from keeper.common.errors import RemoteFault
+from keeper.common.units import ChainId
+from keeper.guard.margin.settings import Section, section_of
+from keeper.guard.margin.venue import MarginVenue, VenueContext, account_name
+from keeper.guard.port import AccountReading, FundingSource, VenueReading
+from keeper.guard.rescue import GuardedAccount, RescueMethod
+from keeper.venues import gmx
+from keeper.venues.margin_account import ZERO, MarginAccount
+
+POLL_S = 10.0
+"""A reading costs three RPC calls and two requests for each owner."""
+
+
+class GmxSection(Section, frozen=True):
+    """`[exchanges."gmx@arbitrum"]`; `url` is that of the oracle service."""
+
+    kind: str = ""
+    url: str = ""
+
+
+class GmxVenue(MarginVenue):
+    """The positions on one chain."""
+
+    def __init__(self, context: VenueContext) -> None:
+        super().__init__(context)
+        if self.name not in gmx.DEPLOYMENTS:
+            raise ValueError(f"{self.name} is unknown; choose {' or '.join(gmx.DEPLOYMENTS)}")
+        known = gmx.DEPLOYMENTS[self.name]
+        self._gmx = replace(
+            known, url=section_of(GmxSection, self.name, context.section).url or known.url
+        )
+        if known.chain not in context.evm.chains:
+            raise ValueError(f"{self.name} needs [chains.{known.chain}] with rpc in keeper.toml")
+        self._chain = context.evm.balances.chains[ChainId(known.chain)]
+
+    async def account_names(self, owner: bytes) -> list[str]:
+        """Return the names of an owner's positions."""
+        return [
+            one.name for one in await gmx.read_positions(self._chain, self._gmx, self.name, owner)
+        ]
+
+    async def read_accounts(
+        self, accounts: Sequence[GuardedAccount], *, urgent: bool
+    ) -> VenueReading:
+        """Read each owner's positions."""
+        found: dict[bytes, AccountReading | str] = {}
+        by_hand = FundingSource(
+            RescueMethod.REPAY, "none", "a top-up", 0, 0, unusable=gmx.READ_ONLY
+        )
+        for owner in dict.fromkeys(account.owner for account in accounts):
+            own = [account for account in accounts if account.owner == owner]
+            try:
+                positions = await gmx.read_positions(self._chain, self._gmx, self.name, owner)
+            except (RemoteFault, ValueError) as error:
+                found |= {account.key: str(error) for account in own}
+                continue
+            by_name = {one.name: one for one in positions}
+            for account in own:
+                name = account_name(account)
+                state = self.observe(by_name.get(name, MarginAccount(self.name, name, (), ZERO)))
+                found[account.key] = AccountReading(
+                    state, (by_hand,), state.reductions(gmx.READ_ONLY)
+                )
+        return VenueReading(found, pause_s=POLL_S)

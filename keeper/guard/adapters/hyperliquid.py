@@ -1,0 +1,451 @@
+"""Hyperliquid as a guarded venue.
+
+| action                             | signed by            | its outcome is found in     |
+| transfer from the keeper's balance | the keeper           | the recipient's ledger      |
+| deposit over CCTP                  | the keeper           | the recipient's ledger      |
+| reduce-only order                  | the agent wallet     | the order's status          |
+| addition of isolated margin        | the agent wallet     | the answer                  |
+| withdrawal of profit               | the account's key    | the account's ledger        |
+
+The venue accepts each nonce of a signer once, so an action can safely be sent again.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from keeper.bridges.known import CCTP_SERVICE
+from keeper.bridges.services import Fetch, fetch_json
+from keeper.common.errors import FlowkeeperError, RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
+from keeper.guard.adapters import hyperliquid_users as reads
+from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits, built_in_origins
+from keeper.guard.adapters.hyperliquid_outcomes import EXPIRY_S, HyperliquidOutcomes
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.margin import venue as base
+from keeper.guard.margin.settings import TradingSection, section_of
+from keeper.guard.margin.state import MarginState
+from keeper.guard.margin.venue import ADD_MARGIN, Answer, KeyCheck, SignedAction, account_name
+from keeper.guard.port import (
+    AccountReading,
+    FundingSource,
+    Liquidation,
+    Progress,
+    Reserve,
+    VenueReading,
+)
+from keeper.guard.portfolio.view import micro
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.settings.keys import read_secret
+from keeper.transactions.key_derivation import lane_key
+from keeper.transactions.request import SenderRole
+from keeper.venues.hyperliquid import signing
+from keeper.venues.hyperliquid.accounts import (
+    SPOT,
+    STANDARD,
+    master_of,
+    parsing,
+    pool_of,
+    read_all,
+    read_user,
+)
+from keeper.venues.hyperliquid.client import MAINNET_URL, TESTNET_URL, HyperliquidClient
+from keeper.venues.hyperliquid.markets import MIN_ORDER, USDC, dex_of, wire
+from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
+from keeper.venues.underlyings import underlying_of
+
+ACTION_S, BALANCE_S, URGENT_BALANCE_S = 2, 60, 10
+WARN_S = 7 * 86_400
+"""How long before the end of an approval its owner is asked to renew it."""
+ISOLATED = "isolated margin"
+
+
+class HyperliquidSection(TradingSection, frozen=True):
+    """`[exchanges.hyperliquid]`; `deposits` replaces the built-in CCTP chains."""
+
+    testnet: bool = False
+    cctp_service: str = CCTP_SERVICE
+    deposits: dict[ChainId, DepositOrigin] | None = None
+
+
+class HyperliquidVenue(base.MarginVenue):
+    """The guarded accounts on Hyperliquid. `client` and `fetch` replace the network."""
+
+    rejects_duplicates = True
+
+    def __init__(
+        self,
+        context: base.VenueContext,
+        client: HyperliquidClient | None = None,
+        fetch: Fetch = fetch_json,
+    ) -> None:
+        super().__init__(context)
+        section = self.section = section_of(HyperliquidSection, self.name, context.section)
+        self.mainnet = not section.testnet
+        url = section.url or (MAINNET_URL if self.mainnet else TESTNET_URL)
+        self.client = client or HyperliquidClient(url)
+        self._users = reads.HyperliquidUsers(self.client, self.name, self.clock)
+        self._outcomes = HyperliquidOutcomes(self.client, self._users, self.clock)
+        origins = (
+            (built_in_origins() if self.mainnet else {})
+            if section.deposits is None
+            else section.deposits
+        )
+        self._deposits = HookDeposits(origins, section.cctp_service, context.evm, self.clock, fetch)
+        self._keeper = context.evm.funding_address.lower()
+        self._operator, self._nonce = b"", 0
+        self._profit_key: signing.TransferSigner | str = "move_profit has no key_file"
+        self._balances: dict[str, int] = {}
+        self._symbols: dict[bytes, set[str]] = {}
+        self._balance_at, self._balance_error = float("-inf"), ""
+
+    async def _open_keys(self) -> None:
+        if self._operator:
+            return
+        self._operator = await trio.to_thread.run_sync(self.context.operator_key)
+        if self.section.move_profit and self.section.move_profit.key_file:
+            try:
+                self._profit_key = signing.TransferSigner(
+                    await trio.to_thread.run_sync(self._read_key)
+                )
+            except FlowkeeperError as error:
+                self._profit_key = str(error)
+
+    def _read_key(self) -> bytes:
+        assert self.section.move_profit is not None
+        path = self.context.home / Path(self.section.move_profit.key_file).expanduser()
+        return read_secret(path, self.context.password)
+
+    async def agent(self, salt: bytes) -> signing.AgentSigner:
+        """Return an agent wallet. It is derived from the operator key, so it is never stored."""
+        await self._open_keys()
+        secret = keccak(b"flowkeeper hyperliquid agent" + salt + self._operator)
+        return signing.AgentSigner(secret, mainnet=self.mainnet)
+
+    async def _approval(self, user: str, *, needed: bool = False) -> KeyCheck:
+        """Check an address's agent wallet; a fatal finding means that it cannot act."""
+        command = f"keeper guard key {self.name} --account {user}"
+        if (stored := self.context.store.agents(self.name).get(user)) is None:
+            return KeyCheck("the guard has no agent wallet for it", command, True)
+        address, until_ms = (await self.agent(stored[1])).address, 0
+        for max_age_s in (reads.APPROVAL_S, reads.RECHECK_S):
+            listed = await self._users.cached("extraAgents", max_age_s, stored[0], needed=needed)
+            if listed is None:
+                return KeyCheck("the approval has not been checked yet")
+            with parsing():
+                ends = [row["validUntil"] for row in listed if row["address"].lower() == address]
+                until_ms = max(
+                    (end or self._users.now_ms() + 2_000 * WARN_S for end in ends), default=0
+                )
+            if until_ms > self._users.now_ms():
+                day = datetime.fromtimestamp(until_ms // 1000, UTC).date()
+                soon = until_ms < self._users.now_ms() + WARN_S * 1000
+                return KeyCheck(
+                    f"the agent wallet is approved until {day}", f"{command} --renew" * soon
+                )
+        if until_ms:
+            return KeyCheck(
+                f"the approval of the agent wallet {address} has expired",
+                f"{command} --renew",
+                True,
+            )
+        return KeyCheck(
+            f"the agent wallet {address} is not approved, or its approval has ended", command, True
+        )
+
+    async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
+        """Check the approvals of the agent wallets, and the key for withdrawals."""
+        await self._open_keys()
+        users = {_user(account) for account in accounts} & self.context.store.agents(
+            self.name
+        ).keys()
+        found = [await self._approval(user, needed=True) for user in sorted(users)]
+        if self.section.move_profit and isinstance(self._profit_key, str):
+            found.append(
+                KeyCheck(self._profit_key, f"correct [exchanges.{self.name}.move_profit]", True)
+            )
+        return found
+
+    async def account_names(self, owner: bytes) -> list[str]:
+        """Return the names of an address's accounts with positions; not those of sub-accounts."""
+        found = await read_all(self.client, self.name, "0x" + owner.hex())
+        return [
+            one.name
+            for one in found
+            if one.holdings and one.can_be_liquidated and "/" not in one.name
+        ]
+
+    async def master_of(self, user: str) -> str:
+        """Return the address that approves agent wallets for an address."""
+        return await master_of(self.client, user)
+
+    async def _read_balances(self, *, urgent: bool) -> None:
+        if self.clock() - self._balance_at < (URGENT_BALANCE_S if urgent else BALANCE_S):
+            return
+        try:
+            mode = await self._users.cached("userAbstraction", reads.MODE_S, self._keeper)
+            state = await read_user(self.client, self._keeper, mode, [""], spot=True)
+            with parsing():
+                perps = decimal_of(state.dexes[""]["withdrawable"]) if mode in STANDARD else ZERO
+                self._balances = {"": micro(perps), SPOT: micro(state.balance(USDC)[1])}
+            self._balance_at, self._balance_error = self.clock(), ""
+        except RemoteFault as fault:
+            self._balance_error = f"its balance cannot be read: {fault}"
+
+    async def read_accounts(
+        self, accounts: Sequence[GuardedAccount], *, urgent: bool
+    ) -> VenueReading:
+        """Read as many addresses as fit into the rate limit, and the keeper's funds."""
+        await self._open_keys()
+        await self._users.load_markets()
+        by_user: dict[str, list[GuardedAccount]] = defaultdict(list)
+        for account in accounts:
+            by_user[_user(account)].append(account)
+        errors: dict[str, str] = {}
+        if self._outcomes.take_settled():
+            self._balance_at = float("-inf")
+
+        async def read_one(user: str, mode: str, dexes: list[str]) -> None:
+            try:
+                await self._users.read(user, mode, dexes)
+            except RemoteFault as fault:
+                errors[user] = str(fault)
+
+        count, wanted = 0, []
+        for user, own in by_user.items():
+            try:
+                mode, dexes, needed = "", list[str](), 1
+                if count < reads.MAX_READS:
+                    mode, dexes, needed = await self._users.reads_for(user, map(account_name, own))
+            except RemoteFault as fault:
+                errors[user] = str(fault)
+                continue
+            if count + needed > reads.MAX_READS:
+                errors[user] = (
+                    f"Hyperliquid's rate limit fits {reads.MAX_READS} standard accounts per IP"
+                    f" address; this one counts as {needed}, and {count} are in use"
+                )
+                continue
+            count += needed
+            wanted.append((user, mode, dexes))
+        async with trio.open_nursery() as nursery:
+            for job in wanted:
+                nursery.start_soon(read_one, *job)
+            nursery.start_soon(lambda: self._read_balances(urgent=urgent))
+            nursery.start_soon(lambda: self._deposits.refresh(urgent=urgent))
+        reserves = self._deposits.reserves()
+        reserves |= {
+            self._reserve(dex): Reserve(_balance_name(dex), held)
+            for dex, held in self._balances.items()
+        }
+        found: dict[bytes, AccountReading | str] = {}
+        liquidations = []
+        for user, own in by_user.items():
+            approval = None if user in errors else await self._approval(user)
+            for account in own:
+                found[account.key] = (
+                    errors[user] if approval is None else self._reading(account, approval, reserves)
+                )
+                liquidations += [] if approval is None else self._liquidations(account)
+        return VenueReading(found, reserves, liquidations=liquidations, pause_s=reads.POLL_S)
+
+    def _reserve(self, dex: str) -> str:
+        return f"{self.name}:{dex or 'perps'}"
+
+    def _liquidations(self, account: GuardedAccount) -> list[Liquidation]:
+        before = self._symbols.setdefault(account.key, set())
+        user = self._users.users[_user(account)]
+        held = user.accounts.get(account_name(account))
+        before.update(one.symbol for one in (held.holdings if held else ()))
+        return [
+            Liquidation(
+                account.key,
+                f"{self.name} {fill.get('tid')}",
+                f"{fill.get('sz')} {fill['coin']} was closed at {fill.get('px')} by"
+                f" {'a liquidation' if fill.get('liquidation') else 'auto-deleveraging'}",
+            )
+            for fill in user.forced_fills
+            if fill.get("coin") in before
+        ][:1]
+
+    def _reading(
+        self, account: GuardedAccount, approval: KeyCheck, reserves: dict[str, Reserve]
+    ) -> AccountReading | str:
+        name, user, markets = (
+            account_name(account),
+            self._users.users[_user(account)],
+            self._users.markets,
+        )
+        dex, mode = dex_of(name), user.state.mode
+        if dex not in markets.collateral or not (name in markets.by_coin or name.endswith("cross")):
+            return f"{name} is not a market or a dex of {self.name}"
+        pool = user.accounts[pool_of(name, mode, markets)]
+        margin = user.accounts.get(name, MarginAccount(self.name, name, (), ZERO, isolated=True))
+        margin = pool if name.endswith("cross") else margin
+        agent_problem = f"{approval.text}; run `{approval.remedy}`" if approval.remedy else ""
+        state = self.observe(margin, margin.unsupported or margin.mismatch or agent_problem)
+        blocked = agent_problem if approval.fatal else ""
+        unusable = margin.unsupported or (blocked if margin.isolated else "")
+        if markets.collateral[dex] != USDC:
+            unusable = f"the margin of the dex {dex} is not USDC"
+        method = RescueMethod.BRING if margin.isolated else RescueMethod.REPAY
+        remote = (
+            "" if self._keeper_key().address == self._keeper else "its key is in a remote signer"
+        )
+        sources = [
+            FundingSource(
+                method,
+                f"send {origin}",
+                _balance_name(origin),
+                NO_DEBT,
+                ACTION_S,
+                self._reserve(origin),
+                unusable=remote or self._balance_error,
+                wording="" if margin.isolated else ADD_MARGIN,
+            )
+            for origin in ("", SPOT)
+        ]
+        # A deposit arrives on the first dex; the forwarder sends it to spot for others.
+        if pool.name == "cross":
+            sources += self._deposits.sources(account, direct=not margin.isolated)
+        sources = [replace(one, unusable=unusable or one.unusable) for one in sources]
+        if margin.isolated:
+            reserve = f"{self.name}:{_user(account)}:{pool.name}"
+            reserves[reserve] = Reserve(
+                f"free margin of {_user(account)[:8]}…", MarginState(pool).spare()
+            )
+            sources.append(
+                FundingSource(
+                    RescueMethod.REPAY,
+                    ISOLATED,
+                    "the account's free margin",
+                    NO_DEBT,
+                    ACTION_S,
+                    reserve,
+                    unusable=margin.unsupported or blocked,
+                    wording=ADD_MARGIN,
+                )
+            )
+        key = self._profit_key
+        own_key = (
+            not isinstance(key, str) and key.address == _user(account) and pool.name == "cross"
+        )
+        withdrawals = base.withdrawals_of(
+            self.name, self.section.move_profit if own_key else None, state
+        )
+        return AccountReading(state, tuple(sources), state.reductions(blocked), withdrawals)
+
+    def _keeper_key(self) -> signing.TransferSigner:
+        return signing.TransferSigner(lane_key(self._operator, SenderRole.SETTLEMENT))
+
+    def _next_nonce(self) -> int:
+        self._nonce = max(self._nonce + 1, self._users.now_ms())
+        return self._nonce
+
+    async def _transfer(self, amount: int, origin: str, to: str, dex: str) -> signing.Action:
+        return signing.user_action(
+            "sendAsset",
+            mainnet=self.mainnet,
+            destination=to,
+            sourceDex=origin,
+            destinationDex=dex,
+            token=await self._users.usdc(),
+            amount=wire(Decimal(amount).scaleb(-6)),
+            fromSubAccount="",
+            nonce=self._next_nonce(),
+        )
+
+    async def sign(self, draft: Rescue) -> Rescue:
+        """Return a draft with its signed request, or with the transactions of a deposit."""
+        account, state = self.latest[draft.account][0], self.state_of(draft.account)
+        user, (verb, _, rest) = _user(account), draft.source.partition(" ")
+        standard = self._users.users[user].state.mode in STANDARD
+        dex = dex_of(state.account.name) if standard else SPOT
+        facts: dict[str, Any] = {
+            "user": user,
+            "since_ms": self._users.time_ms,
+            "standard": standard,
+        }
+        if verb == "deposit":
+            rescue = self._deposits.prepare(draft, account.owner, state.at_stake)
+            return base.with_action(rescue, facts, repays_on_arrival=not state.account.isolated)
+        if verb == "send":
+            request = self._keeper_key().sign(
+                await self._transfer(draft.amount, rest, user, dex), [user]
+            )
+            return base.with_action(
+                draft, facts | {"request": request}, paid_from=self._reserve(rest)
+            )
+        if draft.outgoing:
+            return base.with_action(draft, facts | {"request": await self._withdrawal(draft, dex)})
+        if (stored := self.context.store.agents(self.name).get(user)) is None:
+            raise ValueError("the guard has no agent wallet for the account")
+        holding = state.account.holdings[0] if draft.source == ISOLATED else state.position(rest)
+        if (market := self._users.markets.by_coin.get(holding.symbol)) is None:
+            raise ValueError(f"{holding.symbol} is not in the list of markets yet")
+        if draft.source == ISOLATED:
+            action = signing.add_isolated_margin(market.asset, draft.amount)
+        else:
+            multiple, buy = underlying_of(holding.symbol)[1], holding.size < 0
+            limit = market.limit_price(
+                self.section.limit(holding.price * multiple, buy=buy), buy=buy
+            )
+            size = base.order_size(holding, draft.amount, MIN_ORDER * Decimal("1.2")) / multiple
+            action = signing.reduce_order(
+                market.asset, size, limit, "0x" + draft.id[:16].hex(), buy=buy
+            )
+            facts["price"] = str(holding.price * multiple)
+        expires_ms, agent = self._users.now_ms() + EXPIRY_S * 1000, await self.agent(stored[1])
+        request = agent.sign(
+            action, self._next_nonce(), expires_ms, None if stored[0] == user else user
+        )
+        return base.with_action(
+            draft, facts | {"request": request}, deadline=int(self.clock()) + EXPIRY_S
+        )
+
+    async def _withdrawal(self, draft: Rescue, dex: str) -> SignedAction:
+        allowed, partner, key = self.section.move_profit, draft.source.split()[-1], self._profit_key
+        assert allowed is not None
+        assert not isinstance(key, str)
+        to = allowed.destinations[partner].lower()
+        if partner == self.name:
+            action = await self._transfer(draft.amount, dex, to, "")
+        else:
+            amount = wire(Decimal(draft.amount).scaleb(-6))
+            action = signing.user_action(
+                "withdraw3",
+                mainnet=self.mainnet,
+                destination=to,
+                amount=amount,
+                time=self._next_nonce(),
+            )
+        return key.sign(action, [one.lower() for one in allowed.destinations.values()])
+
+    async def execute(self, rescue: Rescue) -> None:
+        """Send a stored request or deposit."""
+        await (self._deposits.execute(rescue) if rescue.sends else super().execute(rescue))
+
+    async def send(self, action: SignedAction) -> str:
+        """Send a signed request."""
+        return await self.client.exchange(action["request"])
+
+    async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
+        """Find the outcome in the order's status or in the ledger."""
+        if rescue.sends:
+            return await self._outcomes.of_deposit(await self._deposits.burn_progress(rescue))
+        return await self._outcomes.of_request(rescue, answer)
+
+
+def _user(account: GuardedAccount) -> str:
+    return "0x" + account.owner.hex()
+
+
+def _balance_name(dex: str) -> str:
+    return f"the keeper's {'spot ' if dex else ''}USDC on Hyperliquid"

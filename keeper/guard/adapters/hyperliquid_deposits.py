@@ -1,0 +1,209 @@
+"""Deposit the keeper's USDC from an EVM chain into any Hyperliquid account, over CCTP with a hook.
+
+    depositForBurnWithHook ─▶ Circle attests and forwards ─▶ CctpForwarder on HyperEVM ─▶ account
+
+Circle's forwarding service delivers it, so the keeper needs no gas on HyperEVM. The forwarder is
+also the only allowed caller, because a delivery by another caller would not run the hook.
+Sources: developers.circle.com/cctp/transfer-usdc-from-ethereum-to-hypercore, and
+CctpForwarderHookData.sol in github.com/circlefin/hyperevm-circle-contracts.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from decimal import Decimal
+
+import trio
+
+from keeper.bridges import known
+from keeper.bridges.cctp.fees import BURN_LIMIT
+from keeper.bridges.cctp.message import FAST
+from keeper.bridges.port import BridgeCall
+from keeper.bridges.services import Fetch
+from keeper.common.abi import calldata, word
+from keeper.common.hex_input import read_address
+from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
+from keeper.guard.formatting import USD
+from keeper.guard.margin.settings import Section
+from keeper.guard.port import FundingSource, Phase, Progress, Reserve
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
+from keeper.guard.venues import LendingVenues
+
+HYPEREVM_DOMAIN = 19
+FORWARDER = bytes.fromhex("b21D281DEdb17AE5B501F6AA8256fe38C4e45757")
+DEPOSIT = "depositForBurnWithHook(uint256,uint32,bytes32,address,bytes32,uint256,uint32,bytes)"
+SECONDS = 40
+"""An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
+GAS = 300_000
+QUOTE_S, RETRY_S, QUOTE_TIMEOUT_S = 120, 15, 2
+MAX_FEE_PPM, MAX_FORWARD_FEE, MINIMUM = 2_000, 5 * USD, 10 * USD
+
+
+class DepositOrigin(Section, frozen=True):
+    """CCTP on one chain: its domain, its TokenMessengerV2, and USDC."""
+
+    domain: int
+    messenger: str
+    token: str
+
+    def __post_init__(self) -> None:
+        read_address(self.messenger)
+        read_address(self.token)
+
+
+def built_in_origins() -> dict[ChainId, DepositOrigin]:
+    """Return the public chains with CCTP."""
+    table = known.table()
+    return {
+        ChainId(int(chain)): DepositOrigin(
+            row["cctp"]["domain"], table["cctp"]["messenger"], row["tokens"]["USDC"]
+        )
+        for chain, row in table["chains"].items()
+        if "cctp" in row
+    }
+
+
+def hook_data(recipient: bytes) -> bytes:
+    """Return the hook that asks Circle to forward a transfer to a recipient's first dex."""
+    return (
+        b"cctp-forward".ljust(24, b"\0") + bytes(4) + (24).to_bytes(4, "big") + recipient + bytes(4)
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _Quote:
+    at: float = -math.inf
+    fee_ppm: int = 0
+    forward_fee: int = 0
+    error: str = "Circle's fee has not been read yet"
+
+
+class HookDeposits:
+    """The deposit routes from all chains that have an endpoint."""
+
+    def __init__(
+        self,
+        origins: Mapping[ChainId, DepositOrigin],
+        service: str,
+        evm: LendingVenues,
+        clock: Callable[[], float],
+        fetch: Fetch,
+    ) -> None:
+        self._origins = {chain: one for chain, one in origins.items() if chain in evm.chains}
+        self._service, self._evm, self._clock, self._fetch = service.rstrip("/"), evm, clock, fetch
+        self._quotes = dict.fromkeys(self._origins, _Quote())
+        self._tokens = {chain: read_address(one.token) for chain, one in self._origins.items()}
+        for chain, token in self._tokens.items():
+            evm.balances.track(chain, token)
+
+    def _held(self, chain: ChainId) -> int:
+        return self._evm.balances.funds[chain].tokens.get(self._tokens[chain], 0)
+
+    def reserves(self) -> dict[str, Reserve]:
+        """Return the keeper's USDC by chain."""
+        return {
+            reserve_id(chain, token): Reserve(
+                f"USDC on {known.chain_name(chain)}", self._held(chain)
+            )
+            for chain, token in self._tokens.items()
+        }
+
+    async def refresh(self, *, urgent: bool) -> None:
+        """Renew the fees that are due, of chains with funds. It waits only briefly for them."""
+        if urgent:
+            self._evm.balances.hurry()
+        async with trio.open_nursery() as nursery:
+            for chain, quote in self._quotes.items():
+                if self._held(chain) and self._clock() - quote.at >= (
+                    RETRY_S if quote.error else QUOTE_S
+                ):
+                    nursery.start_soon(self._renew, chain)
+
+    async def _renew(self, chain: ChainId) -> None:
+        route = f"{self._origins[chain].domain}/{HYPEREVM_DOMAIN}"
+        url = f"{self._service}/v2/burn/USDC/fees/{route}?forward=true&hyperCoreDeposit=true"
+        self._quotes[chain] = _Quote(self._clock(), error="Circle's fee service does not answer")
+        with trio.move_on_after(QUOTE_TIMEOUT_S):
+            answer = await self._fetch("GET", url)
+            try:
+                (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST)
+                # The margin of a fifth keeps the transfer fast if the fee rises slightly.
+                fee_ppm = math.ceil(Decimal(str(fast["minimumFee"])) * 120)
+                quote = _Quote(self._clock(), fee_ppm, int(fast["forwardFee"]["high"]), "")
+                if not (0 <= fee_ppm <= MAX_FEE_PPM and 0 <= quote.forward_fee <= MAX_FORWARD_FEE):
+                    quote = _Quote(self._clock(), error="Circle's fee is above 0.2 % plus $5")
+            except (LookupError, TypeError, ValueError, ArithmeticError):
+                cause = answer.error or "it offers no fast transfer with forwarding"
+                quote = _Quote(self._clock(), error=f"Circle's fee service gave no quote: {cause}")
+            self._quotes[chain] = quote
+
+    def sources(self, account: GuardedAccount, *, direct: bool) -> list[FundingSource]:
+        """Return the routes that an account may use; `direct` if a deposit adds to its margin."""
+        found, balances = [], self._evm.balances
+        for chain, quote in self._quotes.items():
+            if account.sources and (chain, symbol("USDC")) not in account.sources:
+                continue
+            funds, where = balances.funds[chain], known.chain_name(chain)
+            source = FundingSource(
+                RescueMethod.BRING,
+                f"deposit {chain}",
+                f"USDC on {where}",
+                BURN_LIMIT // 2,
+                SECONDS,
+                reserve_id(chain, self._tokens[chain]),
+                quote.forward_fee + balances.gas_cost(chain, GAS),
+                quote.fee_ppm,
+                quote.error,
+                MINIMUM,
+                direct,
+            )
+            if funds.error:
+                source = replace(
+                    source, reserve="", unusable=f"{where} cannot be read: {funds.error}"
+                )
+            elif funds.native < max(GAS * balances.gas_price(chain), 1):
+                source = replace(source, unusable=f"the guard's account lacks gas on {where}")
+            found.append(source)
+        return found
+
+    def prepare(self, draft: Rescue, recipient: bytes, at_stake: int) -> Rescue:
+        """Return a draft with the approval and the burn. The fee is taken from its amount."""
+        chain = ChainId(int(draft.source.split()[1]))
+        origin, token, quote = self._origins[chain], self._tokens[chain], self._quotes[chain]
+        messenger, units = read_address(origin.messenger), min(draft.amount, self._held(chain))
+        fee = quote.forward_fee + ppm_ceil(units, quote.fee_ppm)
+        if quote.error or units - fee < PPM:
+            raise ValueError(quote.error or "the balance does not cover Circle's fee")
+        burn = calldata(
+            DEPOSIT,
+            units,
+            HYPEREVM_DOMAIN,
+            word(FORWARDER),
+            token,
+            word(FORWARDER),
+            fee,
+            FAST,
+            hook_data(recipient),
+        )
+        approval = calldata("approve(address,uint256)", messenger, units)
+        return draft.changed(
+            sends=(BridgeCall(chain, token, approval), BridgeCall(chain, messenger, burn)),
+            token=token,
+            amount=units - fee,
+            fee=fee,
+            deadline=self._evm.tracker.deadline(chain),
+            fee_cap=self._evm.balances.to_wei(chain, at_stake),
+        )
+
+    async def execute(self, rescue: Rescue) -> None:
+        """Send the transactions; the executor sends each at most once."""
+        await self._evm.tracker.execute(rescue)
+
+    async def burn_progress(self, rescue: Rescue) -> Progress:
+        """Return how far the burn is on its own chain."""
+        if rescue.departure:  # it is final, and the transaction ledger may have dropped it
+            return Progress(rescue, Phase.DONE, True, "0x" + rescue.departure.hex())
+        tracker, funds = self._evm.tracker, self._evm.balances.funds.get(rescue.sends[-1].chain)
+        if funds is None:
+            return Progress(rescue, Phase.SENDING, detail="its chain is no longer in keeper.toml")
+        return tracker.progress(rescue, await tracker.task(rescue), funds, ())

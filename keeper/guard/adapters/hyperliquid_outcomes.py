@@ -1,0 +1,169 @@
+"""Find out what became of an action on Hyperliquid.
+
+Money counts as arrived only when the recipient's ledger shows it. Money that left and does not show
+is marked as missing, so it still counts against the daily limit.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import replace
+from decimal import Decimal
+from typing import Any
+
+from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
+from keeper.guard.formatting import USD
+from keeper.guard.margin.venue import Answer, action_of, withdrawn
+from keeper.guard.port import Phase, Progress
+from keeper.guard.portfolio.view import micro
+from keeper.guard.rescue import Rescue
+from keeper.venues.hyperliquid.accounts import SPOT, parsing
+from keeper.venues.hyperliquid.client import HyperliquidClient
+from keeper.venues.margin_account import decimal_of
+
+EXPIRY_S = 8
+"""How long an order or a margin change stays valid."""
+INDEX_S = 5
+"""The time that the venue is given to show an action that it has processed."""
+MISSING_S = 12
+"""An accepted transfer that is not shown by then must no longer hold up other rescues."""
+LEDGER_S, SLOW_LEDGER_S, SLOW_AFTER_S = 10, 60, 180
+"""A ledger is read at least this often without headroom, and no more often for a late deposit."""
+ACTIVATION_FEE = USD
+_LEDGER = "userNonFundingLedgerUpdates"
+
+
+class HyperliquidOutcomes:
+    """The look-ups of one venue."""
+
+    def __init__(
+        self, client: HyperliquidClient, users: HyperliquidUsers, clock: Callable[[], float]
+    ) -> None:
+        self._client, self._users, self._clock = client, users, clock
+        self._looked_at: dict[bytes, float] = {}
+        self._claimed: deque[tuple[str, bytes]] = deque(maxlen=256)
+        """Ledger entries and the deposits that they were taken for. Few are open at a time."""
+        self._settled = False
+
+    def take_settled(self) -> bool:
+        """Return whether a transfer has ended since the last call, which changes balances."""
+        settled, self._settled = self._settled, False
+        return settled
+
+    async def _ledger(self, rescue: Rescue) -> list[Any] | None:
+        """Return the account's entries since a rescue began; None if it is too soon to ask."""
+        now, action = self._clock(), action_of(rescue)
+        age = now - self._looked_at.get(rescue.id, float("-inf"))
+        late = now - rescue.began_s > SLOW_AFTER_S
+        if age < (SLOW_LEDGER_S if late else 0 if self._client.has_headroom(_LEDGER) else LEDGER_S):
+            return None
+        self._looked_at = {
+            key: at for key, at in self._looked_at.items() if now - at < SLOW_LEDGER_S
+        }
+        self._looked_at[rescue.id] = now
+        entries = await self._client.info(
+            _LEDGER, user=action["user"], startTime=action["since_ms"]
+        )
+        with parsing():
+            return [(str(entry["hash"]), dict(entry["delta"])) for entry in entries]
+
+    async def of_request(self, rescue: Rescue, answer: Answer | None) -> Progress:
+        """Return the progress of a signed request."""
+        request = action_of(rescue)["request"]
+        kind = request["action"]["type"]
+        if kind in ("sendAsset", "withdraw3"):
+            return await self._of_transfer(
+                rescue, request["nonce"], answer, leaves=kind == "withdraw3"
+            )
+        expired = self._users.time_ms > request["expiresAfter"] + INDEX_S * 1000
+        if kind == "order" and (found := await self._of_order(rescue)) is not None:
+            return found
+        if answer is not None and not answer.refusal and (kind != "order" or expired):
+            return Progress(rescue, Phase.DONE, True, "accepted")
+        if expired:
+            detail = "it expired without a confirmation; the next reading decides what is needed"
+            return Progress(rescue, Phase.FAILED, detail=detail)
+        return Progress(rescue, Phase.SENDING, detail="the venue has not confirmed it yet")
+
+    async def _of_order(self, rescue: Rescue) -> Progress | None:
+        action = action_of(rescue)
+        (order,) = action["request"]["action"]["orders"]
+        found = await self._client.info("orderStatus", user=action["user"], oid=order["c"])
+        with parsing():
+            if found["status"] != "order" or found["order"]["status"] == "open":
+                return None
+            status, row = str(found["order"]["status"]), found["order"]["order"]
+            filled = decimal_of(row["origSz"]) - decimal_of(row["sz"])
+            if filled <= 0 or "rejected" in status.lower():
+                return Progress(rescue, Phase.FAILED, detail=f"the order ended as {status[:40]}")
+            detail = f"order {row['oid']} filled {filled} of {order['s']}"
+        return Progress(
+            rescue.changed(amount=micro(filled * Decimal(action["price"]))),
+            Phase.DONE,
+            True,
+            detail,
+        )
+
+    async def _of_transfer(
+        self, rescue: Rescue, nonce: int, answer: Answer | None, *, leaves: bool
+    ) -> Progress:
+        if rescue.delivered:
+            return withdrawn(rescue, self._clock(), rescue.result)
+        asked_at, entries = self._clock(), await self._ledger(rescue)
+        for name, delta in entries or ():
+            if delta.get("nonce") == nonce:
+                self._settled = True
+                if leaves:
+                    return withdrawn(rescue.changed(delivered=True, result=name), asked_at, name)
+                return Progress(rescue, Phase.DONE, True, name)
+        if entries is None or answer is None or asked_at - answer.at < MISSING_S:
+            return Progress(rescue, Phase.SENDING, detail="the account does not show it yet")
+        # A refused repetition proves only that the nonce is used, so the money may have left.
+        self._settled = True
+        detail = answer.refusal or "the venue accepted it, but the account does not show it"
+        return Progress(rescue.changed(missing=True), Phase.FAILED, True, detail)
+
+    async def of_deposit(self, burn: Progress) -> Progress:
+        """Return the progress of a deposit from that of its burn."""
+        rescue = burn.rescue
+        if burn.phase in (Phase.FAILED, Phase.REVERTED):
+            return burn
+        claimed = {name for name, owner in self._claimed if owner != rescue.id}
+        action = action_of(rescue)
+        for name, delta in await self._ledger(rescue) or ():
+            if name in claimed or not _is_deposit(delta, action["user"], rescue):
+                continue
+            self._claimed.append((name, rescue.id))
+            if action["standard"] and (
+                delta["type"] == "spotTransfer" or delta.get("destinationDex") == SPOT
+            ):
+                detail = "it arrived in the spot balance, where it is not margin; move it to perps"
+                return Progress(rescue.changed(missing=True), Phase.FAILED, True, detail)
+            if not burn.debited:
+                break  # the origin's balance is older than the burn, so the amount stays reserved
+            arrived_s = int(self._clock()) if self._clock() - rescue.began_s < SLOW_AFTER_S else 0
+            return Progress(
+                rescue.changed(delivered=True, arrived_s=arrived_s), Phase.DONE, True, name
+            )
+        if burn.phase is Phase.SENDING:
+            return burn
+        if burn.phase is Phase.DONE:
+            rescue = rescue.changed(departure=bytes.fromhex(burn.detail[2:]))
+        return replace(
+            burn, rescue=rescue, phase=Phase.IN_TRANSIT, detail="the account does not show it yet"
+        )
+
+
+def _is_deposit(delta: Any, user: str, rescue: Rescue) -> bool:
+    """A forwarded deposit does not name its burn, so it is recognized by its amount."""
+    with parsing():
+        if delta["type"] == "deposit":
+            amount = delta["usdc"]
+        elif delta["type"] in ("send", "spotTransfer") and delta["destination"].lower() == user:
+            amount = delta["amount"] if delta["token"] == "USDC" else 0
+        else:
+            return False
+        return (
+            rescue.amount - ACTIVATION_FEE
+            <= micro(decimal_of(amount))
+            <= rescue.amount + rescue.fee
+        )

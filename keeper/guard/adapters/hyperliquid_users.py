@@ -1,0 +1,139 @@
+"""Read guarded addresses on Hyperliquid within its rate limit, and keep what rarely changes.
+
+Of the 1,200 weight per minute, 600 go to account states: 15 reads of weight 2 every 3 seconds. The
+rest is for account modes, approvals, markets, the keeper's own balance, look-ups and actions.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+
+from keeper.common.errors import RemoteFault
+from keeper.venues.hyperliquid import accounts
+from keeper.venues.hyperliquid.accounts import STANDARD, UserState, parsing
+from keeper.venues.hyperliquid.client import HyperliquidClient
+from keeper.venues.hyperliquid.markets import USDC, PerpMarkets, dex_of, markets_of
+from keeper.venues.margin_account import MarginAccount
+
+POLL_S, MAX_READS = 3.0, 15
+MODE_S, APPROVAL_S, MARKETS_S, FILLS_S = 300, 300, 900, 30
+RECHECK_S = 20
+"""How soon a mismatch or a missing approval leads to a new request."""
+
+
+@dataclass(slots=True)
+class HyperliquidUser:
+    """One address at its last reading. `fills_from_ms` is set after a position has shrunk."""
+
+    state: UserState
+    accounts: dict[str, MarginAccount]
+    fills_from_ms: int = 0
+    forced_fills: list[Any] = field(default_factory=list)
+
+
+class HyperliquidUsers:
+    """The reads of one venue."""
+
+    def __init__(self, client: HyperliquidClient, venue: str, clock: Callable[[], float]) -> None:
+        self._client, self._venue, self._clock = client, venue, clock
+        self._cache: dict[tuple[str, str], tuple[float, Any]] = {}
+        self._metas: Any = None
+        self.markets = PerpMarkets({}, {})
+        self.users: dict[str, HyperliquidUser] = {}
+        self.time_ms = 0
+        """The venue's time at the last reading."""
+        self._offset_ms = 0
+
+    def now_ms(self) -> int:
+        """Estimate the venue's current time."""
+        return int(self._clock() * 1000) + self._offset_ms
+
+    async def cached(
+        self, kind: str, max_age_s: float, user: str = "", *, needed: bool = True
+    ) -> Any:
+        """Return an answer that rarely changes. It is renewed when the rate limit has headroom."""
+        at, answer = self._cache.get((kind, user), (None, None))
+        due = at is None or self._clock() - at >= max_age_s
+        if due and ((at is None and needed) or self._client.has_headroom(kind)):
+            try:
+                answer = await self._client.info(kind, **({"user": user} if user else {}))
+            except RemoteFault:
+                if at is None and needed:
+                    raise
+            else:
+                self._cache[kind, user] = self._clock(), answer
+        return answer
+
+    async def load_markets(self) -> None:
+        """Bring `markets` up to date."""
+        metas = await self.cached("allPerpMetas", MARKETS_S)
+        if metas is not self._metas:
+            with parsing():
+                self.markets, self._metas = markets_of(metas), metas
+
+    async def usdc(self) -> str:
+        """Return USDC as transfers name it."""
+        meta = await self.cached("spotMeta", float("inf"))
+        with parsing():
+            (token,) = (row for row in meta["tokens"] if row["index"] == USDC)
+            return f"{token['name']}:{token['tokenId']}"
+
+    async def reads_for(self, user: str, names: Iterable[str]) -> tuple[str, list[str], int]:
+        """Return an address's mode, the dexes that some of its accounts need, and their reads."""
+        known = self.users.get(user)
+        doubtful = known is not None and any(one.mismatch for one in known.accounts.values())
+        mode = str(await self.cached("userAbstraction", RECHECK_S if doubtful else MODE_S, user))
+        wanted = (dex for dex in map(dex_of, names) if dex in self.markets.collateral)
+        dexes = [one for dex in wanted for one in accounts.dexes_sharing(dex, mode, self.markets)]
+        dexes = list(dict.fromkeys(dexes))
+        return mode, dexes, len(dexes) + (mode not in STANDARD)
+
+    async def read(self, user: str, mode: str, dexes: Sequence[str]) -> HyperliquidUser:
+        """Read an address, and look for forced fills if one of its positions has shrunk."""
+        state = await accounts.read_user(self._client, user, mode, dexes, spot=mode not in STANDARD)
+        with parsing():
+            found = {
+                one.name: one for one in accounts.margin_accounts(self._venue, state, self.markets)
+            }
+            times = [int(one["time"]) for one in state.dexes.values()]
+        before = self.users.get(user)
+        now = self.users[user] = HyperliquidUser(
+            state, found, before.fills_from_ms if before else 0
+        )
+        if before is not None and not now.fills_from_ms and _shrank(before, now):
+            now.fills_from_ms = min(one["time"] for one in before.state.dexes.values())
+        if times:
+            self.time_ms = max(self.time_ms, *times)
+            self._offset_ms = max(times) - int(self._clock() * 1000)
+        asked_at = self._cache.get(("fills", user), (float("-inf"), None))[0]
+        due = now.fills_from_ms and self._clock() - asked_at >= FILLS_S
+        if due and self._client.has_headroom("userFillsByTime"):
+            self._cache["fills", user] = self._clock(), None
+            try:
+                fills = await self._client.info(
+                    "userFillsByTime", user=user, startTime=now.fills_from_ms
+                )
+                with parsing():
+                    now.forced_fills = [fill for fill in fills if _is_forced(fill, user)]
+            except RemoteFault:
+                return now  # the reading is still good, and the fills are requested again
+            now.fills_from_ms = 0
+        return now
+
+
+def _sizes(user: HyperliquidUser) -> dict[str, Decimal]:
+    return {
+        one.symbol: abs(one.size) for account in user.accounts.values() for one in account.holdings
+    }
+
+
+def _shrank(before: HyperliquidUser, now: HyperliquidUser) -> bool:
+    sizes = _sizes(now)
+    return any(sizes.get(symbol, 0) < size for symbol, size in _sizes(before).items())
+
+
+def _is_forced(fill: Any, user: str) -> bool:
+    """The other side of a liquidation gets a `liquidation` object too."""
+    liquidated = (fill.get("liquidation") or {}).get("liquidatedUser", "")
+    return bool(liquidated.lower() == user or fill.get("dir") == "Auto-Deleveraging")

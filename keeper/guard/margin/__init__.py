@@ -1,0 +1,1 @@
+"""Margin accounts and hedged pairs, behind the same port and planner as loans."""

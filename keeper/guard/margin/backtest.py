@@ -1,0 +1,227 @@
+"""Replay prices against hedged pairs, with the guard's own planner deciding. Pure.
+
+A pair is a long and a short of equal size on two venues with the same mark price and a maintenance
+margin of 2 %. Its reserve arrives after 30 s. An order fills after 6 s, for a fee of 4.5 basis
+points and slippage of 2 basis points plus a quarter of that minute's range. The second leg's order
+follows the first leg's fill. The unguarded twin has half of the reserve in each margin.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import chain
+from statistics import fmean
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+from scipy.ndimage import maximum_filter1d, minimum_filter1d
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.history import Usage
+from keeper.guard.margin.pairs import HedgeFacts, Pair, PairLeg, plan_hedged
+from keeper.guard.margin.state import MarginState
+from keeper.guard.margin.trigger import HALF_LIFE_S, WINDOW_S, rule_for
+from keeper.guard.planner import REACTION_S, PlannedAccount
+from keeper.guard.port import AccountReading, FundingSource
+from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
+from keeper.venues.margin_account import ZERO, Holding, MarginAccount
+
+TICK_S, RESERVE_S, ORDER_S = 3, 30, 6
+NOTIONAL, RATE, FEE, SPREAD = 100_000.0, 0.02, 0.00045, 0.0002
+_KEYS = b"long", b"short"
+_SETTINGS = GuardSettings(PPM, AUTO, NO_DEBT)
+_DEPOSIT = FundingSource(
+    RescueMethod.BRING, "deposit", "", NO_DEBT, RESERVE_S, "reserve", USD, minimum=10 * USD,
+    repays_on_arrival=True,
+)  # fmt: skip
+_CHUNK = 4_096
+Floats = NDArray[np.float64]
+
+
+@dataclass(frozen=True, slots=True)
+class PairTerms:
+    """Each leg's leverage, and the reserve as a fraction of one leg's value."""
+
+    leverage: int = 10
+    reserve: float = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class PairOutcome:
+    """How a pair ended. `cost` is fees, slippage and the result of its open deltas."""
+
+    liquidated: bool
+    twin_liquidated: bool
+    size_kept: float
+    cost: float
+
+
+class PricePath:
+    """Mark prices, `TICK_S` apart, and the slippage of an order at each of them."""
+
+    def __init__(self, prices: Floats, slippage: Floats) -> None:
+        self.prices, self.slippage = prices, slippage
+        # This is `Swing` for all prices at once. A decay is a straight line in logarithms.
+        ticks = WINDOW_S // TICK_S
+        window = {"size": ticks + 1, "origin": ticks // 2, "mode": "nearest"}
+        ranges = maximum_filter1d(prices, **window) / minimum_filter1d(prices, **window) - 1
+        decay = np.arange(len(prices)) * TICK_S / HALF_LIFE_S
+        self.swings: Floats = np.exp2(
+            np.maximum.accumulate(np.log2(ranges + 1e-12) + decay) - decay
+        )
+        distinct, index = np.unique(self.swings.round(3), return_inverse=True)
+        rules = [rule_for(float(swing)) for swing in distinct]
+        levels = [(one.unwind_below_ppm, one.level(RESERVE_S + REACTION_S)) for one in rules]
+        self.reduce_below, self.top_up_below = (1 - PPM / np.array(levels, np.float64))[index].T
+
+
+def path_of(times: Floats, prices: Floats) -> PricePath:
+    """Return the last known price at every tick, with slippage from the range of each minute."""
+    ticks = np.arange(times[0], times[-1] + TICK_S, TICK_S)
+    marks = prices[np.searchsorted(times, ticks, "right") - 1]
+    _, starts, minute = np.unique(ticks // 60, return_index=True, return_inverse=True)
+    ranges = np.maximum.reduceat(marks, starts) / np.minimum.reduceat(marks, starts) - 1
+    return PricePath(marks, SPREAD + ranges[minute] / 4)
+
+
+class _Run:
+    """One guarded pair. A leg's equity is `cash + size · price`."""
+
+    def __init__(self, path: PricePath, start: int, terms: PairTerms) -> None:
+        self.path, size = path, NOTIONAL / float(path.prices[start])
+        self.sizes, self.opened = [size, -size], size
+        self.cash = [NOTIONAL / terms.leverage - NOTIONAL, NOTIONAL / terms.leverage + NOTIONAL]
+        self.reserve = int(terms.reserve * NOTIONAL * USD)
+        self.pending: list[tuple[float, int, RescueMethod, float]] = []
+        """(due time, leg, method, dollars to add or size to close)."""
+        long, short = (
+            PairLeg(key, "", Decimal(one)) for key, one in zip(_KEYS, self.sizes, strict=True)
+        )
+        self.pair = Pair(b"", "X", (long, short), int(NOTIONAL * USD) // 200)
+        self.rescues: list[Rescue] = []
+
+    def liquidation_price(self, leg: int) -> float:
+        size = self.sizes[leg]
+        if not size:
+            return (0.0, np.inf)[leg]
+        return -self.cash[leg] / (size - abs(size) * RATE)
+
+    def settle(self, now: float, price: float, slippage: float) -> None:
+        for _, leg, method, amount in (one for one in self.pending if one[0] <= now):
+            if method is RescueMethod.BRING:
+                self.cash[leg] += amount
+                continue
+            whole = amount > abs(self.sizes[leg]) * 0.999
+            closed = self.sizes[leg] if whole else amount * (1 - 2 * leg)
+            self.cash[leg] += closed * price - abs(closed) * price * (FEE + slippage)
+            self.sizes[leg] -= closed
+        self.pending = [one for one in self.pending if one[0] > now]
+
+    def _waiting(self, leg: int, method: RescueMethod) -> float:
+        return sum(one[3] for one in self.pending if one[1:3] == (leg, method))
+
+    def decide(self, now: float, price: float, swing: float) -> None:
+        accounts, readings = {}, {}
+        for leg, key in enumerate(_KEYS):
+            size = self.sizes[leg]
+            holding = Holding(
+                "X", "X", Decimal(size), Decimal(price), tiers=((Decimal(str(RATE)), ZERO),)
+            )
+            equity = Decimal(self.cash[leg] + size * price)
+            state = MarginState(
+                MarginAccount("", "", (holding,) if size else (), equity), "", swing
+            )
+            readings[key] = AccountReading(state, (_DEPOSIT,), state.reductions())
+            coming = int(self._waiting(leg, RescueMethod.BRING) * USD)
+            usage = Usage(self._waiting(leg, RescueMethod.UNWIND) > 0, coming, coming)
+            accounts[key] = PlannedAccount(
+                _SETTINGS, state, (_DEPOSIT, *readings[key].reductions), usage
+            )
+        facts = HedgeFacts(int(now), readings, _KEYS, self.rescues)
+        _, decisions, (status,) = plan_hedged(
+            accounts, {"reserve": self.reserve}, [self.pair], facts
+        )
+        self.pair = status.pair
+        for leg, key in enumerate(_KEYS):
+            for action in decisions[key].actions:
+                method, dollars = action.source.method, action.amount / USD
+                if method is RescueMethod.BRING:
+                    self.reserve -= action.amount
+                    self.pending.append((now + RESERVE_S, leg, method, dollars - 1))
+                else:
+                    self.pending.append((now + ORDER_S, leg, method, dollars / price))
+                    self.rescues = [Rescue(b"", key, method, action.amount, 0, "", 0, 0)]
+
+    def next_tick(self, tick: int) -> int:
+        """Skip the prices at which the guard has nothing to do."""
+        path = self.path
+        end = min([len(path.prices), *(int(one[0]) // TICK_S for one in self.pending)])
+        for first in range(tick + 1, end, _CHUNK):
+            part = slice(first, min(first + _CHUNK, end))
+            prices = path.prices[part]
+            due = np.zeros(len(prices), bool)
+            for leg in range(2):
+                funded = self.reserve >= _DEPOSIT.minimum and not self._waiting(
+                    leg, RescueMethod.BRING
+                )
+                levels = (path.top_up_below if funded else path.reduce_below)[part]
+                distances = (self.liquidation_price(leg) / prices - 1) * (2 * leg - 1)
+                due |= distances < (0 if self._waiting(leg, RescueMethod.UNWIND) else levels)
+            if due.any():
+                return first + int(due.argmax())
+        return max(end, tick + 1)
+
+
+def replay_pair(path: PricePath, start: int, terms: PairTerms) -> PairOutcome:
+    """Open a pair and its twin at one tick, and hold them until the prices end."""
+    run, tick, later = _Run(path, start, terms), start, path.prices[start:] / path.prices[start]
+    margin = 1 / terms.leverage + terms.reserve / 2
+    twin = bool(later.min() < (1 - margin) / (1 - RATE) or later.max() > (1 + margin) / (1 + RATE))
+    while tick < len(path.prices):
+        now, price = float(tick * TICK_S), float(path.prices[tick])
+        # A price can liquidate a leg before the actions of the same tick take effect.
+        if not run.liquidation_price(0) <= price <= run.liquidation_price(1):
+            return PairOutcome(True, twin, 0.0, 0.0)
+        run.settle(now, price, float(path.slippage[tick]))
+        run.decide(now, price, float(path.swings[tick]))
+        tick = run.next_tick(tick)
+    moving = sum(one[3] for one in run.pending if one[2] is RescueMethod.BRING)
+    left = sum(run.cash) + sum(run.sizes) * float(path.prices[-1]) + run.reserve / USD + moving
+    cost = 2 / terms.leverage + terms.reserve - left / NOTIONAL
+    return PairOutcome(False, twin, min(map(abs, run.sizes)) / run.opened, cost)
+
+
+def replay_pairs(
+    prices: Iterable[tuple[int, int]], terms: PairTerms, count: int
+) -> list[PairOutcome]:
+    """Replay (seconds, 10**-8 USD) for pairs that open evenly over the first fifth.
+
+    Raises:
+        ValueError: there are no prices.
+    """
+    rows = np.fromiter(chain.from_iterable(prices), np.float64).reshape(-1, 2)
+    if not len(rows):
+        raise ValueError("there are no prices")
+    path = path_of(rows[:, 0], rows[:, 1] / 10**8)
+    return [
+        replay_pair(path, int(start), terms)
+        for start in np.linspace(0, len(path.prices) // 5, count)
+    ]
+
+
+def summary(outcomes: Sequence[PairOutcome]) -> dict[str, Any]:
+    """Return the counts, and the mean size and cost of the survivors."""
+    alive = [one for one in outcomes if not one.liquidated]
+    return {
+        "pairs": len(outcomes),
+        "guarded_liquidated": len(outcomes) - len(alive),
+        "unguarded_liquidated": sum(one.twin_liquidated for one in outcomes),
+        "size_kept": round(fmean(one.size_kept for one in alive), 4) if alive else None,
+        "cost": round(fmean(one.cost for one in alive), 6) if alive else None,
+        "reduced": sum(one.size_kept < 1 for one in alive),
+        "reduced_needlessly": sum(
+            one.size_kept < 1 and not one.twin_liquidated for one in outcomes
+        ),
+    }

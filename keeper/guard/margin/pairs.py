@@ -1,0 +1,310 @@
+"""Hedged pairs: what the owner declared, and what the guard adds to its plan for them. Pure.
+
+A leg's *scale* is its size relative to the declared size. A pair is matched while both scales are
+equal within its band.
+
+1. A margin account is reduced only if it is a leg of a pair, and only up to the pair's limit.
+2. If a leg has shrunk since the pair was last matched, the other leg is reduced to the same scale.
+   The sizes come from readings, so partial fills, deleveraging and liquidations need no own rules.
+3. If a leg has only grown, the guard reports the open delta and sends no order.
+4. Where the owner allows it, the winning leg's profit is withdrawn for the losing one.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+
+import msgspec
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import NO_DEBT, USD, dollars, percent, ratio
+from keeper.guard.history import DAY_S
+from keeper.guard.margin.state import margin_account_of
+from keeper.guard.planner import CASH, Action, Decision, PlannedAccount, plan
+from keeper.guard.port import AccountReading, FundingSource
+from keeper.guard.portfolio.view import micro, size_text
+from keeper.guard.rescue import Rescue, RescueMethod, RescueState
+from keeper.venues.margin_account import ZERO
+
+SETTLE_S = 6
+"""A change that the guard did not cause must last this long. The trader's own program may be
+about to change the other leg."""
+RECENT_S = 120
+"""A leg that shrinks within this time after a reduction is taken to shrink because of it."""
+SHRUNK_PPM = 10
+MIN_ORDER = 11 * USD
+MIN_WITHDRAWAL = 50 * USD
+
+
+class PairLeg(msgspec.Struct, frozen=True):
+    """A guarded account's key and venue, and its signed size when the pair was declared."""
+
+    account: bytes
+    venue: str
+    size: Decimal
+
+
+class Pair(msgspec.Struct, frozen=True):
+    """Two opposite positions in one underlying.
+
+    Args:
+        id: random bytes.
+        underlying: the asset.
+        legs: the long and the short.
+        band: the open delta that is tolerated, in µUSD.
+        max_reduce_ppm: the part of its largest size that the guard may close in all.
+        matched_ppm, peak_ppm: its scale when it was last matched, and the largest such scale.
+        reduced_ppm: the sum of the scale that the guard has closed.
+    """
+
+    id: bytes
+    underlying: str
+    legs: tuple[PairLeg, PairLeg]
+    band: int
+    max_reduce_ppm: int = PPM
+    matched_ppm: int = PPM
+    peak_ppm: int = PPM
+    reduced_ppm: int = 0
+
+    @property
+    def name(self) -> str:
+        """Its legs, for people."""
+        return " / ".join(f"{leg.venue}:{self.underlying}" for leg in self.legs)
+
+
+@dataclass(frozen=True, slots=True)
+class PairStatus:
+    """A pair after one plan.
+
+    Args:
+        pair: with the record of its scale brought up to date.
+        delta: the value of the unmatched size in µUSD; positive if it is long.
+        open_since_s: since when the delta has been outside the band; None while it is inside.
+        text: a clause about the open delta, or an empty string.
+        weakness: why a leg could not follow the other one, or an empty string.
+        matching: the guard is closing the delta, or is about to.
+    """
+
+    pair: Pair
+    delta: int = 0
+    open_since_s: int | None = None
+    text: str = ""
+    weakness: str = ""
+    matching: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class HedgeFacts:
+    """What the pairs need besides the planner's input.
+
+    Args:
+        now_s: unix seconds.
+        readings: by account key, with the reductions and withdrawals that its venue offers.
+        fresh: the accounts whose reading is current.
+        rescues: all recorded ones.
+        open_since_s: by pair id, from the previous `PairStatus`.
+    """
+
+    now_s: int
+    readings: Mapping[bytes, AccountReading]
+    fresh: Collection[bytes]
+    rescues: Collection[Rescue] = ()
+    open_since_s: Mapping[bytes, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class _Side:
+    """A leg now. One that was never read is assumed to have kept its size."""
+
+    leg: PairLeg
+    scale: Decimal
+    price: Decimal = ZERO
+    lot: Decimal = ZERO
+
+    def value(self, scale: Decimal) -> int:
+        return micro(scale * abs(self.leg.size) * self.price)
+
+
+def _sides(pair: Pair, accounts: Mapping[bytes, PlannedAccount]) -> list[_Side]:
+    sides = []
+    for leg in pair.legs:
+        account = (
+            margin_account_of(accounts[leg.account].state) if leg.account in accounts else None
+        )
+        if account is None:
+            sides.append(_Side(leg, Decimal(pair.matched_ppm) / PPM))
+            continue
+        held = [one for one in account.holdings if one.underlying == pair.underlying]
+        facts = (held[0].price, max(one.lot for one in held)) if held else ()
+        sides.append(_Side(leg, account.size_of(pair.underlying) / leg.size, *facts))
+    return sides
+
+
+def _reduction(pair: Pair, account: PlannedAccount) -> FundingSource | None:
+    unwinds = (one for one in account.sources if one.method is RescueMethod.UNWIND)
+    return next((one for one in unwinds if one.underlying in (pair.underlying, "")), None)
+
+
+def _limited(pair: Pair, side: _Side, source: FundingSource) -> FundingSource:
+    """Return a reduction within what is left of the pair's limit."""
+    unrecorded = max(pair.matched_ppm - micro(side.scale), 0)
+    left = pair.max_reduce_ppm * pair.peak_ppm // PPM - pair.reduced_ppm - unrecorded
+    capacity = side.value(Decimal(left + SHRUNK_PPM) / PPM)
+    if capacity < min(MIN_ORDER, source.capacity):
+        reason = (
+            f"the pair's limit of {percent(pair.max_reduce_ppm)} is used up;"
+            " `keeper guard pair` renews it"
+        )
+        return replace(source, unusable=source.unusable or reason)
+    return replace(source, capacity=min(source.capacity, capacity))
+
+
+def plan_hedged(
+    accounts: Mapping[bytes, PlannedAccount],
+    reserves: Mapping[str, int],
+    pairs: Sequence[Pair],
+    facts: HedgeFacts,
+) -> tuple[dict[bytes, PlannedAccount], dict[bytes, Decision], list[PairStatus]]:
+    """Plan for all accounts; return the planner's inputs, the decisions, and the pairs' statuses.
+
+    The `sources` of `accounts` include their reductions. Those outside any pair are dropped.
+    """
+    inputs, all_sides = dict(accounts), [_sides(pair, accounts) for pair in pairs]
+    paired = {
+        (side.leg.account, pair.underlying): (pair, side)
+        for pair, sides in zip(pairs, all_sides, strict=True)
+        for side in sides
+    }
+    for key, account in accounts.items():
+        if reductions := {one.id for one in facts.readings[key].reductions}:
+            sources = [
+                _limited(*paired[key, one.underlying], one) if one.id in reductions else one
+                for one in account.sources
+                if one.id not in reductions or (key, one.underlying) in paired
+            ]
+            inputs[key] = replace(account, sources=sources)
+    decisions = dict(zip(inputs, plan(list(inputs.values()), reserves), strict=True))
+    statuses = []
+    for pair, sides in zip(pairs, all_sides, strict=True):
+        statuses.append(_match(pair, sides, accounts, decisions, facts))
+        if all(leg.account in facts.fresh for leg in pair.legs):
+            for winner, loser in (pair.legs, pair.legs[::-1]):
+                _move_profit(winner, loser, accounts[loser.account], decisions, facts)
+    return inputs, decisions, statuses
+
+
+def _add(decisions: dict[bytes, Decision], key: bytes, action: Action) -> None:
+    decision = decisions[key]
+    decisions[key] = replace(decision, actions=(action, *decision.actions), why=action.why)
+
+
+def _obstacle(pair: Pair, side: _Side, account: PlannedAccount | None) -> str:
+    """Return why a leg cannot be reduced now, or an empty string."""
+    if account is None:
+        return "it has not been read"
+    source = _reduction(pair, account)
+    if source is None:
+        return "it has no unwind order; see `keeper guard order`"
+    if not source.unusable and NO_DEBT > source.below_ppm <= account.state.health_ppm:
+        return f"its unwind order applies only below a health factor of {ratio(source.below_ppm)}"
+    return source.unusable
+
+
+def _match(
+    pair: Pair,
+    sides: Sequence[_Side],
+    accounts: Mapping[bytes, PlannedAccount],
+    decisions: dict[bytes, Decision],
+    facts: HedgeFacts,
+) -> PairStatus:
+    keys, now_s = [leg.account for leg in pair.legs], facts.now_s
+    small, large = sorted(sides, key=lambda side: side.scale)
+    gap = large.scale - small.scale
+    price = large.price or small.price
+    delta = micro(gap * large.leg.size * price)
+    fresh = all(key in facts.fresh for key in keys)
+    ours = any(
+        one.method is RescueMethod.UNWIND
+        and one.account in keys
+        and one.state in (RescueState.OPEN, RescueState.DONE)
+        and now_s - (one.ended_s or now_s) < RECENT_S
+        for one in facts.rescues
+    )
+    obstacles = [(side, _obstacle(pair, side, accounts.get(side.leg.account))) for side in sides]
+    weakness = "; ".join(
+        f"{side.leg.venue} cannot be reduced with its partner: {text}"
+        for side, text in obstacles
+        if text and side.scale > 0
+    )
+    if abs(delta) <= max(pair.band, MIN_ORDER, micro(max(small.lot, large.lot) * price)):
+        scale = max(micro(small.scale), 0)
+        if fresh and abs(scale - pair.matched_ppm) >= SHRUNK_PPM:
+            closed = max(pair.matched_ppm - scale, 0) if ours else 0
+            pair = msgspec.structs.replace(
+                pair, matched_ppm=scale, peak_ppm=max(pair.peak_ppm, scale),
+                reduced_ppm=pair.reduced_ppm + closed,
+            )  # fmt: skip
+        return PairStatus(pair, delta, weakness=weakness)
+    since_s, key = facts.open_since_s.get(pair.id, now_s), large.leg.account
+    size = size_text(gap * large.leg.size, pair.underlying)
+    text = f"the pair {pair.name} has an open delta of {size} ({dollars(abs(delta))})"
+    cause = next(text for side, text in obstacles if side is large)
+    if micro(small.scale) > pair.matched_ppm - SHRUNK_PPM or large.scale <= 0:
+        cause = "it has grown, and the guard never changes a position for that"
+    elif not fresh:
+        cause = "a leg has no current reading"
+    if cause:
+        return PairStatus(
+            pair, delta, since_s, f"{text}; {large.leg.venue} is left as it is: {cause}"
+        )
+    account, source = accounts[key], _reduction(pair, accounts[key])
+    assert source is not None
+    busy = account.usage.acting or any(
+        action.source.method is not RescueMethod.BRING for action in decisions[key].actions
+    )
+    if not busy and (ours or now_s - since_s >= SETTLE_S):
+        amount = large.value(large.scale - max(small.scale, ZERO))
+        if source.threshold_ppm:  # a loan's amount is the debt that the sale repays
+            amount = amount * PPM // (PPM + source.cost_ppm)
+        amount = min(amount, source.capacity)
+        why = f"{text}: close {dollars(amount)} at {large.leg.venue} to match the other leg"
+        _add(decisions, key, Action(source, amount, why))
+    return PairStatus(
+        pair, delta, since_s, f"{text}; {large.leg.venue} is being reduced", matching=True
+    )
+
+
+def _move_profit(
+    winner: PairLeg,
+    loser: PairLeg,
+    account: PlannedAccount,
+    decisions: dict[bytes, Decision],
+    facts: HedgeFacts,
+) -> None:
+    """Withdraw what the losing leg will need and the reserves do not have, within the daily cap."""
+    offer = facts.readings[winner.account].withdrawals.get(loser.venue.partition("/")[0])
+    if offer is None or offer.source.unusable or decisions[winner.account].actions:
+        return
+    earlier = [
+        one for one in facts.rescues if one.outgoing and one.venue == winner.venue.partition("/")[0]
+    ]
+    pause_s = RECENT_S if earlier and earlier[-1].state is RescueState.FAILED else SETTLE_S
+    if any(one.state is RescueState.OPEN or facts.now_s - one.ended_s < pause_s for one in earlier):
+        return
+    spent = sum(
+        one.amount
+        for one in earlier
+        if facts.now_s - one.began_s < DAY_S and (one.state is RescueState.DONE or one.missing)
+    )
+    pending = [action for one in decisions.values() for action in one.actions]
+    spent += sum(action.amount for action in pending if action.source.id == offer.source.id)
+    state = account.state
+    level = state.rule.level(offer.source.seconds)
+    needed = state.needs(CASH, level + state.rule.step_ppm) - decisions[loser.account].available
+    amount = min(needed, offer.source.capacity, offer.daily_limit - spent)
+    if state.health_ppm < level and amount >= MIN_WITHDRAWAL:
+        why = (
+            f"the health factor at {loser.venue} is {ratio(state.health_ppm)}, below"
+            f" {ratio(level)}: withdraw {dollars(amount)} of profit at {winner.venue} for it"
+        )
+        _add(decisions, winner.account, Action(offer.source, amount, why))

@@ -1,0 +1,152 @@
+"""A margin account as an `AccountState`. Pure.
+
+The guard gets the health factor 1 / (1 − distance to liquidation). At 10 times leverage that is
+1.09. Equity divided by maintenance margin would be 5, which suggests room for a fall of 80 %.
+"""
+
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from functools import cached_property
+
+from keeper.common.units import PPM
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.margin.trigger import distance_at, health_at, rule_for
+from keeper.guard.port import AccountState, FundingSource, Leg
+from keeper.guard.portfolio.loans import loan_account
+from keeper.guard.portfolio.view import holding_text, liquidation_text, micro
+from keeper.guard.position import Position
+from keeper.guard.rescue import RescueMethod
+from keeper.guard.trigger import TriggerRule
+from keeper.venues.margin_account import ZERO, Holding, MarginAccount
+
+REDUCE_S, REDUCE_PPM = 3, 1_500
+"""The expected time of an order, and its fee and slippage."""
+
+
+@dataclass(frozen=True)
+class MarginState:
+    """One margin account at one moment, with advice for its owner and its markets' swing."""
+
+    account: MarginAccount
+    advice: str = ""
+    swing: float = 0.0
+
+    @cached_property
+    def health_ppm(self) -> int:
+        """1 / (1 − distance to liquidation)."""
+        distance = self.account.distance
+        return NO_DEBT if distance is None else health_at(distance)
+
+    @cached_property
+    def debt(self) -> int:
+        """The value of its positions."""
+        return micro(self.account.exposure)
+
+    @property
+    def at_stake(self) -> int:
+        """Its maintenance margin, which a liquidation can take, and at least 1 % of its value."""
+        return max(micro(self.account.maintenance), self.debt // 100)
+
+    @cached_property
+    def rule(self) -> TriggerRule:
+        """The levels for its swing and for the maintenance rates of its markets."""
+        weighted = sum((abs(one.value) * one.tiers[0][0] for one in self.account.holdings), ZERO)
+        return rule_for(self.swing, float(weighted / (self.account.exposure or 1)))
+
+    @property
+    def place(self) -> str:
+        """The venue and the account's name."""
+        return f"{self.account.venue} {self.account.name}"
+
+    @property
+    def legs(self) -> list[Leg]:
+        """Its positions."""
+        return [
+            Leg(self.place, one.kind, holding_text(one), micro(one.value))
+            for one in self.account.holdings
+        ]
+
+    @property
+    def liquidation_price(self) -> str:
+        """The liquidation price of its largest position."""
+        main = max(self.account.holdings, key=lambda one: abs(one.value), default=None)
+        text = liquidation_text(self.account, main) if main else ""
+        return f"{main.underlying} at ${text}" if main and text else ""
+
+    def position(self, underlying: str) -> Holding:
+        """Return its largest perpetual in an underlying.
+
+        Raises:
+            ValueError: it has none.
+        """
+        found = [
+            one
+            for one in self.account.holdings
+            if (one.underlying, one.kind) == (underlying, "perp")
+        ]
+        if not found:
+            raise ValueError(f"the account has no position in {underlying}")
+        return max(found, key=lambda one: abs(one.value))
+
+    def spare(self) -> int:
+        """Return what can leave the account without bringing it near any trigger."""
+        keep = distance_at(self.rule.levels[-1][1] + self.rule.step_ppm)
+        surplus = self.account.surplus(self.account.against(keep))
+        return max(micro(min(surplus, self.account.withdrawable)), 0)
+
+    def needs(self, source: FundingSource, target_ppm: int) -> int:
+        """Return the margin to add, or the value of the position to close, to reach a target."""
+        moves = self.account.against(distance_at(target_ppm))
+        missing = max(-self.account.surplus(moves), ZERO) if self.debt else ZERO
+        if source.method is RescueMethod.UNWIND and missing:
+            one = self.position(source.underlying)
+            move, value = moves[one.underlying], abs(one.value)
+            relief = one.margin(move)[0] - one.value * move - value * source.cost_ppm / PPM
+            missing = min(missing * value / relief, value) if relief > 0 else ZERO
+        return -micro(-missing)
+
+    def after(self, source: FundingSource, amount: int) -> int:
+        """Return the health factor after adding margin or closing part of a position."""
+        account, dollars = self.account, Decimal(amount) / PPM
+        if source.method is not RescueMethod.UNWIND:
+            return MarginState(replace(account, equity=account.equity + dollars)).health_ppm
+        closed = self.position(source.underlying)
+        kept = max(1 - dollars / abs(closed.value), ZERO)
+        holdings = tuple(
+            replace(one, size=one.size * kept) if one is closed else one for one in account.holdings
+        )
+        equity = account.equity - dollars * source.cost_ppm / PPM
+        return MarginState(replace(account, holdings=holdings, equity=equity)).health_ppm
+
+    def shocked(self, fall_ppm: int) -> "MarginState":
+        """Return the account after every underlying has moved against it by a fraction."""
+        moves = self.account.against(Decimal(fall_ppm) / PPM)
+        return replace(self, account=self.account.moved(moves))
+
+    def reductions(self, unusable: str = "") -> tuple[FundingSource, ...]:
+        """Return a source for each position that an order could reduce."""
+        account = self.account
+        unusable = account.unsupported or unusable or account.mismatch
+        return tuple(
+            FundingSource(
+                RescueMethod.UNWIND,
+                f"reduce {name}",
+                f"a reduction of the {name} position",
+                -micro(-abs(self.position(name).value)),
+                REDUCE_S,
+                cost_ppm=REDUCE_PPM,
+                unusable=unusable,
+                underlying=name,
+                wording=f"close {{amount}} of the {name} position",
+            )
+            for name in dict.fromkeys(
+                one.underlying for one in account.holdings if one.kind == "perp"
+            )
+        )
+
+
+def margin_account_of(state: AccountState) -> MarginAccount | None:
+    """Return a loan or a margin account in the common model; None for a plug-in's own state."""
+    if isinstance(state, Position):
+        return loan_account(state.place, "loan", state.collaterals, state.debts)
+    return state.account if isinstance(state, MarginState) else None

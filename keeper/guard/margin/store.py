@@ -1,0 +1,64 @@
+"""The tables of `guard.db` for hedged pairs and agent wallets."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from keeper.common.store import Store
+from keeper.guard.margin.pairs import Pair
+
+_TABLES = (
+    "CREATE TABLE guard_pair (id BLOB PRIMARY KEY, body BLOB NOT NULL)",
+    """CREATE TABLE guard_agent (
+        venue TEXT NOT NULL, owner TEXT NOT NULL, master TEXT NOT NULL, salt BLOB NOT NULL,
+        PRIMARY KEY (venue, owner))""",
+)
+
+
+class MarginStore:
+    """Commands add and delete rows, and the running keeper updates a pair's record of its scale."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        store.table("guard_margin", 1, *_TABLES)
+
+    def pairs(self) -> list[Pair]:
+        """Return all pairs."""
+        rows = self._store.read("SELECT body FROM guard_pair ORDER BY rowid")
+        return [msgspec.msgpack.decode(body, type=Pair) for (body,) in rows]
+
+    def replace_pairs(self, added: Iterable[Pair], deleted: Iterable[Pair]) -> None:
+        """Add and delete pairs in one transaction."""
+        with self._store.durable() as rows:
+            rows.executemany("DELETE FROM guard_pair WHERE id = ?", [(one.id,) for one in deleted])
+            rows.executemany(
+                "INSERT INTO guard_pair VALUES (?, ?)",
+                [(one.id, msgspec.msgpack.encode(one)) for one in added],
+            )
+
+    def update_pairs(self, pairs: Iterable[Pair]) -> None:
+        """Rewrite pairs, unless a command has deleted them."""
+        with self._store.durable() as rows:
+            rows.executemany(
+                "UPDATE guard_pair SET body = ? WHERE id = ?",
+                [(msgspec.msgpack.encode(one), one.id) for one in pairs],
+            )
+
+    def agents(self, venue: str) -> dict[str, tuple[str, bytes]]:
+        """Return by owner the address that approves its agent wallet, and the wallet's salt."""
+        rows = self._store.read(
+            "SELECT owner, master, salt FROM guard_agent WHERE venue = ?", (venue,)
+        )
+        return {owner: (master, salt) for owner, master, salt in rows}
+
+    def set_agent(self, venue: str, owner: str, master: str, salt: bytes) -> None:
+        """Store an agent wallet for an owner, and for all others with the same master."""
+        with self._store.durable() as rows:
+            rows.execute(
+                "INSERT OR REPLACE INTO guard_agent VALUES (?, ?, ?, ?)",
+                (venue, owner, master, salt),
+            )
+            rows.execute(
+                "UPDATE guard_agent SET salt = ? WHERE venue = ? AND master = ?",
+                (salt, venue, master),
+            )

@@ -1,0 +1,71 @@
+"""The distances to liquidation at which the guard acts on a margin account. Pure.
+
+Fixed distances either lose pairs in a crash or close them in calm markets. The levels therefore
+follow the *swing*: the widest range of the mark price within a minute, which then halves every ten
+minutes. docs/explanation/hedged-positions.md gives the data.
+"""
+
+import math
+from collections import deque
+from decimal import Decimal
+from functools import lru_cache
+
+from keeper.common.units import PPM
+from keeper.guard.trigger import TriggerRule
+
+WINDOW_S, HALF_LIFE_S = 60, 600
+REDUCE_BASE, SWING_FACTOR, REDUCE_MIN, REDUCE_MAX, REDUCE_STEP = 0.02, 1.6, 0.03, 0.14, 0.005
+"""A pair is reduced below base + factor · swing, within two bounds, to one step above that."""
+TOP_UP_LEVELS = ((90, 0.05, 0.015), (1_200, 0.12, 0.05))
+"""(seconds that the funds need, the lowest level, its lead over the level of reducing)."""
+TOP_UP_STEP = 0.03
+BASE_RATE, MAX_SCALE = 0.02, 3.0
+"""A venue sets a higher maintenance rate for a more volatile market. The bounds grow with it."""
+MAX_DISTANCE = Decimal("0.99")
+
+
+def health_at(distance: Decimal | float) -> int:
+    """Convert a distance to liquidation to a health factor in ppm."""
+    return int(PPM / (1 - min(Decimal(distance), MAX_DISTANCE)))
+
+
+def distance_at(health_ppm: int) -> Decimal:
+    """Convert a health factor to a distance to liquidation."""
+    return 1 - Decimal(PPM) / health_ppm
+
+
+def rule_for(swing: float, rate: float = BASE_RATE) -> TriggerRule:
+    """Return the levels for a swing and a market's maintenance rate."""
+    return _rule(round(swing, 3), round(min(max(rate / BASE_RATE, 1.0), MAX_SCALE), 1))
+
+
+@lru_cache(maxsize=1_024)
+def _rule(swing: float, scale: float) -> TriggerRule:
+    reduce = min(max(REDUCE_BASE + SWING_FACTOR * swing, REDUCE_MIN * scale), REDUCE_MAX * scale)
+    levels = tuple(
+        (seconds, health_at(max(lowest * scale, reduce + lead)))
+        for seconds, lowest, lead in TOP_UP_LEVELS
+    )
+    step = health_at(float(distance_at(levels[0][1])) + TOP_UP_STEP) - levels[0][1]
+    return TriggerRule(levels, step, health_at(reduce), health_at(reduce + REDUCE_STEP))
+
+
+class Swing:
+    """Measures the swing of one mark price."""
+
+    def __init__(self) -> None:
+        self._recent: deque[tuple[float, float]] = deque()
+        self._value = 0.0
+
+    def add(self, now: float, price: float) -> float:
+        """Take a price, and return the swing as a fraction."""
+        if self._recent:
+            self._value *= math.exp2(min(self._recent[-1][0] - now, 0) / HALF_LIFE_S)
+        # The last price before a gap stays, so that a move during an outage counts.
+        while len(self._recent) > 1 and self._recent[0][0] < now - WINDOW_S:
+            self._recent.popleft()
+        if not self._recent or self._recent[-1] != (now, price):
+            self._recent.append((now, price))
+        prices = [seen for _, seen in self._recent]
+        self._value = max(self._value, max(prices) / min(prices) - 1)
+        return self._value

@@ -1,0 +1,253 @@
+"""The common part of venues with margin accounts: each action takes effect at most once.
+
+    prepare: sign ─▶ the guard stores the rescue ─▶ execute: send ─▶ read: look up the outcome
+
+An action is signed once. After a crash or a lost answer, the same bytes are sent again if the venue
+rejects duplicates, and nothing is sent if it does not. The guard decides anew only after the
+outcome is known or the action has expired. Outcomes are looked up before the accounts are read, so
+a reading always includes the effect of the rescues that it reports as done.
+"""
+
+import json
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from decimal import ROUND_CEILING, Decimal
+from pathlib import Path
+from typing import Any
+
+from keeper.common.errors import RemoteFault
+from keeper.common.units import PPM
+from keeper.guard.margin.settings import MoveProfit
+from keeper.guard.margin.state import MarginState
+from keeper.guard.margin.store import MarginStore
+from keeper.guard.margin.trigger import Swing
+from keeper.guard.port import (
+    AccountReading,
+    FundingSource,
+    Phase,
+    Progress,
+    VenueReading,
+    Withdrawal,
+)
+from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
+from keeper.guard.venues import LendingVenues
+from keeper.venues.margin_account import Holding, MarginAccount
+
+SignedAction = dict[str, Any]
+"""JSON that an adapter stores with a rescue, and gets back to send it and to look it up."""
+ADD_MARGIN = "add {amount} of margin from {name}"
+WITHDRAWAL_S = 360
+"""The time that a withdrawal is given to reach its destination."""
+PROFIT = "profit"
+
+
+@dataclass(frozen=True, slots=True)
+class VenueContext:
+    """What a venue gets when it is opened.
+
+    Args:
+        name, section: its name, and its table in `keeper.toml`.
+        home: relative paths start here.
+        live: whether it may send.
+        store: has the agent wallets.
+        evm: the keeper's chains and its funds on them.
+        operator_key, password: open the keeper's secrets; they may block for a second.
+        clock: returns unix seconds.
+    """
+
+    name: str
+    section: Mapping[str, Any]
+    home: Path
+    live: bool
+    store: MarginStore
+    evm: LendingVenues
+    operator_key: Callable[[], bytes]
+    password: Callable[[], str]
+    clock: Callable[[], float]
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The venue's answer to an action. A refusal is `certain` only if it was the first attempt."""
+
+    refusal: str
+    certain: bool
+    at: float
+
+
+@dataclass(frozen=True, slots=True)
+class KeyCheck:
+    """A finding about a venue's keys. It is in order if there is no remedy."""
+
+    text: str
+    remedy: str = ""
+    fatal: bool = False
+
+
+class MarginVenue(ABC):
+    """A `GuardedVenue` whose actions are requests to an API."""
+
+    rejects_duplicates = False
+    """Whether sending the same bytes twice takes effect at most once."""
+
+    def __init__(self, context: VenueContext) -> None:
+        self.context, self.name, self.clock = context, context.name, context.clock
+        self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
+        self._swings: dict[str, Swing] = defaultdict(Swing)
+        self._never_sent: set[bytes] = set()
+        self._answers: dict[bytes, Answer] = {}
+
+    @abstractmethod
+    async def read_accounts(
+        self, accounts: Sequence[GuardedAccount], *, urgent: bool
+    ) -> VenueReading:
+        """Read accounts as `MarginState`s, with their sources and the reserves."""
+
+    @abstractmethod
+    async def account_names(self, owner: bytes) -> list[str]:
+        """Return the names of an owner's accounts that have positions."""
+
+    async def sign(self, draft: Rescue) -> Rescue:
+        """Return a draft with its action, from `with_action`.
+
+        Raises:
+            ValueError: it cannot be carried out.
+        """
+        raise ValueError(f"{self.name} is read only")
+
+    async def send(self, action: SignedAction) -> str:
+        """Send an action, and return the venue's refusal or an empty string.
+
+        Raises:
+            RemoteFault: there is no answer.
+        """
+        return f"{self.name} is read only"
+
+    async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
+        """Return the progress of a rescue that was not refused at once."""
+        return Progress(rescue, Phase.FAILED, detail=f"{self.name} is read only")
+
+    async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
+        """Check the keys that it holds for some accounts."""
+        return []
+
+    async def read(
+        self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool
+    ) -> VenueReading:
+        """Look up the open rescues, and then read the accounts."""
+        progress = {rescue.id: await self._progress(rescue) for rescue in rescues}
+        for closed in self._answers.keys() - progress.keys():
+            del self._answers[closed]
+        reading = await self.read_accounts(accounts, urgent=urgent or bool(rescues))
+        self.latest = {
+            account.key: (account, found)
+            for account in accounts
+            if isinstance(found := reading.accounts.get(account.key), AccountReading)
+        }
+        return replace(reading, progress=progress)
+
+    async def _progress(self, rescue: Rescue) -> Progress:
+        answer = self._answers.get(rescue.id)
+        if answer is not None and answer.refusal and answer.certain:
+            return Progress(rescue, Phase.FAILED, detail=answer.refusal)
+        try:
+            return await self.look_up(rescue, answer)
+        except RemoteFault as fault:
+            return Progress(rescue, Phase.SENDING, detail=str(fault))
+
+    def observe(self, account: MarginAccount, advice: str = "") -> MarginState:
+        """Return the state of an account that was just read, with its markets' weighted swing."""
+        now = float(int(self.clock()))
+        weighted = sum(
+            self._swings[one.underlying].add(now, float(one.price)) * float(abs(one.value))
+            for one in account.holdings
+            if one.underlying and one.price > 0
+        )
+        return MarginState(account, advice, weighted / float(account.exposure or 1))
+
+    def state_of(self, key: bytes) -> MarginState:
+        """Return an account's state at the last reading."""
+        state = self.latest[key][1].state
+        assert isinstance(state, MarginState)
+        return state
+
+    async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
+        """Return all ids, because an exchange has no reorgs."""
+        return {rescue.id for rescue in rescues}
+
+    async def _signed(self, draft: Rescue) -> Rescue | str:
+        try:
+            marked = draft.changed(venue=self.name, outgoing=draft.source.startswith(PROFIT))
+            return await self.sign(marked)
+        except (ValueError, RemoteFault) as error:
+            return str(error)
+
+    async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
+        """Sign each draft."""
+        prepared = [await self._signed(draft) for draft in drafts]
+        self._never_sent.update(one.id for one in prepared if isinstance(one, Rescue))
+        return prepared
+
+    async def rehearse(self, draft: Rescue) -> str:
+        """Sign a draft and discard it. An exchange cannot simulate an action."""
+        signed = await self._signed(draft)
+        return signed if isinstance(signed, str) else ""
+
+    async def execute(self, rescue: Rescue) -> None:
+        """Send a stored action, unless that could repeat it or it has expired."""
+        first, action = rescue.id in self._never_sent, action_of(rescue)
+        self._never_sent.discard(rescue.id)
+        expired = 0 < rescue.deadline < self.clock()
+        if self.context.live and (first or (self.rejects_duplicates and not expired)):
+            self._answers[rescue.id] = Answer(await self.send(action), first, self.clock())
+
+
+def with_action(draft: Rescue, action: SignedAction, **fields: object) -> Rescue:
+    """Return a rescue that carries an action. JSON keeps the order of its keys."""
+    return draft.changed(action=json.dumps(action).encode(), **fields)
+
+
+def action_of(rescue: Rescue) -> SignedAction:
+    """Return the action that a rescue carries."""
+    action: SignedAction = json.loads(rescue.action)
+    return action
+
+
+def account_name(account: GuardedAccount) -> str:
+    """Return which of its owner's accounts it is: the part of its venue after the slash."""
+    return account.venue.partition("/")[2] or "cross"
+
+
+def order_size(holding: Holding, amount: int, minimum: Decimal) -> Decimal:
+    """Convert µUSD to whole lots: at least the minimum order, and at most the position."""
+    lot = holding.lot or abs(holding.size)
+    lots = (Decimal(amount) / PPM / holding.price / lot).to_integral_value()
+    fewest = (minimum / holding.price / lot).to_integral_value(ROUND_CEILING)
+    return min(max(lots, fewest, Decimal(1)) * lot, abs(holding.size))
+
+
+def withdrawals_of(
+    venue: str, allowed: MoveProfit | None, state: MarginState, unusable: str = ""
+) -> dict[str, Withdrawal]:
+    """Return the withdrawals that the configuration allows from an account."""
+    if allowed is None or state.account.isolated:
+        return {}
+    unusable = unusable or state.account.unsupported or state.account.mismatch
+    return {
+        partner: Withdrawal(
+            FundingSource(
+                RescueMethod.BRING, f"{PROFIT} {venue} {partner}", f"profit at {venue}",
+                state.spare(), WITHDRAWAL_S, unusable=unusable,
+            ),
+            allowed.daily_limit * PPM,
+        )
+        for partner in allowed.destinations
+    }  # fmt: skip
+
+
+def withdrawn(rescue: Rescue, now: float, detail: str) -> Progress:
+    """Return the progress of a withdrawal that has left. Its arrival is not observed."""
+    waited = now >= rescue.began_s + WITHDRAWAL_S
+    return Progress(rescue, Phase.DONE if waited else Phase.IN_TRANSIT, True, detail)

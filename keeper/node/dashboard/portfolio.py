@@ -1,0 +1,62 @@
+"""The dashboard's portfolio: all guarded accounts in one table, their net delta, and the pairs."""
+
+from typing import Any
+
+from keeper.guard.formatting import percent
+from keeper.guard.margin.state import margin_account_of
+from keeper.guard.portfolio import view
+from keeper.guard.service import Guard
+from keeper.node.dashboard.formatting import count, short
+from keeper.node.monitoring.alerts import Urgency
+from keeper.venues.margin_account import net_delta
+
+MAX_ROWS = 50
+"""The page lists the accounts that are nearest to liquidation. The net delta covers all."""
+
+
+def portfolio_part(guard: Guard) -> dict[str, Any]:
+    """Return the part from the guard's last readings. An account without one is unknown."""
+    statuses = sorted(
+        guard.statuses(), key=lambda one: one.planned.state.health_ppm if one.planned else 0
+    )
+    accounts, rows = [], list[dict[str, Any]]()
+    for status in statuses:
+        current = status.planned and not status.error
+        account = margin_account_of(status.planned.state) if status.planned and current else None
+        accounts += [account] if account else []
+        if len(rows) == MAX_ROWS:
+            continue
+        name = f"{short(status.account.owner)} at {status.account.venue}"
+        rows.append({"id": status.account.key.hex(), "name": name, "positions": "unknown"})
+        if account and status.planned:
+            rows[-1] |= {
+                "positions": ", ".join(map(view.holding_text, account.holdings)) or "none",
+                "uusd": view.micro(account.equity),
+                "price": status.planned.state.liquidation_price or None,
+                "down": view.outcome_text(account, view.MOVES[0]),
+                "up": view.outcome_text(account, view.MOVES[1]),
+            }
+    deltas = ", ".join(
+        view.size_text(size, name) for name, (size, _) in net_delta(accounts).items()
+    )
+    unread = len(statuses) - len(accounts)
+    without = f", without {count(unread, 'unknown account')}" if unread else ""
+    return {
+        "say": f"Net delta{without}: {deltas or 'none'}.",
+        "accounts": rows,
+        "pairs": [
+            {
+                "id": one.pair.id.hex(),
+                "name": one.pair.name,
+                "state": Urgency.ACT
+                if one.text
+                else Urgency.SOON
+                if one.weakness
+                else Urgency.FINE,
+                "standing": "open delta" if one.text else "degraded" if one.weakness else "matched",
+                "uusd": one.delta,
+                "kept": f"{percent(one.pair.matched_ppm)} of the declared size",
+            }
+            for one in guard.hedging.statuses
+        ],
+    }

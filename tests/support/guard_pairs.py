@@ -1,0 +1,138 @@
+"""The whole guard against the stand-in Hyperliquid, on trio's clock and without sockets."""
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, cast
+
+import trio
+
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.common.units import PPM
+from keeper.guard.adapters.hyperliquid import HyperliquidVenue
+from keeper.guard.formatting import USD
+from keeper.guard.margin.pairs import Pair, PairLeg
+from keeper.guard.margin.store import MarginStore
+from keeper.guard.margin.venue import VenueContext
+from keeper.guard.port import GuardedVenue
+from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
+from keeper.guard.service import Guard
+from keeper.guard.store import GuardStore
+from keeper.guard.venues import LendingVenues
+from keeper.node.dashboard.guard_alerts import GuardAlerts
+from keeper.settings.keys import address_of
+from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.request import Mode, SenderRole
+from tests.support.hyperliquid import Wire, now
+
+OPERATOR, LONG_KEY = b"\x07" * 32, b"\x08" * 32
+FUNDS = lane_address(OPERATOR, SenderRole.SETTLEMENT)
+KEEPER, LONG, SHORT = "0x" + FUNDS.hex(), "0x" + address_of(LONG_KEY).hex(), "0x" + "22" * 20
+
+
+class OneVenue:
+    funding_address = KEEPER
+
+    def __init__(self, venue: GuardedVenue) -> None:
+        self.venue = venue
+
+    def for_account(self, account: GuardedAccount) -> GuardedVenue:
+        return self.venue
+
+    def for_rescue(self, rescue: Rescue) -> GuardedVenue:
+        return self.venue
+
+    async def refresh(self) -> None:
+        pass
+
+    async def run(self) -> None:
+        pass
+
+
+class _KeptOpen(GuardStore):
+    def close(self) -> None:
+        """The database outlives each run of the guard, as a file does."""
+
+
+async def _at_once(write: Any) -> None:
+    await trio.lowlevel.checkpoint()
+    write()
+
+
+class PairWorld:
+    """A trader's accounts and a keeper's database. Each `running` is a new process."""
+
+    def __init__(self) -> None:
+        self.wire, self.store = Wire(), _KeptOpen(Store(":memory:"))
+        self.exchange, self.margin = self.wire.exchange, MarginStore(self.store.database)
+        self.section: Mapping[str, Any] = {"testnet": True}
+        self.home = Path()
+
+    def context(self, *, live: bool = True, name: str = "hyperliquid") -> VenueContext:
+        evm = LendingVenues({}, cast(Any, None), (), cast(Any, None), FUNDS, self.store, clock=now)
+        return VenueContext(
+            name, self.section, self.home, live, self.margin, evm, lambda: OPERATOR, lambda: "", now
+        )
+
+    def guard(self, user: str, venue: str = "hyperliquid", limit: int = 100_000) -> GuardedAccount:
+        account = GuardedAccount(
+            bytes.fromhex(user[2:]), venue, GuardSettings(PPM, AUTO, limit * USD)
+        )
+        self.store.guard(account)
+        return account
+
+    async def approve(self, user: str, master: str = "", days: float = 90) -> None:
+        salt = bytes.fromhex(user[2:])
+        self.margin.set_agent("hyperliquid", user, master or user, salt)
+        agent = await HyperliquidVenue(self.context(), self.wire.client()).agent(salt)
+        self.exchange.agents[agent.address] = (
+            master or user,
+            "",
+            int((now() + days * 86_400) * 1000),
+        )
+
+    async def open_pair(self, reserve: int = 0, max_reduce_ppm: int = PPM) -> None:
+        """Open 50 ETH at $2,000 in each leg, at 10 times leverage."""
+        legs = []
+        self.exchange.deposit(KEEPER, reserve)
+        for user, size in ((LONG, 50), (SHORT, -50)):
+            self.exchange.deposit(user, 10_000)
+            self.exchange.open(user, "ETH", size)
+            await self.approve(user)
+            legs.append(PairLeg(self.guard(user).key, "hyperliquid", Decimal(size)))
+        self.margin.replace_pairs(
+            [Pair(b"p", "ETH", (legs[0], legs[1]), 500 * USD, max_reduce_ppm)], ()
+        )
+
+    def size(self, user: str) -> Decimal:
+        position = self.exchange.traders[user].positions.get("ETH")
+        return position.size if position else Decimal(0)
+
+    def sent(self, kind: str) -> list[Mapping[str, Any]]:
+        return [action for action in self.exchange.executed if action["type"] == kind]
+
+    @asynccontextmanager
+    async def running(
+        self, mode: Mode = Mode.LIVE, venue: GuardedVenue | None = None
+    ) -> AsyncIterator[Guard]:
+        if venue is None:
+            venue = HyperliquidVenue(self.context(live=mode is Mode.LIVE), self.wire.client())
+            await venue.agent(b"")  # opens the keys in a thread, while the clock may jump
+        guard = Guard(self.store, OneVenue(venue), mode, Metrics(), clock=now, blocking=_at_once)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(guard.run)
+            yield guard
+            nursery.cancel_scope.cancel()
+
+    async def drift(self, start: int, end: int, seconds: float = 9) -> None:
+        """Move the mark price in steps of $10."""
+        for price in range(start, end + (1 if end > start else -1), 10 if end > start else -10):
+            self.exchange.set_mark("ETH", price)
+            await trio.sleep(seconds)
+
+
+def alerts(guard: Guard) -> set[str]:
+    found = GuardAlerts().step(0, guard.statuses(), KEEPER, live=guard.live)
+    return {alert.kind for alert in found}

@@ -1,0 +1,57 @@
+import json
+from decimal import Decimal
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.guard.margin.backtest import TICK_S, PairTerms, path_of, replay_pair
+from keeper.guard.margin.state import MarginState
+from keeper.guard.margin.trigger import Swing, health_at
+from keeper.guard.planner import CASH
+from keeper.venues.margin_account import Holding, MarginAccount
+
+
+def path(prices):
+    return path_of(np.arange(len(prices)) * float(TICK_S), np.array(prices, float))
+
+
+def test_the_backtest_measures_the_same_swing_as_the_running_guard():
+    prices = 100 * np.exp(np.random.default_rng(1).normal(0, 0.003, 1_000).cumsum())
+    swing = Swing()
+    live = [swing.add(tick * TICK_S, price) for tick, price in enumerate(prices)]
+    assert path(prices).swings == pytest.approx(live, abs=1e-9)
+
+
+@pytest.mark.parametrize("size", [50, -50])
+def test_the_needed_margin_and_the_needed_reduction_reach_the_target(size):
+    holding = Holding(
+        "ETH", "ETH", Decimal(size), Decimal(2_000), tiers=((Decimal("0.02"), Decimal(0)),)
+    )
+    state, target = MarginState(MarginAccount("", "", (holding,), Decimal(5_000))), health_at(0.08)
+    assert state.health_ppm < 1_040_000
+    for source in (CASH, *state.reductions()):
+        assert state.after(source, state.needs(source, target)) == pytest.approx(target, abs=2)
+
+
+def test_calm_prices_cost_nothing():
+    outcome = replay_pair(path(np.linspace(100, 102, 2_000)), 0, PairTerms())
+    assert (outcome.size_kept, outcome.cost) == (1, pytest.approx(0, abs=1e-9))
+
+
+def test_a_jump_beyond_the_margin_liquidates_the_guarded_pair_although_its_twin_survives():
+    outcome = replay_pair(path([100] * 50 + [110] * 50), 0, PairTerms())
+    assert (outcome.liquidated, outcome.twin_liquidated) == (True, False)
+
+
+def test_the_command_reports_a_crash_beside_the_twin(tmp_path):
+    prices = [2_000] * 30 + [2_000 - 6 * minute for minute in range(90)]
+    rows = [f"{1_700_000_040 + 60 * minute},{price}" for minute, price in enumerate(prices)]
+    (tmp_path / "eth.csv").write_text("\n".join(["time,price", *rows]))
+    words = ["guard", "backtest", str(tmp_path / "eth.csv"), "--pair", "--positions", "3"]
+    found = json.loads(CliRunner().invoke(app, [*words, "--json"], catch_exceptions=False).stdout)
+    assert (found["guarded_liquidated"], found["unguarded_liquidated"]) == (0, 3)
+    assert 0 < found["size_kept"] < 1
+    assert 0 < found["cost"] < 0.01
+    assert "size kept by survivors" in CliRunner().invoke(app, words).stdout
