@@ -26,7 +26,7 @@ from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import IndexTables, setting_of
 from keeper.policy_runtime.auction.runner import AuctionRunner
-from keeper.policy_runtime.filling.wiring import filler_of
+from keeper.policy_runtime.filling.wiring import filler_of, share_funds
 from keeper.policy_runtime.routing.runner import routing_of
 from keeper.settings.config import Config
 from keeper.snapshot.application import SnapshotApplication
@@ -90,8 +90,7 @@ class FollowerWork:
         filler = filler_of(parts, config, self.setting, self.trader, None)
         promised, costs = dict if filler is None else filler.promised, self.trader.costs
         self.routing = routing_of(parts, config, self.setting, costs, promised, LaneTraffic())
-        if filler is not None and self.routing is not None:
-            filler.spoken_for = self.routing.follower.leaving
+        share_funds(filler, self.routing)
         self.runner: AwardRunner = AwardRunner(
             parts.network,
             Authorizations(parts.network, parts.archive, self._log, parts.watchers, parts.executor),

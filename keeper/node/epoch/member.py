@@ -28,7 +28,7 @@ from keeper.node.epoch.session import Listeners, Session
 from keeper.node.monitoring.risk import RiskWork
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.deleverage import own_work
-from keeper.policy_runtime.filling.wiring import filler_of
+from keeper.policy_runtime.filling.wiring import filler_of, share_funds
 from keeper.policy_runtime.hedging import hedger_of
 from keeper.policy_runtime.routing.runner import routing_of
 from keeper.settings.config import Config
@@ -168,8 +168,7 @@ class MemberWork:
         promised = dict if self.filler is None else self.filler.promised
         traffic = self.couriers.traffic
         self.routing = routing_of(parts, config, setting, self.trader.costs, promised, traffic)
-        if self.filler is not None and self.routing is not None:
-            self.filler.spoken_for = self.routing.follower.leaving
+        share_funds(self.filler, self.routing)
         warrants = Authorizations(
             parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
         )

@@ -119,6 +119,8 @@ class Filler:
         self._locks: dict[Place, trio.Lock] = {}
         self.spoken_for: Callable[[], Mapping[Place, int]] = dict
         """Returns what other parts of this keeper are about to take from the same account."""
+        self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
+        """Returns the lanes that the routing policy may use."""
         self._attempts = metrics.counter(
             "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
         )
@@ -260,7 +262,7 @@ class Filler:
         self._free = {(ChainId(r.chain), r.asset): r.available - r.reserved for r in rows}
         self._counted = counted
         orders = orders_of(self._network, self._in_force(snapshot), snapshot, found, turns, rebates)
-        return msgspec.structs.replace(shown, inventory=rows, orders=orders)
+        return msgspec.structs.replace(shown, inventory=rows, orders=orders, bridges=self.lanes())
 
     def _turn(self, order: bytes) -> int:
         first = int.from_bytes(order[:4], "big")

@@ -7,6 +7,7 @@ from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.filling.runner import Filler
 from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.routing.runner import RoutingRunner
 from keeper.settings.config import Config
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.accounts import account_of
@@ -59,3 +60,9 @@ def filler_of(
         auction.bidder,
     )
     return auction.filler
+
+
+def share_funds(filler: Filler | None, routing: RoutingRunner | None) -> None:
+    """Show the filler the routing policy's lanes, and the tokens that it is about to send."""
+    if filler is not None and routing is not None:
+        filler.spoken_for, filler.lanes = routing.follower.leaving, lambda: routing.quotes

@@ -10,7 +10,7 @@ from typing import Any
 import structlog
 
 from keeper.bridges.limits import AssetPrice, Quoted
-from keeper.bridges.port import Bridge, Crossing, Proven
+from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.shipments import Place, PlaceInventory
 from keeper.common.units import ChainId, ceil_div, symbol_text
 from keeper.margin.breaker import chain_scope, class_scope
@@ -36,8 +36,6 @@ def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bri
             here, there = ends
             if here is None or there is None or here.decimals != there.decimals:
                 why = "the network does not name its asset at both ends, in the same units"
-            elif isinstance(bridge, Proven):
-                why = "its transfers need a proof that only the guard brings"
             elif (here.address, there.address) != bridge.tokens(crossing):
                 why = "its token is not the network's"
             else:

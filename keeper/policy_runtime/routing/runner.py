@@ -113,6 +113,8 @@ class RoutingRunner:
             executor, chains, bridges, account, limits, book, tokens, metrics
         )
         self._newest: Snapshot | None = None
+        self.quotes: tuple[api.BridgeQuote, ...] = ()
+        """The lanes of the latest round. The filler prices the way back with them."""
         self._told: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
@@ -135,6 +137,7 @@ class RoutingRunner:
         """Follow what is on its way; then decide, if there is a view that is new."""
         now_ms = int(self._clock() * 1000)
         look = await self.follower.look(now_ms)
+        self.follower.deliver(look, nursery)
         snapshot, self._newest = self._newest, None
         if snapshot is None or self._executor.mode is Mode.OFF:
             return
@@ -143,7 +146,9 @@ class RoutingRunner:
         quotes = await self._quotes(shown, prices, look, now_ms)
         stopped = inventory.stops(shown)
         board = self._board(prices, quotes, look, stopped, now_ms)
-        outcome = await self._policy.decide(self._view(shown, board, look))
+        view = self._view(shown, board, look)
+        self.quotes = view.bridges
+        outcome = await self._policy.decide(view)
         refused, unsent = set[bytes](), set[bytes]()
         acts = [decision for decision in outcome.decisions if isinstance(decision, api.Act)]
         for act in acts[:MOST_ACTS]:

@@ -17,7 +17,7 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.bridges.port import Bridge, BridgeRead, Stage, Transfer
+from keeper.bridges.port import Bridge, BridgeRead, Proven, Stage, Transfer
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import (
@@ -37,6 +37,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.policy_runtime.routing import inventory
+from keeper.policy_runtime.routing.attestations import AttestedDeliveries
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
@@ -111,6 +112,7 @@ class ShipmentFollower:
             for crossing in bridge.crossings()
         }
         self._kept = {shipment.id: shipment for shipment in book.all()}
+        self._attested = AttestedDeliveries(executor, chains)
         self._sending: set[bytes] = set()
         self._watched: set[bytes] = set()
         self._written_off = False
@@ -180,6 +182,13 @@ class ShipmentFollower:
             found[one.destination] = found.get(one.destination, 0) + brought - was_brought
         return found
 
+    def deliver(self, look: Look, nursery: trio.Nursery) -> None:
+        """Start the next step of each shipment that its sender has to deliver."""
+        for one in self._kept.values():
+            if one.state is ShipmentState.SENT and isinstance(bridge := self._bridge(one), Proven):
+                stage = look.facts.get(one.id, NOTHING).newest
+                nursery.start_soon(self._attested.advance, one, bridge, stage)
+
     # a look
 
     async def look(self, now_ms: int) -> Look:
@@ -241,7 +250,7 @@ class ShipmentFollower:
     def _transfer(self, one: Shipment, receipt: Receipt | None) -> Transfer | None:
         bridge = self._bridge(one)
         if one.transfer is not None or bridge is None:
-            return one.transfer
+            return self._attested.proven.get(one.id, one.transfer)
         try:
             return transfer_of(one, bridge, receipt, self._account)
         except (ValueError, IndexError):  # logs that its contract does not emit
@@ -360,7 +369,9 @@ class ShipmentFollower:
     def _trouble(self, one: Shipment, facts: ShipmentFacts, now_ms: int) -> str:
         if one.open and self._bridge(one) is None:
             return "its bridge is no longer configured, so nobody follows it"
-        return trouble(one, facts, now_ms, self._limits.late_after)
+        text = trouble(one, facts, now_ms, self._limits.late_after)
+        delay = self._attested.delays.get(one.id)
+        return f"{text}; {delay}" if text and delay else text
 
     def _tell(self, one: Shipment) -> None:
         """Say how a shipment ended."""
@@ -368,6 +379,7 @@ class ShipmentFollower:
             held.discard(one.id)
         self._places.pop(one.id, None)
         self._searches.pop(one.id, None)
+        self._attested.forget(one.id)
         self._ended.labels(one.state.value).inc()
         say = log.info if one.state is ShipmentState.ARRIVED else log.warning
         say("shipment", state=one.state.value, **_named(one))

@@ -1,0 +1,80 @@
+"""Deliver the keeper's own transfers over bridges whose sender must do that, such as CCTP.
+
+    the transfer is final ─▶ fetch its attestation ─▶ the destination shows READY ─▶ deliver
+
+Attestations are kept in memory and fetched again after a restart. A second delivery fails in its
+simulation and is not sent.
+"""
+
+from collections.abc import Mapping
+
+import structlog
+import trio
+
+from keeper.bridges.port import Proven, Stage, Transfer
+from keeper.bridges.services import fetch_json, fetch_proof
+from keeper.bridges.shipments import Shipment
+from keeper.chain.port import Chain
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
+from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import DELIVER
+from keeper.transactions.request import Mode
+
+log = structlog.get_logger(__name__)
+
+RETRY_S = 60.0
+"""Pause after a failed delivery, which also limits the requests for a new attestation."""
+
+
+class AttestedDeliveries:
+    """The attestations of open shipments, and why one is delayed; both by shipment id."""
+
+    def __init__(self, executor: Executor, chains: Mapping[ChainId, Chain]) -> None:
+        self._executor, self._chains = executor, chains
+        self.proven: dict[bytes, Transfer] = {}
+        self.delays: dict[bytes, str] = {}
+        self._running: set[bytes] = set()
+
+    def forget(self, shipment: bytes) -> None:
+        """Drop what is known of a shipment that has ended."""
+        self.proven.pop(shipment, None)
+        self.delays.pop(shipment, None)
+
+    async def advance(self, one: Shipment, bridge: Proven, stage: Stage) -> None:
+        """Take a shipment's next step, unless one is running. `stage` is that at the heads."""
+        if one.transfer is None or one.id in self._running:
+            return
+        self._running.add(one.id)
+        try:
+            if one.id not in self.proven:
+                proven, self.delays[one.id] = await fetch_proof(bridge, one.transfer, fetch_json)
+                if proven is not None:
+                    self.proven[one.id] = proven
+            elif stage is Stage.READY:
+                await self._deliver(one, bridge)
+        except RemoteFault as fault:
+            self.delays[one.id] = f"the delivery failed: {fault}"
+        finally:
+            self._running.discard(one.id)
+
+    async def _deliver(self, one: Shipment, bridge: Proven) -> None:
+        if self._executor.mode is not Mode.LIVE:
+            self.delays[one.id] = "it is attested, but only a live routing policy delivers it"
+            return
+        transfer = self.proven[one.id]
+        call = bridge.brought(transfer)
+        deadline = (await self._chains[call.chain].head()).timestamp + DELIVER.life_s
+        key = keccak(b"attested" + one.id + deadline.to_bytes(8, "big"))
+        intent = DELIVER.intent(key, call, deadline, "deliver an own transfer", value=call.value)
+        outcome = await self._executor.submit(intent, settled=False)
+        if outcome.succeeded:
+            self.delays.pop(one.id, None)
+            return
+        self.delays[one.id] = f"the delivery failed: {outcome.detail}"
+        log.warning("shipment_not_delivered", shipment=one.id.hex(), detail=outcome.detail)
+        if url := bridge.renewal_url(transfer, outcome.detail):
+            self.proven.pop(one.id, None)
+            await fetch_json("POST", url)
+        await trio.sleep(RETRY_S)
