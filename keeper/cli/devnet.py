@@ -43,6 +43,7 @@ SCENARIOS = {
     "upgrade": "another vault takes over on every chain, and nobody loses a unit",
     "bitcoin": "native coins secure a position; its loss is paid in coins, the rest goes home",
     "neutral": "a keeper's basis stays neutral over two venues; its twin drifts, and is liquidated",
+    "orders": "keepers bid rebates for orders; a killed winner is slashed, and the next delivers",
     "founding": "operators found a network by the guides; one more joins, wins, and takes a seat",
     "idle": "start, and do nothing (with --keep)",
 }
@@ -195,7 +196,8 @@ async def _up(
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
-                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY, playground=keep,
+                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY,
+                playground=keep or scenario == "orders",
             ) as cluster:  # fmt: skip
                 control.write(cluster)
                 page = page_of("127.0.0.1", cluster.keepers[0].http_port)
@@ -292,6 +294,10 @@ async def _play(
             from keeper.devnet.scenarios import bitcoin
 
             return await bitcoin.run(cluster, progress.say)
+        case "orders":
+            from keeper.devnet.scenarios import orders  # it loads the client
+
+            return await orders.run(cluster, progress.say)
         case "neutral":
             return await neutral.run(cluster, progress.say)
         case "idle":

@@ -2,20 +2,27 @@
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
+import pytest
 import trio
 import trio.testing
 
 from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
 from keeper.policy_runtime.auction.market_view import market_view
+from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.filling.runner import AUCTION_VIEWS, MAX_TRIES, Filler
-from keeper.snapshot.competition.bids import MAX_BIDS
+from keeper.settings.keys import address_of
+from keeper.snapshot.competition.bids import MAX_BIDS, decode_reveal
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies import api
 from policies.filling import Filling
-from tests.support.clearing_model import BOND, USD, USDC, A, B
+from policies.sandbox.process import PolicySpec
+from tests.support.clearing_model import BOND, NETWORK, USD, USDC, A, B
 from tests.support.order_model import KEEPERS, OrderWorld, payee
 
 ME, RIVAL, _ = KEEPERS
@@ -180,3 +187,41 @@ def test_liquidations_come_before_orders_in_a_full_vector():
     assert (len(vector.bids), len(vector.offers)) == (MAX_BIDS, MAX_BIDS - 1)
     assert vector.payee == payee(ME)
     assert bidder.subjects() > {task.subject for task in tasks}
+
+
+@pytest.mark.parametrize("liquidation_mode", [Mode.LIVE, Mode.SHADOW, Mode.OFF])
+async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidation_mode):
+    node, secret, frames, published = Node(), b"\x09" * 32, [], trio.Event()
+    world, me = node.world, address_of(secret)
+    world.bond(me)
+    world.deposit(NETWORK.account(me), A, 100 * USD)
+    world.view()
+    node.newest = SimpleNamespace(table=world.chains[A].table)
+    parts = SimpleNamespace(
+        home=tmp_path, network=world.network, parameters=world.parameters, store=Store(":memory:"),
+        keys=SimpleNamespace(operator=secret, address=me), metrics=Metrics(), recorder=Mock(),
+        p2p=SimpleNamespace(publish=lambda _, frame: (frames.append(frame), published.set())),
+        watchers={A: node, B: node}, executor=node, random_bytes=bytes,
+    )  # fmt: skip
+    policy = PolicySpec("liquidation", "policies.liquidation:Liquidation")
+    runner = AuctionRunner(parts, world.setting, policy, bytes, Mock(), {}, liquidation_mode)
+    runner.seat.run = runner.costs.run = trio.sleep_forever
+    filling = (node, parts.watchers, node, node.show, payee(me), None, 4, Metrics(), runner.bidder)
+    runner.filler = Filler(world.network, world.parameters, *filling)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(runner.run)
+        runner.on_final(world.snapshot)
+        order = world.open()
+        runner.on_final(world.view())
+        await published.wait()
+        (vector,) = runner.bidder.vectors.values()
+        world.commit(me, {bid.subject: bid.price for bid in vector.bids})
+        runner.on_final(world.view())
+        assert [frame[:1] for frame in frames] == [COMMIT, REVEAL]
+        world.reveal(decode_reveal(frames[1][1:]))
+        runner.on_final(world.view())
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    (row,) = runner.status()["order_auctions"]
+    assert (row["order"], row["winner"]) == ("0x" + order.hex(), "0x" + me.hex())
+    assert (len(node.sent), len(frames), runner.uncertified) == (2, 2, 0)

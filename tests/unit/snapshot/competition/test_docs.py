@@ -12,7 +12,7 @@ WANTED = (
     *("chain", "epoch", "contract", "task", "withdraw while locked", "t−1 signatures"),
     *("unpaid price", "early rank", "healed account", "heal-then-sicken", "reorg"),
     *("copied calldata", "fee-on-transfer", "re-entrant", "bidding high", "sybil"),
-    *("expired epoch",),
+    *("expired epoch", "against oneself", "cannot be filled", "fill by an outsider"),
 )
 """The attacks that the protocol was designed against; the page may list more."""
 

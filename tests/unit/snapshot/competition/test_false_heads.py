@@ -128,8 +128,8 @@ async def test_a_liar_is_reported_once_where_its_lie_can_be_judged() -> None:
     lie = observed(2, B, HEAD)
     on_venue, on_hub = await reported(lie, lie, observed(2, A, HEAD), observed(3, A, HEAD))
     assert (on_venue.chain, on_venue.to) == (B, NETWORK.chain(B).contract("Committee"))
-    assert (on_hub.chain, on_hub.to) == (A, NETWORK.chain(A).contract("Bonds"))
-    assert on_venue.data[:4] != on_hub.data[:4]
+    assert (on_hub.chain, on_hub.to) == (A, NETWORK.chain(A).contract("Committee"))
+    assert on_venue.data[:4] == on_hub.data[:4]
 
 
 async def test_nobody_honest_is_reported_and_nobody_itself() -> None:

@@ -1,0 +1,56 @@
+"""The custom filling policy of the `orders` scenario and of the routing tutorial."""
+
+from collections.abc import Sequence
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from policies.api import Act, Decision, Kind, Manifest, MarketView, Order, PlanStep, Skip
+
+GAS_UNITS = 160_000
+
+
+class RebatesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The operator's settings."""
+
+    keep_ppm: Annotated[
+        int, msgspec.Meta(ge=0, le=1_000_000, description="Share kept for the bridge and profit.")
+    ] = 250
+
+
+class Rebates:
+    """Offers the user an order's spread, less gas and a small share."""
+
+    manifest: ClassVar[Manifest] = Manifest(kind=Kind.FILLING, config=RebatesConfig)
+
+    def __init__(self, config: RebatesConfig) -> None:
+        self.config = config
+
+    def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
+        """Return one decision for each order."""
+        return [self._bid(view, order) for order in view.orders], state
+
+    def _bid(self, view: MarketView, order: Order) -> Decision:
+        price = next((row for row in view.prices if row.market == order.asked), None)
+        gas = next((row for row in view.gas if row.chain == order.destination), None)
+        if order.given != order.asked or price is None or gas is None:
+            return Skip(order.order, "it is a swap, or a price is missing")
+        if order.turn_ms > view.now_ms:
+            return Skip(order.order, "it is not auctioned, and another keeper has the turn")
+        kept = order.given_amount * self.config.keep_ppm // 1_000_000
+        tokens = order.given_amount - order.asked_amount - kept
+        spare = tokens * price.price // 10 ** (price.decimals + 2)  # µUSD
+        spare -= GAS_UNITS * gas.price_wei * gas.coin_price // 10**20
+        if spare < 0:
+            return Skip(order.order, f"it would lose {-spare} µUSD")
+        fill = PlanStep(
+            "fill",
+            order.destination,
+            "fill",
+            order.settler,
+            numbers=(("amount", order.asked_amount),),
+            blobs=(("order", order.order), ("asset", order.asked)),
+        )
+        rebate, ttl_ms = min(spare, order.max_rebate), order.deadline_ms - view.now_ms
+        why = f"offer a rebate of {rebate} µUSD"
+        return Act(order.order, rebate, order.asked_amount, ttl_ms, why, spare, (fill,))

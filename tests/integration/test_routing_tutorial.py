@@ -1,0 +1,128 @@
+"""The tutorial "Write a routing policy", command by command, and the scenario `orders`."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from keeper.devnet.cluster import patient
+from keeper.devnet.scenarios import rebate_policy
+from keeper.settings import config
+from keeper.web.client import get_json
+from tests.support.shared import ROOT
+
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
+PAGE = (ROOT / "docs/tutorials/write-a-routing-policy.md").read_text(encoding="utf-8")
+COMMANDS = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
+RESTOCK, REBATES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+
+
+class Reader:
+    """A folder with the tutorial's two files, and a shell."""
+
+    def __init__(self, folder):
+        self.folder, path = folder, f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        own = {"PATH": path, "XDG_STATE_HOME": str(folder / "state"), "COLUMNS": "200"}
+        self.shell = {"cwd": folder, "env": os.environ | own, "stderr": subprocess.STDOUT}
+        (folder / "restock.py").write_text(RESTOCK)
+        (folder / "rebates.py").write_text(REBATES)
+
+    async def types(self, line):
+        done = await trio.run_process(line.split(), capture_stdout=True, check=False, **self.shell)
+        assert done.returncode == 0, done.stdout.decode()
+        return done.stdout.decode()
+
+    @asynccontextmanager
+    async def terminal(self, line, ready):
+        """Run a command that keeps running, once it has printed a text."""
+        log = self.folder / f"{line.split()[1]}.log"
+        with log.open("wb") as output:
+            process = await trio.lowlevel.open_process(line.split(), stdout=output, **self.shell)
+        try:
+            with trio.fail_after(patient(120)):
+                while ready not in log.read_text():
+                    assert process.returncode is None, log.read_text()
+                    await trio.sleep(0.2)
+            yield
+        finally:
+            process.terminate()
+            with trio.CancelScope(shield=True):
+                await process.wait()
+
+    async def until(self, find):
+        """Return the first thing that `find` finds in the status of the reader's keeper."""
+        port = config.load(self.folder / "net/joiner").http.port
+        with trio.move_on_after(patient(60)):
+            while True:
+                status = await get_json("127.0.0.1", port, "/status") or {}
+                if found := "order_auctions" in status and find(status):
+                    return found
+                await trio.sleep(0.3)
+        raise AssertionError(status)
+
+    async def orders(self, line):
+        """Order a delivery, and return its row once the rebate is paid."""
+        (known,) = await self.until(lambda seen: [{row["order"] for row in seen["order_auctions"]}])
+        await self.types(line)
+
+        def delivered(status):
+            rows = status["order_auctions"]
+            return [
+                row for row in rows if row["order"] not in known and row["state"] == "delivered"
+            ]
+
+        return (await self.until(delivered))[0]
+
+
+def test_the_tutorial_shows_the_policy_that_the_scenario_runs():
+    assert Path(rebate_policy.__file__).read_text(encoding="utf-8").endswith(REBATES)
+
+
+@pytest.mark.long
+async def test_the_readers_policies_win_auctions(tmp_path):
+    up, _, _, join, shipments, fund, small, auctions, account, large, _, down = COMMANDS
+    reader = Reader(tmp_path)
+    # `join` runs the checks too, and refuses a policy that fails them.
+    async with reader.terminal(f"{up} -n 2", "running in"), reader.terminal(join, "is bonded"):
+        await reader.types(fund)
+        me = (await reader.until(lambda status: status["address"])).lower()
+        await reader.until(lambda status: status["filling"]["rebate_funds_uusd"])
+        for _ in range(5):  # the page says that a bid can miss its round
+            row = await reader.orders(small)
+            if row["keeper"] == me and row["rebate_uusd"]:
+                break
+        assert row["keeper"] == me
+        assert 0 < row["rebate_uusd"] < 5 * 10**6
+        assert "USDC" in await reader.types(account)
+        with trio.fail_after(patient(60)):
+            while "arrived" not in await reader.types(shipments):  # noqa: ASYNC110
+                await trio.sleep(2)
+        row = await reader.orders(large)
+        assert (row["winner"], row["keeper"], row["rebate_uusd"]) == (me, me, 0)
+        assert re.search(
+            rf"{row['order'][2:14]}\W+delivered\W+{me[:10]}", await reader.types(auctions)
+        )
+        await reader.types(down)
+
+
+async def test_the_tutorials_checks_pass(tmp_path):
+    for line in COMMANDS[1:3]:
+        assert "FAILED" not in await Reader(tmp_path).types(line)
+
+
+@pytest.mark.long
+async def test_the_scenario_orders_holds(tmp_path):
+    await Reader(tmp_path).types(
+        "keeper devnet up --scenario orders --dir net --report report.json"
+    )
+    report = json.loads((tmp_path / "report.json").read_text())
+    assert report["intents"] == ["deliver", "hold", "protect", "withdraw"]
+    assert report["orders"] == report["delivered"] >= 3
+    assert (report["slashed"], report["conserved"]) == (1, True)
+    assert report["rebates_uusd"] > 0
