@@ -31,6 +31,8 @@ TIMEOUT_S = 3_600.0
 LOG_SPAN = 2_000
 """Blocks in one log query, which public endpoints allow."""
 _REPORT_S, _MAX_POLL_S = 15.0, 12.0
+_MINING_S = 90.0
+"""A receipt gets this much more time, so that a short timeout does not abandon a transaction."""
 _ERROR_SELECTOR = "0x08c379a0"
 
 
@@ -306,6 +308,8 @@ class Connection:
         row = self.wait(
             f"transaction {transaction} to be mined",
             lambda: self.request(chain, "eth_getTransactionReceipt", transaction),
+            "check the transaction before you try again",
+            extra_s=_MINING_S,
         )
         if not int(row["status"], 16):
             raise RefusedError(f"transaction {transaction} reverted", where=f"chain {chain}")
@@ -319,7 +323,7 @@ class Connection:
         Raises:
             StillPendingError: there was no result within `timeout_s` plus `extra_s`.
         """
-        began, next_report = time.monotonic(), 0.0
+        began, next_report = time.monotonic(), 0.4  # a result that comes at once needs no report
         while True:
             trouble = ""
             try:
@@ -335,7 +339,7 @@ class Connection:
                     remedy=remedy,
                 )
             if elapsed >= next_report:
-                since = f" ({elapsed:.0f} s so far)" if next_report else ""
+                since = f" ({elapsed:.0f} s so far)" if elapsed >= _REPORT_S else ""
                 self.progress(f"waiting for {what}{since}{trouble}")
                 next_report = elapsed + max(_REPORT_S, elapsed / 4)
             time.sleep(min(_MAX_POLL_S, max(0.5, elapsed / 20)))

@@ -11,7 +11,7 @@ ever and this rule needs no state. Orders for a chain or a settler that this net
 or that give a token its descriptor does not name, are left to the settler's own escape: members
 bring every answer at their own cost, and a stranger's token could make that any cost. What a chain
 says that broke its own finality is no answer until governance lifts that. Source:
-docs/how-to/move-collateral.md.
+docs/explanation/flows.md.
 """
 
 from collections.abc import Iterator

@@ -18,7 +18,7 @@ also by a later committee: a chain that was cut off for a day gets the same outc
 reduces positions also needs room within governance's limit (reductions.py), and none commits on the
 word of a chain that broke its own finality; if that lasts until the time to lock is over, the flow
 aborts, which is safe whatever such a chain says later. Sources: Herlihy, Liskov, Shrira
-(1905.09743), docs/how-to/move-collateral.md.
+(1905.09743), docs/explanation/flows.md.
 """
 
 from collections.abc import Iterable

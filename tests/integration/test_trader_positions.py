@@ -1,0 +1,108 @@
+"""The client's credit, orders, withdrawals and position intents at two real venues."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.flows.client import Client, RefusedError, connection
+from tests.support.anvil import anvil_binary
+from tests.support.trader_chains import (
+    HUB,
+    KEY,
+    OTHER_VENUE,
+    USD,
+    VENUE,
+    ApprovingKeeper,
+    reverting,
+    running_chains,
+)
+
+__all__ = ["anvil_binary"]
+pytestmark = pytest.mark.anvil
+ETH = 10**8
+
+
+@pytest.fixture(scope="module")
+def folder(anvil_binary, tmp_path_factory):
+    made = tmp_path_factory.mktemp("net")
+    with running_chains(anvil_binary, made, (HUB, VENUE, OTHER_VENUE)):
+        yield made
+
+
+@pytest.fixture
+def net(folder, tmp_path, monkeypatch):
+    client = Client(folder, KEY, state_dir=tmp_path, timeout=60)
+    keeper, working = ApprovingKeeper(folder, client.connection.account), []
+
+    def work(_):
+        if not working:  # the keeper's own connection waits for receipts too
+            working.append(True)
+            keeper.work()
+            working.clear()
+
+    monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=time.monotonic, sleep=work))
+    with reverting(client):
+        keeper.fund_pools()
+        client.deposit(2_000, chain=HUB)
+        yield client, keeper
+
+
+def sizes(client):
+    return {position.chain: position.size for position in client.show().positions}
+
+
+def test_an_order_gets_its_credit_and_a_withdrawal_gives_it_back(net):
+    client, keeper = net
+    trade = client.order("ETH-USD", 2, chain=VENUE)
+    assert (trade.state, trade.size, trade.price_e8) == ("filled", 2 * ETH, 3_000 * ETH)
+    assert keeper.credits == [(VENUE, 318_255_000)]  # (5 % + 0.05 % of $6,000 + $0.10) · 1.05
+    with pytest.raises(RefusedError, match="open positions need about"):
+        client.withdraw(1_900, chain=HUB)
+    with pytest.raises(RefusedError, match="more collateral"):
+        client.order("ETH-USD", 20, chain=VENUE)
+    with pytest.raises(RefusedError, match=r"cancelled the order.*worse than the order's limit"):
+        client.order("ETH-USD", 1, chain=VENUE, close=True, worst=3_100)
+    client.order("ETH-USD", 2, chain=VENUE, close=True)
+    assert client.withdraw(1_900, chain=HUB).state == "paid"
+    assert keeper.credits[1:] == [(VENUE, 0)]
+    assert client.show().balances[0].wallet == 9_900 * USD
+
+
+def test_a_position_is_held_at_the_cheapest_venue(net):
+    client, keeper = net
+    keeper.publish(VENUE, 3_010)
+    for size, expected in (
+        ("1", {OTHER_VENUE: ETH}),
+        ("0.25", {OTHER_VENUE: ETH // 4}),
+        ("-0.5", {VENUE: -ETH // 2}),  # the higher price is better for a seller
+    ):
+        assert client.execute(client.plan_position("ETH-USD", size)).state == "completed"
+        assert sizes(client) == expected
+    assert client.plan_position("ETH-USD", "-0.5").steps == []
+    plan = client.plan_position("ETH-USD", 0, slippage=1)
+    keeper.prices[VENUE] = 3_100
+    failed = client.execute(plan)
+    assert failed.state == "failed"
+    assert "worse than the order's limit" in failed.detail
+
+
+def test_protection_spends_its_budget_then_reduces_and_reports_failure(net):
+    client, keeper = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    for venue in (VENUE, OTHER_VENUE):
+        keeper.publish(venue, 2_700)
+    assert client.show().health_ppm < 1_600_000
+
+    def protect(health, **options):
+        return client.execute(client.plan_protection(health, duration=0, **options))
+
+    assert protect("1.6", target=2, budget=1_000).state == "completed"
+    assert 2_000_000 <= client.show().health_ppm < 2_010_000
+    before = sum(balance.wallet for balance in client.show().balances)
+    failed = protect(3, budget=10)
+    assert failed.state == "failed"
+    assert "budget or the wallet is exhausted" in failed.detail
+    assert sum(balance.wallet for balance in client.show().balances) == before - 10 * USD
+    assert protect(3, reduce=True).state == "completed"
+    assert 2 * ETH < sizes(client)[VENUE] < 2.4 * ETH  # from a health of 2 to one of 3.6

@@ -1,0 +1,137 @@
+"""A network's contracts on anvil for the client, and a keeper that approves everything."""
+
+import json
+import threading
+from contextlib import AsyncExitStack, contextmanager
+
+import trio
+from coincurve import PrivateKey
+
+from keeper.common.units import symbol
+from keeper.contracts import encode_call, leaves, topic
+from keeper.contracts.records.events import address_at, unsigned
+from keeper.contracts.records.positions import house_account
+from keeper.devnet import playground
+from keeper.devnet.chains import mnemonic_key
+from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
+from keeper.flows.client import Client
+from keeper.flows.client.connection import ContractCall
+from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.settings.parameters import Parameters
+from keeper.transactions.batch_sender import BatchSender
+from tests.support.anvil import chain_of
+from tests.support.contracts import NETWORK, make_seal, members
+
+HUB, VENUE, OTHER_VENUE, USD = 31501, 31502, 31503, 10**6
+KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
+
+
+async def _deploy(stack, binary, folder, chains):
+    parameters, specs, urls, wallets = Parameters.devnet(chains), [], {}, {}
+    for chain in chains:
+        anvil = await stack.enter_async_context(chain_of(binary, chain))
+        urls[str(chain)], wallets[chain] = anvil.url, BatchSender(anvil.rpc, chain, anvil.key(0))
+        specs.append(
+            await deploy_chain(
+                wallets[chain], NETWORK, parameters,
+                hub=chain == HUB, venue=chain != HUB, assets=[("USDC", 10**8)],
+                markets=[NewMarket(symbol("ETH-USD"), 3_000 * 10**8)],
+                receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
+            )
+        )  # fmt: skip
+    group_key = int.from_bytes(GROUP.public_key.format()[1:], "big")
+    await install_committee(
+        wallets, specs, epoch=1, group_key=group_key, config=b"\x01" * 32, members=members()
+    )
+    spec = NetworkSpec(NETWORK, 0, 500, HUB, tuple(specs), parameters.encode(), generation=SECONDS)
+    (folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
+    (folder / "key").write_text(KEY.hex())
+    await playground.faucet(spec, urls, BatchSender.account(KEY), 10_000)
+    return urls
+
+
+@contextmanager
+def running_chains(binary, folder, chains):
+    """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs."""
+    ready, done, urls = threading.Event(), threading.Event(), {}
+
+    async def serve():
+        async with AsyncExitStack() as stack:
+            try:
+                urls.update(await _deploy(stack, binary, folder, chains))
+            finally:
+                ready.set()
+            await trio.to_thread.run_sync(done.wait)
+
+    thread = threading.Thread(target=trio.run, args=(serve,))
+    thread.start()
+    ready.wait()
+    try:
+        yield urls
+    finally:
+        done.set()
+        thread.join()
+
+
+@contextmanager
+def reverting(client):
+    """Undo everything that happens on the chains inside the block."""
+    connection = client.connection
+    marks = {chain.id: connection.request(chain.id, "evm_snapshot") for chain in connection.chains}
+    yield
+    for chain, mark in marks.items():
+        connection.request(chain, "evm_revert", mark)
+
+
+class ApprovingKeeper:
+    """Grants every credit and withdrawal of one account, and fills its orders."""
+
+    def __init__(self, folder, account):
+        self.link, self.account = Client(folder, mnemonic_key(0)).connection, account
+        self.prices = {chain.id: 3_000 for chain in self.link.venues}
+        self.credits, self._answered = [], set()
+
+    def _send(self, chain, to, *call):
+        self.link.send(chain.id, [ContractCall(to, encode_call(*call))], "")
+
+    def _decide(self, chain, contract, kind, *values, life_s=600):
+        values = (*values, self.link.clock(chain.id) + life_s)
+        to = chain.contract(contract)
+        seal = make_seal(GROUP, 1, 1, kind.leaf(NETWORK, 1, chain.id, to, *values))
+        self._send(chain, to, contract, kind.call, seal, (), *values)
+
+    def fund_pools(self):
+        for chain in self.link.venues:
+            pool = house_account(self.link.spec, chain.id)
+            self._decide(chain, "Perps", leaves.CREDIT, pool, 10**6 * USD, 1, life_s=3_600)
+
+    def publish(self, chain_id, dollars):
+        chain, self.prices[chain_id] = self.link.chain(chain_id), dollars
+        self.link.request(chain_id, "evm_increaseTime", 2)
+        self._send(chain, chain.feeds[0].address, "DevFeed", "set_answer", dollars * 10**8)
+
+    def _new(self, chain, contract, event):
+        topics = (topic(contract, event), self.account)
+        logs = self.link.watch(chain.id, chain.contract(contract), topics, 0)()
+        new = [log for log in logs if log.transaction not in self._answered]
+        self._answered |= {log.transaction for log in new}
+        return new
+
+    def work(self, _seconds=0):
+        """Answer everything that is pending. Tests put this in the place of the client's sleep."""
+        account = self.account
+        for chain in self.link.venues:
+            for log in self._new(chain, "Perps", "CreditRequested"):
+                limit, nonce = unsigned(log.data, 0), unsigned(log.data, 1)
+                self.credits.append((chain.id, limit))
+                self._decide(chain, "Perps", leaves.CREDIT, account, limit, nonce)
+            for _ in self._new(chain, "Perps", "Ordered"):
+                self.publish(chain.id, self.prices[chain.id])
+                self._send(chain, chain.contract("Perps"), "Perps", "fill", account, b"\x01" * 32)
+        for chain in self.link.chains:
+            for log in self._new(chain, "Vault", "WithdrawRequested"):
+                amount, nonce = unsigned(log.data, 0), unsigned(log.data, 2)
+                to = address_at(log.data, 1)
+                if amount:
+                    token = chain.tokens[0].address
+                    self._decide(chain, "Vault", leaves.RELEASE, account, token, amount, to, nonce)
