@@ -34,6 +34,7 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
     result.setdefault("until", int(time.time()) + step.terms["duration_s"])
     result.setdefault("deposited_uusd", 0)
     result.setdefault("reductions", 0)
+    result.setdefault("unprotected_checks", 0)
     step.state = "sent"
     while True:
         try:
@@ -43,6 +44,10 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
         summary = (
             f"deposited {dollars(result['deposited_uusd'])}; reductions: {result['reductions']}"
         )
+        if trouble:
+            result["unprotected_checks"] += 1
+        elif result["unprotected_checks"]:
+            summary += f"; unprotected at {result['unprotected_checks']} earlier checks"
         report(
             f"NOT PROTECTED: {trouble}" if trouble else f"the health is above the level; {summary}"
         )
