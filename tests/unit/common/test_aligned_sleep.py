@@ -1,4 +1,4 @@
-"""What rests as often wakes together."""
+"""Periodic sleeps are aligned, so that tasks wake together."""
 
 import trio
 import trio.testing
@@ -6,7 +6,9 @@ import trio.testing
 from keeper.common.aligned_sleep import ALIGNMENT_S, rest
 
 
-async def test_rests_end_together_and_last_as_long(autojump_clock: trio.testing.MockClock) -> None:
+async def test_sleeps_end_together_and_keep_their_period(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     woke: list[list[float]] = [[], [], []]
 
     async def work(at: int, seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""One codec for agreed state: what each note on a type does, and which bytes are refused."""
+"""The consensus state codec: the effect of each type marker, and rejection of invalid bytes."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -52,7 +52,7 @@ ROW = [[1, b"a"], 2, b"b", [3, str(2**70)], 2, bytes(31) + b"\5", [str(-(2**70))
         (tuple[Place | None, ...], (Place(1, b"a"), None), [[1, b"a"], []]),
     ],
 )
-def test_a_value_has_the_bytes_of_its_row(kind: Any, value: Any, row: Any) -> None:
+def test_a_value_encodes_to_the_expected_msgpack_row(kind: Any, value: Any, row: Any) -> None:
     codec = Codec[Any](kind)
     raw = codec.encode(value)
     assert raw == msgpack.packb(row)
@@ -62,7 +62,7 @@ def test_a_value_has_the_bytes_of_its_row(kind: Any, value: Any, row: Any) -> No
 @pytest.mark.parametrize(
     "row",
     [
-        [*ROW, 0],  # says what is left out
+        [*ROW, 0],  # includes a default that must be omitted
         [*ROW, 9, [], 1],
         ROW[:-2],
         [*ROW[:4], 3, *ROW[5:]],  # no such level
@@ -75,7 +75,7 @@ def test_a_value_has_the_bytes_of_its_row(kind: Any, value: Any, row: Any) -> No
         {},
     ],
 )
-def test_other_bytes_are_refused(row: Any) -> None:
+def test_malformed_rows_are_rejected(row: Any) -> None:
     with pytest.raises(ValueError, match="malformed Held"):
         Codec[Held](Held).decode(msgpack.packb(row))
 
@@ -92,12 +92,12 @@ def test_other_bytes_are_refused(row: Any) -> None:
         b"\x91" * 100_000,
     ],
 )
-def test_bytes_in_another_order_or_form_are_refused(raw: bytes) -> None:
+def test_non_canonical_bytes_are_rejected(raw: bytes) -> None:
     with pytest.raises(ValueError, match="malformed"):
         Codec[Mapping[int, bytes]](Mapping[int, bytes]).decode(raw)
 
 
-def test_what_there_is_at_first_may_have_no_bytes() -> None:
+def test_the_blank_value_encodes_to_zero_bytes() -> None:
     codec = Codec[tuple[int, ...]](tuple[int, ...], blank=())
     assert codec.encode(()) == b""
     assert codec.decode(b"") == ()

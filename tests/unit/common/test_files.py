@@ -1,4 +1,4 @@
-"""Files as editors save them are read; a hostile one is refused before the parser recurses."""
+"""Files in common encodings are read, and malformed ones are rejected before the parser recurses."""
 
 import codecs
 import json
@@ -95,7 +95,9 @@ def test_every_reader_names_the_cause(
     ],
     ids=range(3),
 )
-def test_a_plan_names_what_it_cannot_use(tmp_path: Path, rpc: str, token: str, why: str) -> None:
+def test_a_network_plan_error_names_the_invalid_field(
+    tmp_path: Path, rpc: str, token: str, why: str
+) -> None:
     (tmp_path / "it").write_text(
         'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = 1\n'
         f"[chains.1]\nrpc = {rpc}\n[chains.1.tokens]\nUSDC = {token}\n"
@@ -108,7 +110,7 @@ def test_a_plan_names_what_it_cannot_use(tmp_path: Path, rpc: str, token: str, w
     "value",
     [[[]] * 3_000, {"[[{{": "{" * 100, 'a"]\\': ['"', "\\"]}, 5, "é", [1 << 300], None],
 )
-def test_an_honest_file_reads_back(tmp_path: Path, value: object) -> None:
+def test_valid_json_round_trips(tmp_path: Path, value: object) -> None:
     deepest: object = value
     for _ in range(MAX_DEPTH - 2):
         deepest = [deepest]
@@ -135,7 +137,7 @@ def test_an_honest_file_reads_back(tmp_path: Path, value: object) -> None:
     ],
     ids=range(8),
 )
-def test_text_is_read_by_its_mark(tmp_path: Path, raw: bytes) -> None:
+def test_text_is_decoded_by_its_byte_order_mark(tmp_path: Path, raw: bytes) -> None:
     (tmp_path / "it").write_bytes(raw)
     assert read_text(tmp_path / "it") == "né 1\n"
 
@@ -150,13 +152,15 @@ def test_text_is_read_by_its_mark(tmp_path: Path, raw: bytes) -> None:
     ],
     ids=range(4),
 )
-def test_what_is_no_text_is_named(tmp_path: Path, raw: bytes, why: str) -> None:
+def test_undecodable_files_are_rejected_with_the_cause(
+    tmp_path: Path, raw: bytes, why: str
+) -> None:
     (tmp_path / "it").write_bytes(raw)
     with pytest.raises(ValueError, match=why):
         read_text(tmp_path / "it", 100)
 
 
-def test_a_password_is_the_first_line_and_nothing_invisible(tmp_path: Path) -> None:
+def test_a_password_is_the_first_line_without_bom_or_whitespace(tmp_path: Path) -> None:
     (tmp_path / "it").write_bytes(codecs.BOM_UTF8 + b"correct horse\r\n\r\n")
     assert read_password(tmp_path / "it") == "correct horse"
     (tmp_path / "it").write_bytes(codecs.BOM_UTF8)
@@ -164,7 +168,7 @@ def test_a_password_is_the_first_line_and_nothing_invisible(tmp_path: Path) -> N
         read_password(tmp_path / "it")
 
 
-def test_keys_sealed_with_the_mark_open_without_it() -> None:
+def test_keys_encrypted_with_a_bom_in_the_password_decrypt_without_it() -> None:
     sealed = seal(b"plain", codecs.BOM_UTF8 + b"devnet", b"tag", secrets.token_bytes, QUICK)
     assert unseal(sealed, b"devnet") == (b"plain", b"tag")
     with pytest.raises(KeyFileError, match="passphrase is wrong"):
@@ -180,7 +184,7 @@ def test_keys_sealed_with_the_mark_open_without_it() -> None:
     ],
     ids=range(3),
 )
-def test_a_setting_is_read_or_its_fault_named(tmp_path: Path, raw: bytes, why: str) -> None:
+def test_config_errors_are_reported_in_any_encoding(tmp_path: Path, raw: bytes, why: str) -> None:
     (tmp_path / "keeper.toml").write_bytes(raw)
     with pytest.raises(ConfigError, match=why):
         config.load(tmp_path)

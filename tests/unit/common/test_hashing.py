@@ -1,4 +1,4 @@
-"""Hashes of typed values are those of the ABI library, whichever way they are encoded."""
+"""`abi_hash` matches eth-abi on both its fast path and its fallback."""
 
 import pytest
 from eth_abi.abi import encode
@@ -22,7 +22,7 @@ typed = st.one_of(
 
 
 @given(st.lists(typed, max_size=5))
-def test_a_hash_is_that_of_the_library(pairs: list[tuple[str, object]]) -> None:
+def test_abi_hash_matches_eth_abi(pairs: list[tuple[str, object]]) -> None:
     types, values = [kind for kind, _ in pairs], [value for _, value in pairs]
     assert abi_hash(types, values) == keccak(encode(types, values))
 

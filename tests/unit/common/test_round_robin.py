@@ -1,4 +1,4 @@
-"""Whose turn it is: the first at once, others later, ever more seldom what cannot arrive."""
+"""Staggered turns for permissionless transactions, and backoff after failed attempts."""
 
 from keeper.common.round_robin import RoundRobin, turn_of
 
@@ -9,7 +9,7 @@ def test_each_member_has_one_turn_of_a_round() -> None:
         assert turn_of(first % 7, 7, first) == 0
 
 
-def test_the_first_brings_at_once_and_each_next_one_a_patience_later() -> None:
+def test_the_first_keeper_goes_immediately_and_each_next_one_a_turn_later() -> None:
     turns = RoundRobin[bytes](4, 5.0)
     turns.keep([b"m"], 100.0)
     turns.keep([b"m", b"n"], 103.0)
@@ -17,7 +17,7 @@ def test_the_first_brings_at_once_and_each_next_one_a_patience_later() -> None:
     assert turns.at(b"n", 0) == 103.0
 
 
-def test_after_a_try_all_others_have_their_turns() -> None:
+def test_a_retry_waits_for_a_full_round() -> None:
     turns = RoundRobin[bytes](4, 5.0)
     turns.keep([b"m"], 0.0)
     for now in (10.0, 30.0, 50.0):
@@ -25,7 +25,7 @@ def test_after_a_try_all_others_have_their_turns() -> None:
         assert turns.at(b"m", 2) == now + 20.0
 
 
-def test_what_may_never_arrive_is_tried_ever_more_seldom_up_to_a_bound() -> None:
+def test_backoff_doubles_up_to_a_limit() -> None:
     turns, now = RoundRobin[bytes](4, 5.0, doublings=3), 0.0
     turns.keep([b"m"], now)
     waits = []
@@ -36,7 +36,7 @@ def test_what_may_never_arrive_is_tried_ever_more_seldom_up_to_a_bound() -> None
     assert waits == [20.0, 40.0, 80.0, 160.0, 160.0, 160.0]
 
 
-def test_what_is_ready_no_more_is_forgotten() -> None:
+def test_items_that_are_no_longer_ready_are_dropped() -> None:
     turns = RoundRobin[bytes](4, 5.0)
     turns.keep([b"m", b"n"], 0.0)
     turns.tried(b"m", 0.0)

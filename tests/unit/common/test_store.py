@@ -1,4 +1,4 @@
-"""The database: steps between versions, who may write, and what is said when it cannot be used."""
+"""The database: schema migrations, the write lock and error messages."""
 
 import sqlite3
 from contextlib import closing
@@ -25,7 +25,7 @@ def old_file(folder: Path) -> Path:
     return folder / "keeper.db"
 
 
-def test_old_tables_are_brought_up_step_by_step_with_what_they_hold(tmp_path: Path) -> None:
+def test_old_tables_are_migrated_step_by_step_with_their_rows(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
         store.table("tallies", 3, THIRD, steps=STEPS)
         assert store.read("SELECT * FROM tallies") == [("a", 1, None, None)]
@@ -33,7 +33,7 @@ def test_old_tables_are_brought_up_step_by_step_with_what_they_hold(tmp_path: Pa
         store.table("tallies", 3, THIRD)  # nothing is left to do
 
 
-def test_a_step_that_fails_leaves_the_old_tables(tmp_path: Path) -> None:
+def test_a_failed_migration_leaves_the_old_tables(tmp_path: Path) -> None:
     steps = STEPS | {(2, 3): lambda rows: rows.execute("ALTER TABLE missing ADD COLUMN x")}
     with closing(Store(old_file(tmp_path))) as store:
         with pytest.raises(sqlite3.OperationalError, match="no such table"):
@@ -49,7 +49,7 @@ def test_tables_of_a_newer_release_are_refused(tmp_path: Path) -> None:
             store.table("tallies", 2, FIRST, steps=STEPS)
 
 
-def test_a_reader_sees_old_tables_as_new_ones_and_leaves_the_file_alone(tmp_path: Path) -> None:
+def test_a_read_only_store_migrates_a_copy_and_leaves_the_file_unchanged(tmp_path: Path) -> None:
     file = old_file(tmp_path)
     before = file.read_bytes()
     with closing(Store(file, read_only=True)) as reader:
@@ -60,7 +60,7 @@ def test_a_reader_sees_old_tables_as_new_ones_and_leaves_the_file_alone(tmp_path
     assert file.read_bytes() == before
 
 
-def test_a_held_database_is_read_by_others_and_written_by_none(tmp_path: Path) -> None:
+def test_other_programs_can_read_but_not_write_a_held_database(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
         store.hold()
         editor = sqlite3.connect(store.path, timeout=0)
@@ -71,11 +71,11 @@ def test_a_held_database_is_read_by_others_and_written_by_none(tmp_path: Path) -
             with pytest.raises(sqlite3.OperationalError, match="locked"):
                 editor.execute("DELETE FROM tallies")
             editor.rollback()
-    editor.execute("DELETE FROM tallies")  # its keeper is gone
+    editor.execute("DELETE FROM tallies")  # the store is closed
     editor.close()
 
 
-def test_the_log_of_a_held_database_is_folded_into_it(tmp_path: Path) -> None:
+def test_the_wal_of_a_held_database_is_checkpointed(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
         store.hold()
         for number in range(3_000):
@@ -84,7 +84,7 @@ def test_the_log_of_a_held_database_is_folded_into_it(tmp_path: Path) -> None:
         assert (tmp_path / "keeper.db-wal").stat().st_size < 6_000_000  # 12 MB were written
 
 
-def test_a_locked_database_is_one_line_with_a_remedy(tmp_path: Path) -> None:
+def test_a_locked_database_raises_a_one_line_error_with_a_remedy(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
         store.read("PRAGMA busy_timeout=0")
         with closing(sqlite3.connect(store.path, isolation_level=None)) as editor:
@@ -94,7 +94,7 @@ def test_a_locked_database_is_one_line_with_a_remedy(tmp_path: Path) -> None:
         store.hold()
 
 
-def test_a_full_disk_is_one_line_and_the_store_goes_on_with_room_again(tmp_path: Path) -> None:
+def test_a_full_disk_raises_and_the_store_recovers_when_space_is_freed(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
         store.hold()
         pages = store.read("PRAGMA page_count")[0][0]
@@ -110,7 +110,7 @@ def test_a_full_disk_is_one_line_and_the_store_goes_on_with_room_again(tmp_path:
         assert store.read("SELECT COUNT(*) FROM tallies") == [(2,)]
 
 
-def test_a_store_tells_when_anybody_has_written(tmp_path: Path) -> None:
+def test_version_changes_after_a_write_by_any_connection(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store, closing(Store(store.path)) as other:
         seen = {store.version()}
         assert store.read("SELECT count(*) FROM tallies")
@@ -122,7 +122,7 @@ def test_a_store_tells_when_anybody_has_written(tmp_path: Path) -> None:
             seen.add(store.version())
 
 
-def test_damage_is_found_at_the_start_unless_the_last_stop_was_in_order(tmp_path: Path) -> None:
+def test_integrity_is_checked_at_startup_unless_the_last_shutdown_was_clean(tmp_path: Path) -> None:
     path = tmp_path / "node.db"
     with closing(Store(path)) as store:
         store.table("notes", 1, "CREATE TABLE notes (text TEXT)")
@@ -139,6 +139,6 @@ def test_damage_is_found_at_the_start_unless_the_last_stop_was_in_order(tmp_path
         store.read("SELECT text FROM notes")
     with pytest.raises(StoreError, match="is damaged"):
         Store(path, read_only=True)
-    Path(f"{path}-wal").touch()  # what a process leaves that was killed
+    Path(f"{path}-wal").touch()  # left behind by a killed process
     with pytest.raises(StoreError, match="is damaged"):
         Store(path)

@@ -1,4 +1,4 @@
-"""Typed readers of records, and the ledger of what transfers have cleared."""
+"""The typed record readers, and the settlement ledger."""
 
 import pytest
 from eth_abi.abi import encode
@@ -47,7 +47,7 @@ def test_the_last_balance_wins_and_zero_is_no_leg() -> None:
     assert vault.totals(SPEC_A, table) == {TOKEN: 7}
 
 
-def test_tokens_nobody_named_count_for_nothing() -> None:
+def test_unlisted_tokens_are_ignored() -> None:
     other = log(A, "Vault", "Balance(bytes32,address,uint256)", [ALICE, b"\x09" * 20], words(5))
     assert vault.legs(SPEC_A, EMPTY.apply([other])) == {}
 
@@ -82,7 +82,7 @@ def test_peers_and_unknown_statuses() -> None:
     assert {k: b.free for k, b in bonds.bonds(SPEC_A, table).items()} == {keeper: 9}
 
 
-def test_how_tasks_ended() -> None:
+def test_task_outcomes_are_decoded() -> None:
     task, keeper = b"\x21" * 32, b"\1" * 20
     executed = "Executed(bytes32,bytes32,address,uint256,bytes32,uint256,uint256,uint256)"
     table = EMPTY.apply(
@@ -135,11 +135,11 @@ def test_pending_changes_nothing_until_used_then_settles_once() -> None:
     assert after.advance(tables(used()), {A: 200}) == after
 
 
-def test_expired_without_effect_is_forgotten() -> None:
+def test_an_expired_unused_transfer_is_dropped() -> None:
     assert LossLedger(pending=(TRANSFER,)).advance(tables(), {A: 101}) == LossLedger()
 
 
-def test_a_queued_transfer_counts_and_is_taken_back_when_stopped() -> None:
+def test_a_queued_transfer_counts_and_is_reversed_when_stopped() -> None:
     ledger = LossLedger(pending=(TRANSFER,))
     waiting = ledger.advance(tables(used(), queued()), {A: 50})
     assert (dict(waiting.settled)[KEY], len(waiting.queued)) == (-30, 1)
@@ -194,6 +194,6 @@ def test_a_market_of_the_first_release_is_read_too() -> None:
     numbers = (3_600, 8, 50_000, 30_000, 500, 25_000, 10_000, 10**14)
     types = ["bytes32", "address", *["uint256"] * 8]
     (row,) = decode_result("Perps", "market", encode(types, [ETH, VENUE, *numbers]))
-    assert row[2:] == (*numbers, 0, 0)  # it says neither threshold nor gap
+    assert row[2:] == (*numbers, 0, 0)  # version 1 returns no threshold or gap
     with pytest.raises(DecodingError):
         decode_result("Perps", "market", b"")  # no contract is there

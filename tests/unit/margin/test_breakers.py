@@ -1,4 +1,4 @@
-"""Every breaker trips on its rule, stays shut, releases only as its rule says, and says why."""
+"""Each circuit breaker trips and resets only by its own rule, and reports its reason."""
 
 from dataclasses import replace
 
@@ -79,7 +79,7 @@ TRIPS: list[tuple[TripRule, Reading, bytes, str]] = [
 
 
 @pytest.mark.parametrize(("rule", "reading", "scope", "word"), TRIPS)
-def test_a_breaker_trips_and_stays_shut(
+def test_a_breaker_trips_and_stays_tripped(
     rule: TripRule, reading: Reading, scope: bytes, word: str
 ) -> None:
     board = step((), reading)
@@ -90,7 +90,7 @@ def test_a_breaker_trips_and_stays_shut(
         assert found == level > BreakerLevel.CLOSED
         assert board[0].why in whys[0]
         assert rule.value in whys[0]
-    assert step(board, now=1_001) == board  # nothing was said about it
+    assert step(board, now=1_001) == board  # no new reading
     assert step(board, reading, now=1_900)[0].since == 1_000
     other = symbol("ELSEWHERE")
     if scope != EVERYWHERE:
@@ -150,20 +150,20 @@ def test_a_breaker_releases_only_by_its_rule(
         board = step(board, reading, now=10**9)
         assert rules <= {t.rule for t in board}
     if rules <= HELD:
-        assert step(board, release, now=10**9 + LIMITS.hold_s - 1) == board  # not good for long
+        assert step(board, release, now=10**9 + LIMITS.hold_s - 1) == board  # hold_s has not passed
     assert step(board, release, now=10**9 + LIMITS.hold_s) == ()
 
 
-def test_a_reading_that_hovers_at_its_limit_keeps_its_breaker_shut() -> None:
+def test_a_reading_that_oscillates_around_its_limit_keeps_the_breaker_tripped() -> None:
     board, boards = step((), replace(GOOD, age_s=500)), set()
     for now in range(1_000, 1_100, 3):
         reading = GOOD if now % 2 else replace(GOOD, price=2_201)
         board = step(board, reading, now=now)
         boards.add(tuple((trip.rule, trip.grades, trip.since) for trip in board))
-    assert len(boards) == 1  # so contracts are told once
+    assert len(boards) == 1  # so the contracts are updated only once
 
 
-def test_the_gate_starts_again_with_every_negative_account() -> None:
+def test_every_new_shortfall_extends_the_withdrawal_gate() -> None:
     board = step((), negative(100), negative(120), negative(110))
     assert board[0].until == 170
     assert step(board, ClockReading(CHAIN, BlockNumber(150)))
@@ -179,10 +179,10 @@ def test_liquidations_wait_for_the_grace_after_a_pause() -> None:
     level, whys = allowed(board, Action.LIQUIDATE, [HERE])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
-    assert step(board, Unpaused(HERE), now=300) == board  # asking again does not prolong it
+    assert step(board, Unpaused(HERE), now=300) == board  # a repeat does not extend it
     assert step(board, now=200 + LIMITS.grace_s - 1) == board
     assert step(board, now=200 + LIMITS.grace_s) == ()
-    assert step(step(board, Paused(HERE), now=250), now=10**9)  # paused again: no end by itself
+    assert step(step(board, Paused(HERE), now=250), now=10**9)  # a new pause never expires
 
 
 def test_an_outflow_lapses_with_its_window() -> None:
@@ -200,7 +200,7 @@ def test_an_outflow_lapses_with_its_window() -> None:
     assert step((), state.reading(LIMITS), now=4_600) == ()
 
 
-def test_the_strictest_grade_holds_and_every_reason_is_told() -> None:
+def test_the_strictest_level_applies_and_every_reason_is_reported() -> None:
     board = step((), replace(GOOD, age_s=999), Paused(ETH), CascadeReading(2_000_000, 0, 1))
     level, whys = allowed(board, Action.LIQUIDATE, [ETH])
     assert level == BreakerLevel.STOP
@@ -210,7 +210,7 @@ def test_the_strictest_grade_holds_and_every_reason_is_told() -> None:
     assert allowed(curse, Action.SIGN, [HERE])[0] == BreakerLevel.CURSED
 
 
-def test_changes_are_what_contracts_need() -> None:
+def test_changes_lists_only_the_levels_that_differ() -> None:
     none: Board = ()
     tripped = step(none, negative(1))
     assert changes(none, tripped) == [(HERE, Action.WITHDRAW, BreakerLevel.STOP)]
@@ -228,12 +228,12 @@ def test_the_board_does_not_depend_on_the_order_of_unrelated_readings() -> None:
     assert step((), *readings) == step((), *reversed(readings))
 
 
-def test_reducing_is_stopped_by_nothing_but_a_curse() -> None:
+def test_only_a_curse_stops_reductions() -> None:
     for rule, grades in GRADES.items():
         assert (Action.REDUCE in dict(grades)) == (rule is TripRule.CURSE)
 
 
-def test_every_rule_explains_itself() -> None:
+def test_every_rule_has_an_explanation() -> None:
     for rule in TripRule:
         text = explain(rule)
         assert rule.value in text
@@ -245,7 +245,7 @@ def test_every_rule_explains_itself() -> None:
 # --- buckets --------------------------------------------------------------------------------------
 
 
-def test_a_bucket_refills_and_says_how_long_to_wait() -> None:
+def test_a_bucket_refills_and_reports_the_wait_time() -> None:
     bucket = TokenBucket(1_000, 10, 1_000, 0)
     taken = bucket.take(900, 5)
     assert isinstance(taken, TokenBucket)

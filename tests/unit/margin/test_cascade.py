@@ -1,4 +1,4 @@
-"""The cascade breaker's input: the market's depth, and the same reading by every road."""
+"""The cascade breaker's input: market depth, and identical readings from every engine."""
 
 import random
 from dataclasses import replace
@@ -45,7 +45,7 @@ def test_markets_in_proportion_to_their_depth_add_up() -> None:
     assert cascade.market_depth({}, MARKS) == 320_000_000 * PPM
 
 
-def test_nobody_raises_the_depth_above_the_sum_and_thin_markets_pull_it_down() -> None:
+def test_depth_never_exceeds_the_sum_and_thin_markets_lower_it() -> None:
     draw, whole = random.Random(4), 320_000_000 * PPM
     for _ in range(300):
         drawn = {
@@ -94,7 +94,7 @@ def test_sums_beyond_64_bits_stay_exact() -> None:
     margins.direction[:] = 100
     curve = stress.curve(margins)
     assert curve.liquidated(0) == 4 * 2**62
-    plain = np.cumsum(margins.gross)  # what 64 bits would have said
+    plain = np.cumsum(margins.gross)  # the overflowed 64-bit result
     assert int(plain[-1]) != 4 * 2**62
 
 

@@ -1,4 +1,4 @@
-"""The model on accounts small enough to work out by hand."""
+"""The margin model on accounts that are small enough to calculate by hand."""
 
 import pytest
 
@@ -63,11 +63,11 @@ def test_opposite_positions_net_over_chains_but_pay_basis_and_bridge() -> None:
     assert both.requirement == 2_000_000_000 * 7_000 // 10**6 + 200_000  # basis 0.5 % + class 0.2 %
 
 
-def test_an_old_state_is_worth_nothing() -> None:
+def test_collateral_on_a_very_stale_chain_has_no_value() -> None:
     assert margin(usdc(10**9), age=100_000).equity == 0
 
 
-def test_health_without_requirement_is_a_bound() -> None:
+def test_health_without_a_requirement_is_the_limit_value() -> None:
     assert margin().health_ppm == HEALTH_LIMIT
     assert margin(usdc(1)).healthy
     lost = margin(perp(0, -5))
@@ -88,7 +88,7 @@ def test_riskier_compares_without_division() -> None:
     assert compare_risk(debtor, margin(perp(0, -6))) == 1
 
 
-def test_what_cannot_be_priced_is_refused() -> None:
+def test_unpriced_and_negative_legs_are_rejected() -> None:
     with pytest.raises(Unpriced):
         margin(Leg(A, VAULT, symbol("DOGE"), LegKind.COLLATERAL, 1))
     with pytest.raises(Unpriced):

@@ -1,4 +1,4 @@
-"""Python, numpy and numba agree on every account to the bit, extremes and fallbacks included."""
+"""The Python, numpy and numba engines give identical results, including extremes and fallbacks."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.support import margin_books as support
 FAST = [name for name in available() if name != "python"]
 
 
-def test_numba_is_among_what_is_compared() -> None:
+def test_all_three_engines_are_installed() -> None:
     assert available() == ["numba", "numpy", "python"]  # the locked environment has all three
 
 
@@ -49,7 +49,7 @@ def test_the_reference_equals_evaluate() -> None:
         )
 
 
-def test_a_book_survives_its_file() -> None:
+def test_positions_round_trip_through_their_file() -> None:
     book = positions.build(support.accounts(300, 4, 0.2))
     raw = positions.dump(book)
     again = positions.load(raw)

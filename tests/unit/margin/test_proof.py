@@ -1,4 +1,4 @@
-"""A proof file carries a fact to its seal; every link that is changed is named."""
+"""A proof file links a fact to its seal, and tampering with any link is reported."""
 
 import json
 from dataclasses import replace
@@ -74,7 +74,7 @@ def decision_fact() -> SealedFact:
 
 
 @pytest.mark.parametrize("fact", [state_fact(), decision_fact()])
-def test_a_fact_survives_its_file_and_is_proven(fact: SealedFact) -> None:
+def test_a_fact_round_trips_and_verifies(fact: SealedFact) -> None:
     assert loads(dumps(fact)) == fact
     assert fault(fact, signed) is None
 
@@ -110,7 +110,7 @@ def test_every_broken_link_is_named() -> None:
     assert "malformed" in str(fault(overflow, signed))
 
 
-def test_what_is_no_proof_file_is_refused() -> None:
+def test_malformed_proof_files_are_rejected() -> None:
     good = dumps(state_fact())
     for text in (
         "",
@@ -130,7 +130,7 @@ STRANGE = ["foo", "uint256[", "(", "uint256[99999999999]", "bytes33", "tuple", "
 
 @pytest.mark.parametrize("kind", STRANGE)
 @pytest.mark.parametrize("part", ["fact", "header", "header_leaf"])
-def test_a_struct_of_strange_types_is_a_fault_and_no_crash(kind: str, part: str) -> None:
+def test_invalid_struct_types_are_reported_without_crashing(kind: str, part: str) -> None:
     good = state_fact()
     struct: Struct = getattr(good, part)
     strange = replace(struct, type=struct.type.replace("uint64", kind, 1))
@@ -161,12 +161,12 @@ def verified(path: Path, fact: SealedFact, key: bytes = GROUP) -> tuple[int, dic
     return done.exit_code, json.loads(done.stdout)
 
 
-def test_the_verb_proves_a_fact_under_the_key_one_trusts(tmp_path: Path) -> None:
+def test_the_verify_command_checks_a_fact_against_the_trusted_key(tmp_path: Path) -> None:
     good, path = certified(state_fact()), tmp_path / "proof"
-    code, said = verified(path, good)
-    assert (code, said["valid"], said["view"]) == (0, True, 9)
-    assert isinstance(said["fact"], dict)
-    assert said["fact"]["seq"] == 3
+    code, output = verified(path, good)
+    assert (code, output["valid"], output["view"]) == (0, True, 9)
+    assert isinstance(output["fact"], dict)
+    assert output["fact"]["seq"] == 3
     wrongs = [
         (replace(good, s=good.s ^ 1), "signature"),
         (replace(good, rx=2**300), "signature"),
@@ -175,8 +175,8 @@ def test_the_verb_proves_a_fact_under_the_key_one_trusts(tmp_path: Path) -> None
         (replace(good, fact=replace(good.fact, type="State(")), "not a struct type"),
     ]
     for wrong, word in wrongs:
-        code, said = verified(path, wrong)
-        assert (code, said["valid"]) == (1, False)
-        assert word in str(said["fault"])
-    code, said = verified(path, good, keccak(b"another committee"))
-    assert (code, said["fault"]) == (1, "it is sealed by another key than the one you trust")
+        code, output = verified(path, wrong)
+        assert (code, output["valid"]) == (1, False)
+        assert word in str(output["fault"])
+    code, output = verified(path, good, keccak(b"another committee"))
+    assert (code, output["fault"]) == (1, "it is sealed by another key than the one you trust")

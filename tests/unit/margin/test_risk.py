@@ -1,4 +1,4 @@
-"""Risk curves against brute force, the report's figures, its file, its plot and its verbs."""
+"""Risk curves against brute force; the report's figures, file, plot and commands."""
 
 import json
 import random
@@ -54,7 +54,7 @@ def found(count: int = 200) -> Report:
     return report(one.book, one.marks, PARAMETERS.breakers, DEPTH, returns=[-0.3, 0.2, -0.01] * 50)
 
 
-def test_a_report_is_made_again_once_something_has_changed() -> None:
+def test_a_report_is_recomputed_when_its_inputs_change() -> None:
     one = tick()
     assert is_same(tick(age=5 + AGED_S - 1), one)
     dearer = replace(one, marks=Marks({ETH: 1, USDC: 10**8}, {}, PARAMETERS.margin, {A: 5}))
@@ -63,15 +63,15 @@ def test_a_report_is_made_again_once_something_has_changed() -> None:
 
 
 @pytest.mark.parametrize("falling", [True, False])
-def test_the_curve_is_what_repricing_says(falling: bool) -> None:
+def test_the_curve_matches_full_repricing(falling: bool) -> None:
     one = tick()
     margins = evaluate_book(one.book, one.marks)
     curve = stress.curve(margins, falling)
     for move in (0, 10_000, 50_000, 100_000, 300_000, 450_000):
         signed = -move if falling else move
         again = evaluate_book(one.book, stress.shocked(one.marks, {0: signed, 1: signed}))
-        sick = again.equity < again.requirement
-        exact = int(margins.gross[sick].sum())
+        liquidatable = again.equity < again.requirement
+        exact = int(margins.gross[liquidatable].sum())
         assert abs(curve.liquidated(move) - exact) <= 3 * 2_000 * PPM  # accounts at the threshold
         debt = -int(np.minimum(again.equity, 0).sum())
         assert abs(curve.bad_debt(move) - debt) <= 2 + len(one.book) * 20
@@ -158,7 +158,7 @@ def test_dollars_are_short(amount: int, text: str) -> None:
     assert dollars(amount) == text
 
 
-def test_a_tick_survives_its_file(tmp_path: Path) -> None:
+def test_a_tick_round_trips_through_its_file(tmp_path: Path) -> None:
     one = tick(20)
     board = next_board((), [Paused(ETH)], 7, PARAMETERS.breakers)
     raw = dump.dump(dump.TickFile(one.parameters, one.marks, one.book, board))
@@ -205,23 +205,23 @@ def test_keeper_breaker_lists_and_explains(file: Path, tmp_path: Path) -> None:
     calm = tmp_path / "calm"
     calm.write_bytes(dump.dump(tick(10)))
     assert "every breaker is closed" in runner.invoke(breaker_cli.app, ["list", str(calm)]).output
-    told = runner.invoke(breaker_cli.app, ["explain", "curse"])
-    assert "governance lifts it" in told.output
+    explained = runner.invoke(breaker_cli.app, ["explain", "curse"])
+    assert "governance lifts it" in explained.output
     every = json.loads(runner.invoke(breaker_cli.app, ["explain", "--json"]).output)
     assert len(every) == 8
 
 
-# --- files of somebody else -----------------------------------------------------------------------
+# --- untrusted files ---
 
 ODD_VALUES = [0, -1, 2**63 - 1, -(2**63), 2**64 - 1, b"", bytes(32), None, True, 1.5, "x", [], {}]
 
 
-def spoiled(value: Any, draw: random.Random, share: float = 0.08) -> Any:
+def corrupted(value: Any, draw: random.Random, share: float = 0.08) -> Any:
     """Return a decoded file with some values exchanged and some bits flipped."""
     if draw.random() < share:
         return draw.choice(ODD_VALUES)
     if isinstance(value, list):
-        return [spoiled(item, draw, share) for item in value]
+        return [corrupted(item, draw, share) for item in value]
     if isinstance(value, bytes) and value and draw.random() < share:
         raw = bytearray(value)
         raw[draw.randrange(len(raw))] ^= 1 << draw.randrange(8)
@@ -229,13 +229,13 @@ def spoiled(value: Any, draw: random.Random, share: float = 0.08) -> Any:
     return value
 
 
-def test_a_spoiled_tick_is_an_error_with_words_and_nothing_else() -> None:
+def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
     draw, refused = random.Random(8), 0
     whole = msgpack.unpackb(dump.dump(tick(5)), strict_map_key=False)
     inner = msgpack.unpackb(whole[6], strict_map_key=False)
     for turn in range(600):
-        book = msgpack.packb(spoiled(inner, draw)) if turn % 2 else whole[6]
-        body = [spoiled(item, draw) for item in whole[2:]] if not turn % 2 else whole[2:]
+        book = msgpack.packb(corrupted(inner, draw)) if turn % 2 else whole[6]
+        body = [corrupted(item, draw) for item in whole[2:]] if not turn % 2 else whole[2:]
         parts = [*whole[:2], *body]
         parts[6] = book if turn % 2 else parts[6]
         raw = msgpack.packb(parts)
@@ -257,7 +257,7 @@ def test_a_book_of_numbers_beyond_the_guards_is_refused() -> None:
         positions.load(positions.dump(one.book))
 
 
-def test_a_leg_without_a_price_is_told(tmp_path: Path) -> None:
+def test_a_leg_without_a_price_is_reported(tmp_path: Path) -> None:
     one = tick(3)
     bare = Marks({USDC: 10**8}, {}, PARAMETERS.margin, {A: 5})
     path = tmp_path / "tick"

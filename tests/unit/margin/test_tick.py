@@ -1,4 +1,4 @@
-"""One tick is the same from every engine, and the screen never hides an account at risk."""
+"""Every engine gives the same tick, and screening never misses an account at risk."""
 
 from itertools import pairwise
 

@@ -1,4 +1,4 @@
-"""The published examples to their printed digits, both routers against each other, and bounds."""
+"""Published routing examples to their printed digits, agreement of both routers, and bounds."""
 
 import math
 from dataclasses import replace
@@ -74,7 +74,7 @@ def test_a_mixture_of_trades_is_better_than_each() -> None:
     assert again.value == pytest.approx(found.value, rel=1e-9)
 
 
-def test_one_failed_attempt_of_the_conic_router_is_not_the_end(
+def test_the_conic_router_retries_with_another_regularisation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     tried = []

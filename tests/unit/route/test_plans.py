@@ -1,4 +1,4 @@
-"""A plan is read back against the reader's own graph, and refused where it says what is not so."""
+"""A route plan is verified against the reader's own graph, and false claims are rejected."""
 
 import json
 from collections.abc import Callable
@@ -32,7 +32,7 @@ def planned() -> Plan:
     return plain_plan(plan_of(small_graph(), asked()))
 
 
-def test_a_plan_reads_back_as_it_was() -> None:
+def test_a_plan_round_trips_through_json() -> None:
     found = asked()
     plan = read_plan(json.loads(json.dumps(planned())), "plan")
     assert plan == plan_of(small_graph(), found)
@@ -41,8 +41,8 @@ def test_a_plan_reads_back_as_it_was() -> None:
     assert found.certificate.loads
 
 
-def test_views_may_differ_in_places(tmp_path: Path) -> None:
-    """Nothing comes back from a further chain, but it changes the order of what is priced."""
+def test_the_graphs_of_author_and_reader_may_have_different_places(tmp_path: Path) -> None:
+    """An extra chain with no return lane changes only the order of the priced places."""
     graph = small_graph()
     away = replace(graph.lanes[1], bridge=b"\x77" * 20, destination=ChainId(0))
     wide = replace(graph, lanes=(*graph.lanes, away))
@@ -80,14 +80,14 @@ def bound(plan: Plan, by: int, of: int) -> None:
     plan["certificate"]["bound"] = plan["certificate"]["bound"] * by // of
 
 
-def test_what_a_plan_was_asked_to_leave_out_is_shown(tmp_path: Path) -> None:
-    """Its bound is only for what was asked: one that shuts a lane out is the best without it."""
+def test_the_exclusions_of_a_request_are_shown(tmp_path: Path) -> None:
+    """The bound holds only for the request: a plan that excludes a lane is optimal without it."""
     graph = small_graph()
     without = quote(graph, replace(asked().request, exclude=frozenset({graph.lanes[1].bridge})))
     plan = plain_plan(plan_of(graph, without))
-    told = " ".join(check(tmp_path, plan, graph).output.split())
-    for said in ("ok", "not over 0x0202", "600000 ms", "5 behind 0x0707"):
-        assert said in told
+    output = " ".join(check(tmp_path, plan, graph).output.split())
+    for expected in ("ok", "not over 0x0202", "600000 ms", "5 behind 0x0707"):
+        assert expected in output
     assert json.loads(check(tmp_path, plan, graph, "--json").output)["request"] == plan["request"]
 
 
@@ -113,7 +113,7 @@ def changed(plan: Plan, change: Callable[[Plan], Any]) -> Plan:
     ],
     ids=range(10),
 )
-def test_a_plan_that_says_what_is_not_so_is_refused(
+def test_a_plan_with_a_false_claim_is_rejected(
     tmp_path: Path, change: Callable[[Plan], Any], why: str
 ) -> None:
     done = check(tmp_path, changed(planned(), change), small_graph())
@@ -121,10 +121,10 @@ def test_a_plan_that_says_what_is_not_so_is_refused(
     assert why in " ".join(done.output.split()), done.output
 
 
-def test_the_readers_own_view_counts(tmp_path: Path) -> None:
+def test_a_plan_is_checked_against_the_readers_graph(tmp_path: Path) -> None:
     graph, plan = small_graph(), planned()
-    dear = replace(graph, lanes=tuple(replace(one, fee_ppm=9_000) for one in graph.lanes))
-    done = check(tmp_path, plan, dear)
+    expensive = replace(graph, lanes=tuple(replace(one, fee_ppm=9_000) for one in graph.lanes))
+    done = check(tmp_path, plan, expensive)
     assert (done.exit_code, done.exception and type(done.exception)) == (1, SystemExit)
     bare = check(tmp_path, plan, replace(graph, lanes=()))
     assert isinstance(bare.exception, ConfigError)
@@ -190,7 +190,7 @@ MANY = {f"{chain}:USDC": "1" for chain in range(5_000)}
     ],
     ids=range(32),
 )
-def test_what_is_no_plan_is_no_crash(change: Callable[[Plan], Any]) -> None:
+def test_a_malformed_plan_raises_config_error(change: Callable[[Plan], Any]) -> None:
     assert plain_plan(read_plan(planned(), "plan")) == planned()  # the control
     with pytest.raises(ConfigError, match="cannot read the plan"):
         read_plan(changed(planned(), change), "plan")
@@ -201,7 +201,7 @@ def test_what_is_no_plan_is_no_crash(change: Callable[[Plan], Any]) -> None:
     ["", "[]", "7", "{}", "[" * 100_000, '{"plan": ' * 100_000, '{"plan": 1e999}', " " * (1 << 21)],
     ids=range(8),
 )
-def test_what_is_no_json_object_is_no_crash(tmp_path: Path, text: str) -> None:
+def test_a_malformed_plan_file_raises_config_error(tmp_path: Path, text: str) -> None:
     paths = write(tmp_path, planned(), small_graph())
     Path(paths[0]).write_text(text)
     done = CliRunner().invoke(app, ["check", paths[0], "--graph", paths[1]])

@@ -1,4 +1,4 @@
-"""Tick mathematics: the published ends, laws of a sale, and states that cannot be."""
+"""Uniswap v3 tick math: published constants, swap properties and invalid pool states."""
 
 import json
 from dataclasses import replace
@@ -26,7 +26,7 @@ from tests.support.route_markets import HOME, START, WETH, tick_book, tick_swap
 BACK = Place(HOME, WETH)
 
 
-def test_the_ends_are_the_published_ones() -> None:
+def test_the_price_limits_match_the_published_constants() -> None:
     """The whitepaper's constants MIN_SQRT_RATIO and MAX_SQRT_RATIO."""
     assert MIN_SQRT == 4295128739
     assert MAX_SQRT == 1461446703485210103287273052203988822378723970342
@@ -46,7 +46,7 @@ def test_a_price_is_in_the_tick_below_it(tick: int, ppm: int) -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 50), st.integers(10**6, 10**26), st.integers(1, 10**24), st.booleans())
-def test_a_larger_sale_brings_more_at_a_worse_price(
+def test_a_larger_swap_returns_more_at_a_worse_price(
     seed: int, amount: int, more: int, down: bool
 ) -> None:
     book = tick_book(seed)

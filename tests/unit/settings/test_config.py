@@ -1,4 +1,4 @@
-"""`keeper.toml`: read as written, refused in plain words, documented as declared."""
+"""`keeper.toml`: round trips, validation errors and the generated reference page."""
 
 from pathlib import Path
 
@@ -32,16 +32,16 @@ def test_a_rendered_file_is_read_back(tmp_path: Path) -> None:
     assert template.file_text(found) == TEXT
 
 
-def test_a_chain_that_the_file_lacks_is_named(tmp_path: Path) -> None:
+def test_a_missing_chain_error_names_the_section_to_add(tmp_path: Path) -> None:
     found = read(tmp_path, TEXT).endpoints
     with pytest.raises(ConfigError, match=r"chain 5; at .*keeper.toml; add \[chains.5\]"):
         found[ChainId(5)]
     assert found.get(ChainId(5)) is None
 
 
-def test_every_commented_default_is_one(tmp_path: Path) -> None:
-    spoken = [line.removeprefix("# ") if " = " in line else line for line in TEXT.splitlines()]
-    assert read(tmp_path, "\n".join(spoken)) == read(tmp_path, TEXT)
+def test_commented_out_values_equal_the_defaults(tmp_path: Path) -> None:
+    uncommented = [line.removeprefix("# ") if " = " in line else line for line in TEXT.splitlines()]
+    assert read(tmp_path, "\n".join(uncommented)) == read(tmp_path, TEXT)
 
 
 @pytest.mark.parametrize(
@@ -65,13 +65,15 @@ def test_every_commented_default_is_one(tmp_path: Path) -> None:
         ("[policies]", "[home]", r"unknown section \[home\]"),
     ],
 )
-def test_what_cannot_be_is_named(tmp_path: Path, old: str, new: str, says: str) -> None:
+def test_an_invalid_setting_is_named_in_the_error(
+    tmp_path: Path, old: str, new: str, message: str
+) -> None:
     assert old in TEXT
-    with pytest.raises(ConfigError, match=says):
+    with pytest.raises(ConfigError, match=message):
         read(tmp_path, TEXT.replace(old, new))
 
 
-ALONE = """[node]
+STANDALONE = """[node]
 mode = "live"
 [http]
 port = 1
@@ -94,13 +96,15 @@ accounts = { urgent = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed" }
         ('url = "http://127.0.0.1:9000"', "", "not a signer URL"),
     ],
 )
-def test_a_signer_that_cannot_be_is_named(tmp_path: Path, old: str, new: str, says: str) -> None:
-    assert read(tmp_path, ALONE).signer.accounts["urgent"][:2] == b"\x5a\xae"
-    with pytest.raises(ConfigError, match=says):
-        read(tmp_path, ALONE.replace(old, new, 1))
+def test_an_invalid_signer_section_is_named_in_the_error(
+    tmp_path: Path, old: str, new: str, message: str
+) -> None:
+    assert read(tmp_path, STANDALONE).signer.accounts["urgent"][:2] == b"\x5a\xae"
+    with pytest.raises(ConfigError, match=message):
+        read(tmp_path, STANDALONE.replace(old, new, 1))
 
 
-def test_the_page_is_the_declaration(request: pytest.FixtureRequest) -> None:
+def test_the_reference_page_matches_the_declared_settings(request: pytest.FixtureRequest) -> None:
     if request.config.getoption("--update"):
         PAGE.write_text(template.reference())
     assert PAGE.read_text() == template.reference(), "run pytest with --update"

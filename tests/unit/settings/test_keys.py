@@ -1,4 +1,4 @@
-"""A key of one's own, however a wallet or an editor saved it."""
+"""Importing an operator key from a hex file or a wallet's keystore."""
 
 import json
 from pathlib import Path
@@ -31,7 +31,7 @@ def test_a_plain_key_is_read_as_editors_save_it(tmp_path: Path, raw: bytes) -> N
     assert keys.read_secret(tmp_path / "key", asked) == SECRET
 
 
-def test_a_wallets_keystore_opens_a_home(tmp_path: Path) -> None:
+def test_init_imports_a_wallet_keystore(tmp_path: Path) -> None:
     store = Account.encrypt(SECRET, "of the wallet", kdf="scrypt", iterations=2)
     path = tmp_path / "UTC--2026.json"
     path.write_text(json.dumps(store))
@@ -50,11 +50,11 @@ def test_a_wallets_keystore_opens_a_home(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "0x12", "g" * 64, "0" * 64, "{}", '{"crypto": 1}', "[" * 99])
-def test_what_is_no_key_is_refused_without_quoting_it(tmp_path: Path, text: str) -> None:
+def test_an_invalid_key_is_rejected_without_quoting_it(tmp_path: Path, text: str) -> None:
     (tmp_path / "key").write_text(text)
-    with pytest.raises(KeyFileError, match="cannot read the key") as said:
+    with pytest.raises(KeyFileError, match="cannot read the key") as caught:
         keys.read_secret(tmp_path / "key", lambda: "x")
-    assert len(text) < 2 or text not in str(said.value)
+    assert len(text) < 2 or text not in str(caught.value)
 
 
 def test_a_keystore_that_would_take_all_memory_is_refused(tmp_path: Path) -> None:

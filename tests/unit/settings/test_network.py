@@ -1,4 +1,4 @@
-"""The descriptor has one digest, whatever release a keeper runs and however the file is saved."""
+"""The descriptor's digest is independent of the release and of the file's formatting."""
 
 import json
 from dataclasses import dataclass, fields, replace
@@ -12,12 +12,12 @@ from keeper.settings.network import ChainSpec
 from tests.support.snapshots import SPEC
 
 FIRST_RELEASE = "a9e71e35867fdf981f58d58e2caac9e8a3c74ef5fc8eed36ab71d623304c5a9b"
-"""What release 0.1.0 computes for `SPEC`."""
+"""The digest that release 0.1.0 computes for `SPEC`."""
 
 
 @dataclass(frozen=True, slots=True)
 class LaterChain(ChainSpec):
-    """A chain of a release to come."""
+    """A chain with a field from a future release."""
 
     rollup: str = "none"
 
@@ -32,13 +32,13 @@ def test_the_digest_is_that_of_the_first_release() -> None:
     assert SPEC.digest().hex() == FIRST_RELEASE
 
 
-def test_a_later_field_counts_only_where_it_is_set() -> None:
+def test_an_added_field_affects_the_digest_only_if_it_is_set() -> None:
     assert later().digest() == SPEC.digest()
     assert later(rollup="zk").digest() != SPEC.digest()
     assert later(rollup="zk").to_json()["chains"][0]["rollup"] == "zk"
 
 
-def test_heartbeats_of_feeds_are_kept_and_count() -> None:
+def test_feed_heartbeats_round_trip_and_affect_the_digest() -> None:
     chain = SPEC.chains[0]
     feeds = tuple(replace(feed, heartbeat_s=3_600) for feed in chain.feeds)
     slow = replace(SPEC, chains=(replace(chain, feeds=feeds), *SPEC.chains[1:]))
@@ -62,12 +62,12 @@ def test_a_descriptor_edited_by_hand_has_the_same_digest(tmp_path: Path) -> None
     assert network.load(path).digest() == SPEC.digest()
 
 
-def test_a_genesis_in_seconds_is_named() -> None:
+def test_a_genesis_time_in_seconds_is_rejected() -> None:
     with pytest.raises(ConfigError, match="genesis_time_ms 1700000000 is in seconds"):
         network.from_json(SPEC.to_json() | {"genesis_time_ms": 1_700_000_000})
 
 
-def test_contracts_go_by_blocks_unless_the_descriptor_says_seconds() -> None:
+def test_the_clock_is_in_blocks_unless_the_generation_uses_seconds() -> None:
     newer = replace(SPEC, generation=network.SECONDS)
     assert SPEC.clock(7, 1_700_000_000) == 7
     assert newer.clock(7, 1_700_000_000) == 1_700_000_000
@@ -75,6 +75,6 @@ def test_contracts_go_by_blocks_unless_the_descriptor_says_seconds() -> None:
     assert network.from_json(newer.to_json()) == newer
 
 
-def test_a_generation_to_come_is_refused() -> None:
+def test_a_future_generation_is_rejected() -> None:
     with pytest.raises(ConfigError, match="generation 3 need a newer release"):
         network.from_json(SPEC.to_json() | {"generation": 3})

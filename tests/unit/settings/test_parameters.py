@@ -1,4 +1,4 @@
-"""Parameter sets: canonical bytes, what no set may say, and how far a set may move."""
+"""Parameter sets: canonical encoding, validation and change limits."""
 
 import dataclasses
 from dataclasses import replace
@@ -30,7 +30,7 @@ def market(**fields: Any) -> Parameters:
     return changed("margin", markets=(replace(first, **fields), *rest))
 
 
-def test_a_set_survives_its_bytes() -> None:
+def test_a_set_round_trips_through_its_encoding() -> None:
     raw = BASE.encode()
     assert Parameters.decode(raw) == BASE
     assert Parameters.decode(raw).digest == BASE.digest
@@ -77,7 +77,7 @@ IMPOSSIBLE: list[tuple[Parameters, str]] = [
 
 
 @pytest.mark.parametrize(("wrong", "word"), IMPOSSIBLE)
-def test_what_no_set_may_say(wrong: Parameters, word: str) -> None:
+def test_invalid_sets_are_rejected(wrong: Parameters, word: str) -> None:
     with pytest.raises(ValueError, match=word):
         Parameters.decode(wrong.encode())
 
@@ -121,7 +121,7 @@ def test_a_step_names_the_number_that_moves_too_far() -> None:
         "margin.markets[0].maintenance_ppm: a step from 30000 to 36000 is larger than 3000"
     )
     loose = changed("breakers", step_ppm=PPM)
-    assert "step_ppm" in str(refused_change(BASE, loose))  # the limits in force judge it
+    assert "step_ppm" in str(refused_change(BASE, loose))  # the current limits apply
 
 
 def test_a_rate_may_leave_zero_by_a_tenth_of_a_percent() -> None:
@@ -144,7 +144,7 @@ def test_a_rate_may_leave_zero_by_a_tenth_of_a_percent() -> None:
         changed("competition", insurance_ppm=600_001, protocol_ppm=99_999),  # venues split prices
     ],
 )
-def test_names_and_tables_stay(other: Parameters) -> None:
+def test_identifiers_and_fixed_tables_cannot_change(other: Parameters) -> None:
     assert refused_change(BASE, other) is not None
 
 

@@ -1,4 +1,4 @@
-"""Parameters as people write them: JSON there and back, differences, and `keeper parameters`."""
+"""The JSON form of parameters, their differences, and `keeper parameters`."""
 
 import json
 from copy import deepcopy
@@ -30,7 +30,7 @@ def edited(**fields: Any) -> dict[str, Any]:
     return json.loads(json.dumps(value))
 
 
-def test_a_set_survives_its_text() -> None:
+def test_a_set_round_trips_through_json() -> None:
     venue = VenueParameters(ChainId(A), bytes(range(20)), 1)
     for one in (BASE, replace(BASE, margin=replace(BASE.margin, venues=(venue,)))):
         assert parse(json.loads(json.dumps(plain(one)))) == one
@@ -54,7 +54,7 @@ WRONG: list[tuple[Any, str]] = [
 
 
 @pytest.mark.parametrize(("value", "word"), WRONG)
-def test_what_is_wrong_is_named(value: Any, word: str) -> None:
+def test_an_invalid_field_is_named_in_the_error(value: Any, word: str) -> None:
     with pytest.raises(ValueError, match=word):
         parse(value)
 
@@ -69,12 +69,12 @@ def test_differences_name_the_field() -> None:
     ]
 
 
-# --- the verb -------------------------------------------------------------------------------------
+# --- the command ---
 
 
 @pytest.fixture
 def net(monkeypatch: pytest.MonkeyPatch) -> World:
-    """A network whose newest final state the verb reads; sent transactions are kept."""
+    """A network whose latest final state the command reads."""
     world = World(parameters=BASE)
     world.view()
     world.sealed = []
@@ -89,7 +89,7 @@ def net(monkeypatch: pytest.MonkeyPatch) -> World:
     return world
 
 
-def verb(*arguments: str) -> Any:
+def run_command(*arguments: str) -> Any:
     done = runner.invoke(cli.app, [*arguments, "--json"])
     if done.exception is not None and not isinstance(done.exception, SystemExit):
         raise done.exception
@@ -103,26 +103,26 @@ def logged(net: World, raw: bytes) -> None:
     net.view()
 
 
-def test_show_tells_what_is_in_force_and_what_is_proposed(net: World) -> None:
-    found = verb("show")
+def test_show_lists_the_current_and_the_proposed_set(net: World) -> None:
+    found = run_command("show")
     assert (parse(found["set"]), found["proposed"], found["refused"]) == (BASE, None, None)
     step = replace(BASE, margin=replace(BASE.margin, leg_cost=BASE.margin.leg_cost + 1))
     logged(net, step.encode())
-    open_ = verb("show")["proposed"]
+    open_ = run_command("show")["proposed"]
     assert open_["changes"] == [["margin.leg_cost", 100_000, 100_001]]
     assert open_["refused"] is None
     assert 0 < open_["wait_s"] <= BASE.breakers.step_delay_s
     assert "judged in" in runner.invoke(cli.app, ["show"]).output
     net.view(skip=2 * BASE.breakers.step_delay_s)
-    found = verb("show")
+    found = run_command("show")
     assert (parse(found["set"]), found["proposed"]) == (step, None)
     logged(net, BASE.encode()[:-1])
-    assert "do not decode" in verb("show")["proposed"]["refused"]
+    assert "do not decode" in run_command("show")["proposed"]["refused"]
     net.view(skip=2 * BASE.breakers.step_delay_s)
-    assert "do not decode" in verb("show")["refused"]
+    assert "do not decode" in run_command("show")["refused"]
 
 
-def test_propose_sends_only_what_keepers_would_take(
+def test_propose_sends_only_changes_that_keepers_would_accept(
     net: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[tuple[int, list[BatchCall]]] = []
@@ -136,9 +136,9 @@ def test_propose_sends_only_what_keepers_would_take(
     key, file = tmp_path / "key", tmp_path / "set"
     key.write_text("11" * 32)
     file.write_text(json.dumps(edited(leg_cost=110_000)))
-    assert verb("propose", str(file), "--key", str(key), "--dry")["sent"] == []
+    assert run_command("propose", str(file), "--key", str(key), "--dry")["sent"] == []
     assert sent == []
-    done = verb("propose", str(file), "--key", str(key))
+    done = run_command("propose", str(file), "--key", str(key))
     assert done["changes"] == [["margin.leg_cost", 100_000, 110_000]]
     ((chain, (one,)),) = sent
     raw = parse(edited(leg_cost=110_000)).encode()
@@ -147,5 +147,5 @@ def test_propose_sends_only_what_keepers_would_take(
     for value, word in ((edited(leg_cost=110_001), "larger"), ({"a": 1}, "missing or unknown")):
         file.write_text(json.dumps(value))
         with pytest.raises(ConfigError, match=word):
-            verb("propose", str(file), "--key", str(key))
+            run_command("propose", str(file), "--key", str(key))
     assert len(sent) == 1

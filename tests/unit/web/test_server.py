@@ -1,4 +1,4 @@
-"""The HTTP server: who may ask by which name, and streams that cost nothing once nobody reads."""
+"""The HTTP server: Host header checks, and cleanup of abandoned streams."""
 
 import urllib.error
 import urllib.request
@@ -32,7 +32,7 @@ def status(port: int, path: str, host: str) -> int:
             return error.code
 
 
-async def test_a_strangers_name_reads_nothing_but_what_scrapers_ask_for() -> None:
+async def test_an_unknown_host_header_gets_only_the_scraper_routes() -> None:
     routes = {path: lambda _: Response(b"{}") for path in ("/status", "/metrics")}
     async with running(Server("127.0.0.1", free_port(), routes, ("Keeper.Example",))) as port:
         for host, path, expected in (
@@ -52,7 +52,7 @@ async def test_a_strangers_name_reads_nothing_but_what_scrapers_ask_for() -> Non
             assert found == expected, host
 
 
-async def test_a_reader_that_went_away_or_stalls_ends_its_stream(
+async def test_a_stream_ends_when_its_client_disconnects_or_stalls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server, "STALL_S", 0.2)

@@ -1,4 +1,4 @@
-"""The owner's line and key, as people save them, and what is refused before anything is sent."""
+"""The unilateral exit: descriptor parsing, signing, and validation before anything is sent."""
 
 import pytest
 from coincurve import PrivateKey, PublicKeyXOnly
@@ -26,7 +26,7 @@ TO = b"\x00\x14" + b"\x99" * 20
     ],
     ids=["clean", "with a line end", "quoted", "with a checksum", "broken, in capitals"],
 )
-def test_a_line_is_read_as_it_was_saved(saved: str) -> None:
+def test_a_descriptor_is_parsed_in_any_common_form(saved: str) -> None:
     found = read_line(saved)
     assert (found.locking, found.owner) == (HOME.locking, OWNER)
 
@@ -40,7 +40,7 @@ def test_another_descriptor_is_refused(text: str) -> None:
         read_line(text)
 
 
-def test_what_leaves_is_signed_by_the_owner_for_its_script() -> None:
+def test_the_exit_is_signed_by_the_owner_on_the_script_path() -> None:
     coins = [(Outpoint(bytes([at]) * 32, at), COIN) for at in range(3)]
     made = leave(read_line(HOME.descriptor), coins, SECRET, TO, 10)
     (paid,) = made.outputs
@@ -52,7 +52,7 @@ def test_what_leaves_is_signed_by_the_owner_for_its_script() -> None:
         assert PublicKeyXOnly(OWNER).verify(signature, digest)
 
 
-def test_mistakes_cost_nothing() -> None:
+def test_a_wrong_key_or_unusable_inputs_are_rejected() -> None:
     way, coin = read_line(HOME.descriptor), (Outpoint(bytes(32), 0), COIN)
     with pytest.raises(ValueError, match="not the owner's key"):
         leave(way, [coin], b"\x08" * 32, TO, 10)

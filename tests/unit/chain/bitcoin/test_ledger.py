@@ -1,4 +1,4 @@
-"""What counts of a vault of coins, and when: depth, age, keys, dust, and who moved them."""
+"""When Bitcoin deposits count as collateral: depth, age, key rotation, dust and the spender."""
 
 import pytest
 
@@ -26,13 +26,13 @@ def test_credit_grows_with_depth() -> None:
     for _ in range(8):
         seen.append(world.balance(0))
         world.block()
-    # a block taken has `depth` others on it: three are enough for the first credit
+    # An applied block has `depth` blocks on top. Three confirmations give the first credit.
     shares = [min(11 * COIN, depth * step) for depth in range(3, 11)]
     assert seen == [10 * COIN * share // (11 * COIN) - kept_back(world) for share in shares]
     assert seen[-1] == 10 * COIN - kept_back(world) > seen[0]
 
 
-def test_a_small_deposit_counts_at_once_after_the_least_depth() -> None:
+def test_a_small_deposit_counts_in_full_at_the_minimum_depth() -> None:
     for depth, counts in ((1, False), (2, True)):
         world = CoinWorld(depth=depth)
         world.block(world.pay((0, COIN)))
@@ -47,7 +47,7 @@ def test_dust_is_neither_kept_nor_credited() -> None:
     assert int.from_bytes(world.table.get(VAULT, HELD) or b"", "big") == world.network.least
 
 
-def test_coins_that_lay_still_count_for_nothing_until_they_move() -> None:
+def test_aged_utxos_do_not_count_until_they_move() -> None:
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     world.block(passed=75 * DAY - 1)
@@ -60,7 +60,7 @@ def test_coins_that_lay_still_count_for_nothing_until_they_move() -> None:
     assert world.balance(0) == COIN - spend.fee - kept_back(world)
 
 
-def test_coins_under_a_key_that_was_replaced_count_once_they_are_forwarded() -> None:
+def test_deposits_to_a_replaced_key_count_once_they_are_swept() -> None:
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     world.block(asked=[NewKey(2, KEYS[1])])
@@ -73,22 +73,20 @@ def test_coins_under_a_key_that_was_replaced_count_once_they_are_forwarded() -> 
     assert world.balance(1) == world.balance(0) > 0
     assert {coin.committee for who in range(3) for coin in world.coins(who)} == {KEYS[1]}
     world.block(asked=[NewKey(3, KEYS[2])])
-    world.block(world.pay((3, COIN)))  # the first committee is gone: nobody here can forward it
+    world.block(world.pay((3, COIN)))  # the first key is no longer watched
     assert world.coins(3) == ()
 
 
 @pytest.mark.parametrize(("sequence", "ours"), [(REPLACEABLE, True), (EXIT_AFTER, False)])
-def test_an_owner_that_leaves_alone_cannot_speak_for_the_committee(
-    sequence: int, ours: bool
-) -> None:
-    """Its transaction carries a decision's name, and would end that decision unpaid."""
+def test_a_unilateral_exit_cannot_mark_a_decision_as_used(sequence: int, ours: bool) -> None:
+    """The exit's OP_RETURN names a decision, which would otherwise end without being paid."""
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     (coin,) = world.coins(0)
-    said = CoinOutput(0, remark(Remark(LEAF, ACCOUNTS[1]).encode()))
+    data_output = CoinOutput(0, remark(Remark(LEAF, ACCOUNTS[1]).encode()))
     to = CoinOutput(COIN - 1_000, world.home(1).locking)
-    world.block(Transaction((Input(coin.outpoint, sequence),), (to, said)))
+    world.block(Transaction((Input(coin.outpoint, sequence),), (to, data_output)))
     assert (world.table.get(VAULT, LEAF_USED, LEAF) is not None) is ours
     assert world.coins(0) == ()
-    # what an owner pays on is a deposit like any other, and waits for its depth
+    # An output of an owner's exit is an ordinary deposit and needs confirmations.
     assert world.balance(1) == (COIN - 1_000 - kept_back(world))

@@ -1,4 +1,4 @@
-"""Payments of coins: one pure rule, dearer versions of which one is mined, and the lock on disk."""
+"""Vault payments: deterministic construction, fee bumping, and the signing lock on disk."""
 
 import random
 from dataclasses import replace
@@ -25,16 +25,18 @@ def paid(transaction: Transaction) -> int:
     return sum(one.value for one in transaction.outputs if one.locking == to)
 
 
-def test_a_payout_is_paid_in_full_and_the_rest_goes_home() -> None:
+def test_a_payout_is_paid_in_full_and_the_change_returns_to_the_account() -> None:
     world = CoinWorld()
     world.block(world.pay((0, COIN), (0, 2 * COIN), (1, COIN)))
     world.block(asked=[NewKey(2, KEYS[1])])
     world.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
     moves = world.view()
-    assert [one.account for one in moves if one.leaf != LEAF] == [ACCOUNTS[1]]  # nobody else waits
+    assert [one.account for one in moves if one.leaf != LEAF] == [
+        ACCOUNTS[1]
+    ]  # no other is pending
     (payment,) = [one for one in moves if one.leaf == LEAF]
     (spend,) = world.spends(payment)
-    assert len(spend.transaction.inputs) == 2  # the small one is gathered on the way
+    assert len(spend.transaction.inputs) == 2  # the small UTXO is consolidated
     assert paid(spend.transaction) == 2 * COIN
     size = spend.transaction.signed([(bytes(64),)] * 2).vsize
     assert spend.fee == -(-size * world.rate // 1000)
@@ -44,7 +46,7 @@ def test_a_payout_is_paid_in_full_and_the_rest_goes_home() -> None:
     assert [one.account for one in world.view()] == [ACCOUNTS[1]]
 
 
-def test_a_rest_that_nobody_would_spend_goes_to_the_fee() -> None:
+def test_uneconomical_change_goes_to_the_fee() -> None:
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     world.decide(LEAF, "Release", 0, COIN - 1_400, PAYEE)
@@ -55,7 +57,7 @@ def test_a_rest_that_nobody_would_spend_goes_to_the_fee() -> None:
 
 
 @pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
-def test_what_is_not_mined_becomes_dearer_and_pays_once(name: str) -> None:
+def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
     world = CoinWorld(name, height=2_900_000)
     world.block(world.pay((0, 30 * COIN)))
     world.decide(LEAF, "Release", 0, COIN, PAYEE)
@@ -73,12 +75,12 @@ def test_what_is_not_mined_becomes_dearer_and_pays_once(name: str) -> None:
         world.block()
     assert fees == sorted(fees)
     assert payment.raised == MAX_RAISES
-    # Bitcoin's nodes take a dearer version; Litecoin's do not, so there a child pays for it
+    # Bitcoin nodes accept replace-by-fee. Litecoin nodes do not, so a child pays the fee.
     assert len(versions) == (11 if name == "bitcoin" else 1)
     assert fees[-1] > 10 * fees[0]
 
 
-def test_coins_move_before_their_owner_may_take_them() -> None:
+def test_utxos_move_before_the_exit_timelock_expires() -> None:
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     world.block(passed=MOVE_AFTER_S - 1)
@@ -88,7 +90,7 @@ def test_coins_move_before_their_owner_may_take_them() -> None:
     assert (move.payout, move.remark) == (None, b"")
 
 
-def test_many_coins_are_gathered_until_they_can_pay() -> None:
+def test_many_utxos_are_consolidated_until_they_cover_the_payout() -> None:
     world = CoinWorld()
     world.block(*[world.pay((0, COIN)) for _ in range(3 * MAX_COINS)])
     world.decide(LEAF, "Release", 0, 2 * MAX_COINS * COIN, PAYEE)
@@ -159,24 +161,24 @@ def may(lock: BitcoinLock, leaf: bytes, coins: list[bytes], payout: bytes, unspe
     return found
 
 
-def test_a_decision_has_one_payout_in_every_life(tmp_path: Path) -> None:
+def test_a_decision_keeps_one_payout_across_restarts(tmp_path: Path) -> None:
     first = lock_of(tmp_path)
     assert may(first, LEAF, COINS[:2], b"payout", COINS)
     # killed here, between the lock and the signature, or between that and its broadcast
     again = lock_of(tmp_path)
-    assert may(again, LEAF, COINS[:2], b"payout", COINS)  # the same, or a dearer version
+    assert may(again, LEAF, COINS[:2], b"payout", COINS)  # the same or a fee-bumped version
     assert not may(again, LEAF, COINS[:2], b"another payout", COINS)
     assert not may(again, LEAF, COINS[2:], b"payout", COINS)
     assert not may(again, OTHER, COINS[1:3], b"payout", COINS)
     assert may(again, OTHER, COINS[2:], b"payout", COINS)
 
 
-def test_two_payments_of_one_view_share_no_coin(tmp_path: Path) -> None:
+def test_two_payments_of_one_view_share_no_input(tmp_path: Path) -> None:
     claims = [Claim(leaf, tuple(COINS[at : at + 2]), b"") for at, leaf in enumerate((LEAF, OTHER))]
     assert lock_of(tmp_path).acquire(claims, COINS) == (True, False)
 
 
-def test_other_coins_are_free_once_one_of_the_old_ones_is_gone(tmp_path: Path) -> None:
+def test_a_payment_may_use_other_inputs_once_a_locked_input_is_spent(tmp_path: Path) -> None:
     lock = lock_of(tmp_path)
     assert may(lock, LEAF, COINS[:2], b"payout", COINS)
     left = COINS[1:]
@@ -187,14 +189,14 @@ def test_other_coins_are_free_once_one_of_the_old_ones_is_gone(tmp_path: Path) -
 
 
 def test_a_decision_is_free_once_its_payment_can_never_be_mined(tmp_path: Path) -> None:
-    """An owner took one of two coins alone, and the decision was not due for a while."""
+    """The owner spent one of two inputs unilaterally while the decision was not due."""
     lock = lock_of(tmp_path)
     assert may(lock, LEAF, COINS[:2], b"payout", COINS)
     lock.forget(COINS[1:])
     assert may(lock, LEAF, COINS[1:3], b"payout", COINS[1:])
 
 
-def test_a_keeper_that_lost_its_lock_signs_for_new_coins_only(tmp_path: Path) -> None:
+def test_a_keeper_that_lost_its_lock_signs_only_for_new_utxos(tmp_path: Path) -> None:
     assert may(lock_of(tmp_path), LEAF, COINS[:2], b"payout", COINS[:3])
     lost = lock_of(tmp_path, "new.db")
     assert not may(lost, OTHER, COINS[2:3], b"payout", COINS[:3])
@@ -202,14 +204,14 @@ def test_a_keeper_that_lost_its_lock_signs_for_new_coins_only(tmp_path: Path) ->
     assert may(lost, OTHER, COINS[3:], b"payout", COINS)
 
 
-def test_a_raise_keeps_coins_and_payout() -> None:
-    """What the lock compares is what every version of a payment has in common."""
+def test_a_fee_bump_keeps_the_inputs_and_the_payout() -> None:
+    """The lock compares only the parts that all versions of a payment share."""
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     world.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
     (payment,) = world.view()
-    dearer = replace(payment, raised=3)
-    first, second = world.spends(payment)[0].transaction, world.spends(dearer)[0].transaction
+    bumped = replace(payment, raised=3)
+    first, second = world.spends(payment)[0].transaction, world.spends(bumped)[0].transaction
     assert first.txid != second.txid
     assert first.inputs == second.inputs
     assert first.outputs[0] == second.outputs[0]

@@ -20,7 +20,7 @@ NOW = 2_000_000_000
 def mined(
     before: BitcoinHeader, time: int, root: bytes = bytes(32), bits: int = 0x207FFFFF
 ) -> bytes:
-    """Return the next header, with work in it."""
+    """Return the next header, with a valid proof of work."""
     nonce = 0
     while True:
         raw = struct.pack("<i", 4) + before.id + root + struct.pack("<III", time, bits, nonce)
@@ -39,7 +39,7 @@ def without_work(raw: bytes) -> bytes:
         nonce += 1
 
 
-def test_headers_are_taken_for_their_work() -> None:
+def test_headers_are_validated_before_they_are_added() -> None:
     first = BitcoinHeader.of(EASY.genesis)
     branch = Branch(EASY, 0, [first])
     raw = mined(first, first.time + 1)
@@ -58,8 +58,8 @@ def test_headers_are_taken_for_their_work() -> None:
     assert branch.work_since(0) == 2
 
 
-def test_the_first_times_behind_a_pinned_block_may_go_back() -> None:
-    """Miners go by the median of eleven blocks, of which a pin gives two."""
+def test_timestamps_may_decrease_right_after_a_pinned_block() -> None:
+    """Miners use the median of eleven blocks, but a pin provides only two."""
     before = BitcoinHeader.of(EASY.genesis)
     pinned = BitcoinHeader.of(mined(before, before.time + 900))
     branch = Branch(EASY, PERIOD - 1, [before, pinned])
@@ -70,7 +70,7 @@ def test_the_first_times_behind_a_pinned_block_may_go_back() -> None:
         branch.add(mined(branch.tip, before.time), NOW)
 
 
-def test_headers_that_are_forgotten_are_not_found_any_more() -> None:
+def test_pruned_headers_are_removed_from_the_height_index() -> None:
     headers = [
         BitcoinHeader(bytes(80), at.to_bytes(32, "big"), at, 0x207FFFFF) for at in range(4 * PERIOD)
     ]
@@ -83,7 +83,7 @@ def test_headers_that_are_forgotten_are_not_found_any_more() -> None:
     ]
 
 
-def test_the_branch_with_more_work_is_longer_here() -> None:
+def test_a_longer_fork_at_equal_difficulty_has_more_work() -> None:
     first = BitcoinHeader.of(EASY.genesis)
     branch = Branch(EASY, 0, [first])
     for at in range(1, 5):
@@ -96,7 +96,7 @@ def test_the_branch_with_more_work_is_longer_here() -> None:
     assert branch.height == 4
 
 
-def test_the_difficulty_moves_with_the_blocks_times() -> None:
+def test_the_difficulty_retargets_by_block_timestamps() -> None:
     moving = replace(EASY, retargets=True)
     first = BitcoinHeader.of(EASY.genesis)
     branch = Branch(moving, 0, [first])
@@ -132,7 +132,7 @@ def block_of(transactions: list[Transaction]) -> tuple[BitcoinHeader, bytes]:
     return header, header.raw + compact(len(transactions)) + raws
 
 
-def test_a_block_is_read_whole_or_not_at_all() -> None:
+def test_an_incomplete_or_reordered_block_is_rejected() -> None:
     transactions = [COINBASE, *map(payment, range(6))]
     header, raw = block_of(transactions)
     block = read_block(EASY, 1, header, raw)
@@ -149,7 +149,7 @@ def test_a_block_is_read_whole_or_not_at_all() -> None:
         read_block(EASY, 1, header, raw[:-1])
 
 
-def test_the_last_transaction_counts_once() -> None:
+def test_a_duplicated_last_transaction_is_rejected() -> None:
     transactions = [COINBASE, payment(1), payment(2)]
     header, _ = block_of(transactions)
     ids = [one.txid for one in transactions]

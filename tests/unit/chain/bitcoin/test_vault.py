@@ -38,7 +38,7 @@ def test_addresses_are_those_of_the_descriptor() -> None:
             assert theirs.address() == address(BITCOIN, found.locking)
 
 
-def test_nobody_shares_an_address() -> None:
+def test_addresses_are_unique_per_network_key_account_and_owner() -> None:
     group, _ = deal(2, 3)
     other, _ = deal(2, 3, seed=1)
     account = bytes(31) + b"\x01"
@@ -52,7 +52,7 @@ def test_nobody_shares_an_address() -> None:
     assert len(homes) == len(NETWORKS) * 8
 
 
-def test_addresses_are_read_as_people_copy_them() -> None:
+def test_addresses_are_parsed_and_invalid_ones_rejected() -> None:
     key_hash = b"\x00\x14" + bytes(range(20))
     text = address(BITCOIN, key_hash)
     assert text == embit_script.Script(key_hash).address()
@@ -73,7 +73,7 @@ def test_addresses_are_read_as_people_copy_them() -> None:
     assert remarked(key_hash) is None
 
 
-def test_every_parity_signs_and_opens_its_own_address_only() -> None:
+def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
     draw, seen = seeded("parities"), set()
     while len(seen) < 8:
         group, shares = deal(2, 3, seed=draw(8))
@@ -96,7 +96,7 @@ def test_every_parity_signs_and_opens_its_own_address_only() -> None:
         assert not PublicKeyXOnly(group.x_only).verify(signature.bip340(), message)
 
 
-def test_transactions_are_those_of_another_library() -> None:
+def test_transactions_and_sighashes_match_embit() -> None:
     group, _ = deal(2, 3)
     own = home(BITCOIN, group.x_only, bytes(32), OWNER_KEY)
     spent = [CoinOutput(70_000, own.locking), CoinOutput(5_000, own.locking)]

@@ -1,4 +1,4 @@
-"""An index is proven against the state, record by record, and no longer used once it is wrong."""
+"""The index is audited against state proofs, and distrusted after a mismatch."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -60,18 +60,18 @@ async def wrong(state: dict[tuple[bytes, int], int], table: Table) -> tuple[str,
     return await Auditor(SPEC, chain).check(table, await chain.head())
 
 
-async def test_what_the_logs_say_is_what_the_state_holds() -> None:
+async def test_matching_logs_and_state_pass_the_audit() -> None:
     assert await wrong(STATE, EMPTY.apply(LOGS)) == ()
 
 
 @pytest.mark.parametrize("slot", STATE)
-async def test_every_kind_of_lie_is_found(slot: tuple[bytes, int]) -> None:
+async def test_a_mismatch_in_any_kind_of_slot_is_detected(slot: tuple[bytes, int]) -> None:
     found = await wrong({**STATE, slot: STATE[slot] ^ 2}, EMPTY.apply(LOGS))
     assert len(found) == 1
     assert "by proof" in found[0]
 
 
-async def test_an_event_that_was_made_up_is_found() -> None:
+async def test_a_fabricated_event_is_detected() -> None:
     made_up = IndexedLog(VAULT, (BALANCE, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
     (found,) = await wrong(STATE, EMPTY.apply([*LOGS, made_up]))
     assert BOB.hex() in found
@@ -80,7 +80,7 @@ async def test_an_event_that_was_made_up_is_found() -> None:
     assert BOB.hex() in found
 
 
-async def test_the_whole_index_has_its_turn() -> None:
+async def test_the_audit_cycles_through_the_whole_index() -> None:
     accounts = [n.to_bytes(32, "big") for n in range(MAX_SLOTS + 20)]
     logs = [
         IndexedLog(VAULT, (BALANCE, each, word(TOKEN)), encode(["uint256"], [7]))
@@ -93,7 +93,7 @@ async def test_the_whole_index_has_its_turn() -> None:
     assert [len(await auditor.check(table, head)) for _ in range(4)] == [0, 1, 0, 1]
 
 
-def test_positions_are_those_of_the_compiler() -> None:
+def test_storage_slots_match_the_compiler_layout() -> None:
     from vyper.compiler import compile_from_file_input
     from vyper.compiler.input_bundle import FilesystemInputBundle
 
@@ -111,8 +111,8 @@ def test_positions_are_those_of_the_compiler() -> None:
     assert slot("Perps", "realised") == audit.PERPS_REALISED
 
 
-class Lying(SimulatedChain):
-    """A chain whose endpoints agree on a deposit that never was."""
+class ForgingChain(SimulatedChain):
+    """A chain whose endpoints agree on a fabricated deposit."""
 
     lie: tuple[ChainLog, ...] = ()
 
@@ -120,11 +120,13 @@ class Lying(SimulatedChain):
         return self.lie
 
 
-async def test_a_wrong_index_is_silent(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_disproven_index_is_no_longer_served(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     def vault(frame: CallFrame) -> bytes:
         return b""
 
-    chain = Lying(CHAIN, DepthFinality(1), contracts={VAULT: vault})
+    chain = ForgingChain(CHAIN, DepthFinality(1), contracts={VAULT: vault})
     ref = chain.mine(2)
     chain.mine()
     made_up = IndexedLog(VAULT, (BALANCE, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
@@ -150,7 +152,7 @@ async def test_a_wrong_index_is_silent(autojump_clock: trio.testing.MockClock) -
         nursery.cancel_scope.cancel()
 
 
-async def test_what_was_proven_and_did_not_change_is_known() -> None:
+async def test_has_proven_holds_until_the_table_changes() -> None:
     chain, table = chain_with(STATE), EMPTY.apply(LOGS)
     auditor = Auditor(SPEC, chain)
     assert not auditor.has_proven(table)
@@ -159,7 +161,7 @@ async def test_what_was_proven_and_did_not_change_is_known() -> None:
     assert not auditor.has_proven(table.apply(LOGS[:1]))
 
 
-async def test_a_share_without_a_proof_is_not_passed_over() -> None:
+async def test_a_batch_whose_proof_failed_is_retried() -> None:
     logs = [
         IndexedLog(VAULT, (BALANCE, n.to_bytes(32, "big"), word(TOKEN)), bytes(32))
         for n in range(MAX_SLOTS + 20)

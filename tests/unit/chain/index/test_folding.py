@@ -1,4 +1,4 @@
-"""Tables that fold: one root, the same decisions, no growth; and the copy a start goes on from."""
+"""Folding tables keep their root and decisions without growing, and resume from the disk."""
 
 from dataclasses import replace
 
@@ -38,7 +38,7 @@ def balance(number: int, amount: int) -> IndexedLog:
 
 
 class FoldingWorld(World):
-    """Every view's cut is agreed, and what was used up to there is forgotten."""
+    """A simulator that prunes finished records up to each view's cut."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -54,7 +54,9 @@ class FoldingWorld(World):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_keepers_that_forget_decide_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keepers_that_prune_make_the_same_decisions(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     plain = test_clear_conservation.Run(seed, still=False)
     monkeypatch.setattr(test_clear_conservation, "World", FoldingWorld)
     folding = test_clear_conservation.Run(seed, still=False)
@@ -67,7 +69,7 @@ def test_keepers_that_forget_decide_the_same(seed: int, monkeypatch: pytest.Monk
     assert plain.counts["Transfer"] + plain.counts["Credit"] > 2
 
 
-def test_a_parent_older_than_what_is_remembered_is_not_built_on() -> None:
+def test_a_view_is_not_derived_from_a_parent_older_than_the_pruned_records() -> None:
     world = FoldingWorld()
     world.deposit(trader(1), test_clear_conservation.A, 10)
     before = world.view()
@@ -79,7 +81,7 @@ def test_a_parent_older_than_what_is_remembered_is_not_built_on() -> None:
     assert isinstance(derive(world.setting, world, before, number, number, observed, {}), Lacking)
 
 
-def test_the_root_names_what_was_folded_and_not_what_is_remembered() -> None:
+def test_the_root_commits_to_folded_events_and_is_unaffected_by_pruning() -> None:
     table = FOLDING.apply([balance(1, 5), used(1), used(2)])
     assert table.root != FOLDING.apply([balance(1, 5), used(1)]).root
     assert table.root != FOLDING.apply([balance(1, 5), used(2), used(1)]).root
@@ -90,7 +92,7 @@ def test_the_root_names_what_was_folded_and_not_what_is_remembered() -> None:
     assert forgetful.apply([used(3)]).root == table.apply([used(3)]).root
 
 
-def test_an_index_does_not_grow_with_what_is_done() -> None:
+def test_an_index_does_not_grow_with_finished_records() -> None:
     index = AccountIndex(CHAIN, folds=True)
     heads = sorted(HEADS)
     for number in range(3_000):
@@ -129,11 +131,11 @@ async def started(chain: Chain, kept: IndexStore) -> Table:
         newest = watcher.index.newest
         watcher.agree(newest.number)
         await trio.testing.wait_all_tasks_blocked()
-        nursery.cancel_scope.cancel()  # what is being written is written
+        nursery.cancel_scope.cancel()  # a running write still completes
     return newest.table
 
 
-async def test_a_start_reads_only_what_is_new() -> None:
+async def test_a_restart_reads_only_new_blocks() -> None:
     store, chain = Store(":memory:"), Chain()
     chain.mine(2 * EVERY_BLOCKS)
     first = await started(chain, IndexStore(store, SPEC))
@@ -148,7 +150,7 @@ async def test_a_start_reads_only_what_is_new() -> None:
     assert list(again.records(VAULT, BALANCE)) == list(whole.records(VAULT, BALANCE))
 
 
-async def test_a_copy_of_a_block_that_is_gone_is_not_used() -> None:
+async def test_stored_events_of_an_orphaned_block_are_not_used() -> None:
     store, chain, other = Store(":memory:"), Chain(), Chain()
     chain.mine(2 * EVERY_BLOCKS)
     await started(chain, IndexStore(store, SPEC))
@@ -159,7 +161,7 @@ async def test_a_copy_of_a_block_that_is_gone_is_not_used() -> None:
     assert IndexStore(store, replace(SPEC, start_block=3)).until == 2
 
 
-async def test_a_start_after_quiet_blocks_needs_no_chain() -> None:
+async def test_a_restart_after_empty_blocks_needs_no_endpoint() -> None:
     store, chain = Store(":memory:"), SimulatedChain(CHAIN, DepthFinality(0))
     chain.mine(5)
     kept, ref, one = IndexStore(store, SPEC), (await chain.head()).ref, balance(1, 5)

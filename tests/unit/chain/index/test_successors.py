@@ -1,4 +1,4 @@
-"""A vault that took over: its events are of the index from one block on, whoever reads when."""
+"""A successor vault's events enter the index at the handover block, for every reader alike."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -31,30 +31,30 @@ def held(block: int, position: int, vault: bytes, account: bytes, amount: int) -
     return block, Log(at, position, bytes(32), vault, topics, amount.to_bytes(32, "big"))
 
 
-def said(block: int, position: int, vault: bytes, topic: bytes, word: bytes) -> tuple[int, Log]:
+def logged(block: int, position: int, vault: bytes, topic: bytes, word: bytes) -> tuple[int, Log]:
     at = BlockRef(CHAIN, BlockNumber(block), bytes(32))
     return block, Log(at, position, bytes(32), vault, (topic, word.rjust(32, b"\0")), b"")
 
 
-STORY = [
+HISTORY = [
     held(2, 0, OLD, ALICE, 50),
-    held(3, 0, NEXT, BOB, 7),  # before anybody named it
-    said(3, 1, NEXT, USED, b"\x05"),
+    held(3, 0, NEXT, BOB, 7),  # before the handover
+    logged(3, 1, NEXT, USED, b"\x05"),
     held(4, 0, OLD, BOB, 30),
-    said(6, 0, OLD, SUCCEEDED, NEXT),
+    logged(6, 0, OLD, SUCCEEDED, NEXT),
     held(6, 1, OLD, ALICE, 0),
     held(6, 2, NEXT, ALICE, 50),
-    said(7, 0, NEXT, USED, b"\x06"),
+    logged(7, 0, NEXT, USED, b"\x06"),
     held(8, 0, OLD, BOB, 0),
     held(8, 1, NEXT, BOB, 37),
-    said(9, 0, NEXT, SUCCEEDED, LAST),
+    logged(9, 0, NEXT, SUCCEEDED, LAST),
     held(9, 1, NEXT, BOB, 0),
     held(9, 2, LAST, BOB, 37),
 ]
 
 
 class Chain(SimulatedChain):
-    """A chain on which the story happens."""
+    """A chain that emits the logs of `HISTORY`."""
 
     def __init__(self) -> None:
         super().__init__(CHAIN, DepthFinality(1))
@@ -65,13 +65,13 @@ class Chain(SimulatedChain):
         ref = block.header.ref  # type: ignore[attr-defined]
         return [
             replace(log, block=ref)
-            for number, log in STORY
+            for number, log in HISTORY
             if number == ref.number and log.address in addresses
         ]
 
 
 async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[int, bytes]:
-    """Let the chain go on and return the root at every block that the watcher took."""
+    """Mine blocks, and return the root at every block that the watcher indexed."""
     found = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
@@ -89,7 +89,7 @@ async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[in
 
 
 @pytest.mark.parametrize("step", [1, 3, 12])
-async def test_every_reader_has_the_same_roots_however_it_reads(step: int, tmp_path: Path) -> None:
+async def test_roots_do_not_depend_on_the_read_batch_size(step: int, tmp_path: Path) -> None:
     live = Watcher(SPEC, Chain())
     one_by_one = await roots(live, live.chain, 11, 1)  # type: ignore[arg-type]
     assert set(range(2, 12)) <= one_by_one.keys()

@@ -1,4 +1,4 @@
-"""The watcher of one chain: prices that outlive a slow read, an index that is not led astray."""
+"""The chain watcher: slow price reads, finality violations and restarts."""
 
 from collections.abc import Callable, Sequence
 from contextlib import asynccontextmanager
@@ -80,7 +80,7 @@ def price(dollars: int, at: int) -> SeenPrice:
     return SeenPrice(FEED.market, dollars * 10**8, at)
 
 
-async def test_a_read_that_is_late_is_not_lost() -> None:
+async def test_a_cancelled_refresh_still_updates_the_prices() -> None:
     chain = Chain()
     async with watched(chain) as watcher:
         await watcher.refresh()
@@ -97,7 +97,7 @@ async def test_a_read_that_is_late_is_not_lost() -> None:
         assert watcher.prices == (price(2_900, 1_700_000_015),), "nobody waited, and it came"
 
 
-async def test_a_chain_that_cannot_be_read_keeps_its_last_word() -> None:
+async def test_the_last_prices_are_kept_while_the_chain_is_unreadable() -> None:
     chain = Chain()
     async with watched(chain) as watcher:
         await watcher.refresh()
@@ -109,7 +109,7 @@ async def test_a_chain_that_cannot_be_read_keeps_its_last_word() -> None:
         assert "two against one" in watcher.trouble
 
 
-async def test_a_feed_that_is_none_is_said_and_ends_nothing() -> None:
+async def test_an_invalid_feed_is_reported_and_retried() -> None:
     chain = Chain()
     chain.decimals = -1
     async with watched(chain) as watcher:
@@ -122,7 +122,7 @@ async def test_a_feed_that_is_none_is_said_and_ends_nothing() -> None:
 
 
 async def test_an_ancestor_with_another_number_is_refused() -> None:
-    """Each header hashes to what was asked for, and still the walk back would never end."""
+    """Each header matches the requested hash, but the walk back would never end."""
     chain = Chain()
     async with watched(chain) as watcher:
         while watcher.index.newest is None:
@@ -142,7 +142,7 @@ async def until(holds: Callable[[], bool]) -> None:
         await trio.sleep(0.1)
 
 
-async def test_a_chain_that_breaks_its_finality_is_named_and_left(
+async def test_a_finality_violation_is_reported_and_stops_indexing(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     chain = Chain()
@@ -201,7 +201,7 @@ async def indexed(watcher: Watcher, last: int) -> list[int]:
 
 @pytest.mark.parametrize("cut", ["there", "none", "gone"])
 async def test_a_restart_begins_where_the_newest_archived_view_was_cut(cut: str) -> None:
-    """What was agreed on after it, and not archived, can be derived again."""
+    """Views that were agreed after it but not archived can then be derived again."""
     chain = Chain()
     at = chain.mine(3)
     chain.mine(10)
@@ -210,8 +210,8 @@ async def test_a_restart_begins_where_the_newest_archived_view_was_cut(cut: str)
     assert await indexed(watcher, 15) == list(range(7 if cut == "there" else 15, 16))
 
 
-async def test_a_restart_needs_no_endpoint_for_what_is_on_disk(tmp_path: Path) -> None:
-    """A chain that is down holds up no other: the last agreed state of it is still known."""
+async def test_a_restart_needs_no_endpoint_for_stored_events(tmp_path: Path) -> None:
+    """A chain that is down does not block the others, because its last agreed state is on disk."""
     store, chain = Store(tmp_path / "keeper.db"), Chain()
     chain.loud = True
     chain.mine(6)

@@ -1,4 +1,4 @@
-"""A statement of account proves what it claims, names nobody, and bears no change."""
+"""A statement of account proves its claim, hides its signer and is tamper-evident."""
 
 import json
 import random
@@ -38,7 +38,7 @@ def written(number: int, seed: int = 1) -> AccountStatement:
 FILE = written(3)
 
 
-def test_a_file_proves_its_claim_and_comes_back_as_it_was() -> None:
+def test_a_file_round_trips_and_proves_its_claim() -> None:
     text = file_text(FILE)
     assert read_file(text) == FILE
     assert fault(read_file(text), GROUP_KEY) is None
@@ -54,7 +54,7 @@ def test_v_of_0_and_1_is_read_as_27_and_28() -> None:
 
 
 def test_another_implementation_agrees() -> None:
-    """The equations again, over py_ecc's points and this file's own words alone."""
+    """Verify the ring equations independently with py_ecc."""
     body = json.loads(file_text(FILE))
     order, half = curve.N, (curve.P + 1) // 4
 
@@ -63,7 +63,7 @@ def test_another_implementation_agrees() -> None:
         y = pow(x**3 + 7, half, curve.P)
         return x, y if y % 2 == raw[0] % 2 else curve.P - y
 
-    def pressed(found: tuple[int, int]) -> bytes:
+    def compressed(found: tuple[int, int]) -> bytes:
         return bytes([2 + found[1] % 2]) + found[0].to_bytes(32, "big")
 
     keys = [trader_key.owner.key for trader_key in FILE.candidates]
@@ -78,7 +78,7 @@ def test_another_implementation_agrees() -> None:
         target = curve.add(point(key), shift)
         after = curve.add(curve.multiply(base, answer), curve.multiply(target, running))
         place = ((at + 1) % len(keys)).to_bytes(4, "big")
-        running = int.from_bytes(keccak(seed + place + pressed(after)), "big") % order
+        running = int.from_bytes(keccak(seed + place + compressed(after)), "big") % order
     assert running == start
 
 
@@ -116,18 +116,18 @@ def _row(**changes: int) -> AccountStatement:
         (replace(FILE, sealed=replace(FILE.sealed, tree="state")), "not about margins"),
     ],
 )
-def test_every_change_is_refused(changed: AccountStatement, says: str) -> None:
+def test_every_change_is_refused(changed: AccountStatement, message: str) -> None:
     found = fault(changed, GROUP_KEY)
     assert found is not None
-    assert says in found
+    assert message in found
 
 
-def test_another_committee_is_not_believed() -> None:
+def test_a_file_sealed_by_another_committee_is_rejected() -> None:
     assert "another key" in str(fault(FILE, GROUP_KEY ^ 1))
 
 
 @pytest.mark.parametrize("cut", ["", "{}", "[]", '{"format":"flowkeeper-standing","version":2}'])
-def test_what_is_no_file_is_named(cut: str) -> None:
+def test_a_malformed_file_is_rejected(cut: str) -> None:
     with pytest.raises(ValueError, match="not a statement of account"):
         read_file(cut)
     body = json.loads(file_text(FILE))
@@ -136,7 +136,7 @@ def test_what_is_no_file_is_named(cut: str) -> None:
             read_file(json.dumps({**body, name: None}))
 
 
-def test_only_a_signer_that_stands_so_well_gets_a_file() -> None:
+def test_only_a_signer_that_meets_the_claim_can_prove_it() -> None:
     with pytest.raises(ValueError, match="no account in this view that meets the claim"):
         prove(SHEET, CLAIM, signature(40), random.Random(1).randrange)
     with pytest.raises(ValueError, match="no account"):
@@ -152,15 +152,15 @@ def test_claims_are_round() -> None:
     assert replace(CLAIM, equity_usd=2_500_000).equity_usd == 2_500_000
 
 
-def test_only_who_sees_the_signature_learns_the_name() -> None:
+def test_only_the_signature_reveals_the_signer() -> None:
     found = opened(FILE, signature(3))
     assert found is not None
     assert found.owner.key == trader(3).public_key.format()
     assert opened(FILE, signature(4)) is None
 
 
-def test_files_of_two_signers_cannot_be_told_apart() -> None:
-    """No place of the ring leans to the signer's: the upper half of the range is a coin."""
+def test_files_of_two_signers_are_indistinguishable() -> None:
+    """The top bit of each response is uniform, at the signer's index as at any other."""
     places = {number: written(number).keys.index(trader(number).public_key.format())
               for number in (3, 4)}  # fmt: skip
     for number in (3, 4):
@@ -171,7 +171,7 @@ def test_files_of_two_signers_cannot_be_told_apart() -> None:
             assert 30 < high < 70, "four standard deviations around 50"
 
 
-def test_the_choice_of_candidates_tells_nothing() -> None:
+def test_the_candidate_list_does_not_identify_the_signer() -> None:
     large = sheet(600, rich=400)
     files = [
         prove(large, CLAIM, signature(number), random.Random(1).randrange) for number in range(4)
@@ -185,7 +185,7 @@ def test_the_choice_of_candidates_tells_nothing() -> None:
         assert 128 <= len(file.keys) < 400
 
 
-def test_a_sheet_comes_back_and_a_false_margin_does_not() -> None:
+def test_a_margin_table_round_trips_and_a_false_margin_is_rejected() -> None:
     text = sheet_text(SHEET)
     assert read_sheet(text) == SHEET
     body = json.loads(text)
@@ -194,7 +194,7 @@ def test_a_sheet_comes_back_and_a_false_margin_does_not() -> None:
         read_sheet(json.dumps(body))
 
 
-def test_keys_that_own_nothing_are_found_out() -> None:
+def test_keys_that_do_not_own_their_accounts_are_rejected() -> None:
     row = next(row for row in SHEET.rows if row.equity > 250_000 * 10**6
                and SHEET.owners[row.account].key != trader(3).public_key.format())  # fmt: skip
     wrong = {**SHEET.owners, row.account: SheetOwner(trader(55).public_key.format(), 0)}
