@@ -1,4 +1,4 @@
-"""The rules and the contracts agree: every decision derived from real logs is taken by real code.
+"""The deployed contracts accept every decision that the rules derive from their logs.
 
 Vyper contracts in memory ─ logs ─▶ Table ─▶ derive ─▶ decisions ─▶ calls.py ─▶ contracts
 """
@@ -58,12 +58,12 @@ USDC = symbol("USDC")
 MEMBERS = tuple(bytes([i]) * 20 for i in range(1, 5))
 START = 1_700_000_000
 RATES = (50_000, 30_000, 500, 25_000, 10_000)
-"""Initial, maintenance, fee, most bonus, funding: as a devnet is deployed."""
+"""Initial margin, maintenance margin, fee, maximum bonus and funding, as on a devnet."""
 
 
 @dataclass
 class Net:
-    """One real chain under the real derivation; `world` is the contracts' world."""
+    """One in-memory chain (`world`) with the production snapshot derivation."""
 
     world: World = field(default_factory=build_world)
     table: Table = FOLDING
@@ -144,7 +144,7 @@ class Net:
 
     @property
     def thefts(self) -> tuple[int, ...]:
-        """Epochs whose group key keepers know to be stolen."""
+        """The epochs whose group key is known to be stolen."""
         state = of_book(self.snapshot.book)
         return () if state is None else state.stolen
 
@@ -170,7 +170,7 @@ class Net:
         self.table = self.table.apply(IndexedLog(*log, self.world.block + 1) for log in logs)
 
     def bring(self, decision: Decision) -> None:
-        """Seal a decision, or vote for it once seals have ended, and bring it to its contract."""
+        """Submit a decision under a seal, or under votes if a seal is not accepted."""
         sealed = self.world.seal(decision.leaf)
         proof = sealed.proof(decision.leaf)
         if decision.kind in BY_VOTES:
@@ -218,7 +218,7 @@ def opened() -> Net:
     fund(net, house_account(net.network, net.chain), 5_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     for _ in range(net.setting.parameters.clearing.netting_ticks):
-        for credit in net.view().decisions:  # alice's, and that of the house
+        for credit in net.view().decisions:  # for alice and for the liquidity pool
             net.bring(credit)
     trade(net.world, "alice", 4 * E8, call=net.call)
     return net
@@ -276,7 +276,7 @@ def auction(net: Net, keepers: list[bytes]) -> Decision:
     return net.only("Award")
 
 
-def sicken(net: Net, price: int = 1_820) -> list[bytes]:
+def make_liquidatable(net: Net, price: int = 1_820) -> list[bytes]:
     """Bond two keepers and let the price fall until alice is liquidatable."""
     keepers = [net.world.actor(f"keeper {i}") for i in range(2)]
     for i in range(2):
@@ -293,7 +293,7 @@ def sicken(net: Net, price: int = 1_820) -> list[bytes]:
 def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
     with opened.world.env.anchor():
         net = copy(opened)
-        keepers = sicken(net)
+        keepers = make_liquidatable(net)
         award = auction(net, keepers)
         net.world.mine(net.setting.parameters.competition.start_blocks + 1)
         sealed = net.world.seal(award.leaf)
@@ -309,13 +309,13 @@ def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
 
 
 @pytest.mark.parametrize("venues_own", [False, True], ids=["as computed", "as in 0.1.0"])
-def test_an_account_pays_the_bonus_that_its_size_was_chosen_for(
+def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
     opened: Net, venues_own: bool
 ) -> None:
-    """So it ends at the target; where the venue's own bonus is paid, below."""
+    """The account then ends at the target health. With the venue's fixed bonus, it ends below."""
     with opened.world.env.anchor():
         net = copy(opened)
-        keepers = sicken(net, 1_863)
+        keepers = make_liquidatable(net, 1_863)
         award = auction(net, keepers)
         net.world.mine(net.setting.parameters.competition.start_blocks + 1)
         rules, alice = net.setting.parameters.liquidation, account_id(net.world.actor("alice"))
@@ -337,10 +337,10 @@ def test_an_account_pays_the_bonus_that_its_size_was_chosen_for(
         assert (after + 100 >= rules.target_health_ppm) is not venues_own
 
 
-def test_a_fallback_counts_against_the_silent_winner(opened: Net) -> None:
+def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> None:
     with opened.world.env.anchor():
         net = copy(opened)
-        keepers = sicken(net)
+        keepers = make_liquidatable(net)
         award = auction(net, keepers)
         rules = net.setting.parameters.competition
         net.world.mine(rules.start_blocks + rules.exclusive_blocks + 1)
@@ -355,10 +355,10 @@ def test_a_fallback_counts_against_the_silent_winner(opened: Net) -> None:
         assert stakes[keepers[0]].amount == 100 * ETHER - award.fields[12]
 
 
-def test_healed_task_is_voided_by_attestation(opened: Net) -> None:
+def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -> None:
     with opened.world.env.anchor():
         net = copy(opened)
-        keepers = sicken(net)
+        keepers = make_liquidatable(net)
         award = auction(net, keepers)
         fund(net, account_id(net.world.actor("alice")), 2_000 * USD)
         net.view()
@@ -372,10 +372,10 @@ def test_healed_task_is_voided_by_attestation(opened: Net) -> None:
         assert net.competition.awards == ()
 
 
-def test_penalty_of_a_closed_commitment_is_taken_on_the_hub(opened: Net) -> None:
+def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
     with opened.world.env.anchor():
         net = copy(opened)
-        keepers = sicken(net)
+        keepers = make_liquidatable(net)
         vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
         net.commitments = (SeenCommitment(vector.view, keepers[0], vector.commitment),)
         net.view()
@@ -406,8 +406,8 @@ def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
         net.bring(credit)
 
 
-def test_a_big_transfer_that_nobody_agreed_on_is_stopped(opened: Net) -> None:
-    # whoever stole the group key seals what it likes; the members never saw it in their state
+def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
+    # A stolen group key can seal anything, but the transfer is not in the members' state.
     with opened.world.env.anchor():
         net = copy(opened)
         world, token = net.world, net.world.at["DevToken"]
@@ -428,14 +428,14 @@ def test_a_big_transfer_that_nobody_agreed_on_is_stopped(opened: Net) -> None:
         assert net.balance(rich) == 30_000 * USD
         net.view()
         stop = net.only("Stop")
-        assert [d for d in net.view().decisions if d.kind == "Stop"] == []  # it is on its way
+        assert [d for d in net.view().decisions if d.kind == "Stop"] == []  # already pending
         net.bring(stop)
         assert (net.balance(rich), net.balance(thief)) == (150_000 * USD, 0)
         net.view()
         assert [d for d in net.snapshot.book.outstanding if d.kind == "Stop"] == []
 
 
-def test_a_big_release_that_was_agreed_waits_and_is_not_stopped(opened: Net) -> None:
+def test_an_agreed_large_release_is_delayed_but_not_stopped(opened: Net) -> None:
     with opened.world.env.anchor():
         net = copy(opened)
         world, token = net.world, net.world.at["DevToken"]

@@ -1,4 +1,4 @@
-"""The exit rule under the real rules: who owes something stays, who owes nothing goes."""
+"""Keepers challenge the exit of an account with liabilities, and let other accounts exit."""
 
 from dataclasses import dataclass, replace
 
@@ -23,8 +23,8 @@ BIG, EXIT_DELAY = 100_000 * USD, 200
 
 
 @dataclass
-class Home(Net):
-    """`Net` with a vault that asks the venues beside it, and keepers that watch exits or not."""
+class ExitNet(Net):
+    """A `Net` whose vault checks local venues, and whose keepers optionally challenge exits."""
 
     watched: bool = True
     venues: bool = True
@@ -51,26 +51,26 @@ class Home(Net):
         return int(self.world.call("DevToken", "balanceOf", payee).value)
 
     def live(self, views: int) -> None:
-        """Decide views and bring everything at once."""
+        """Decide views and submit every decision immediately."""
         for _ in range(views):
             for decision in self.view().decisions:
                 self.bring(decision)
 
 
-def opened(**how: bool) -> Home:
+def opened(**how: bool) -> ExitNet:
     """Return a chain on which alice is long 4 ETH, and has paid her fee."""
-    net = Home(**how)
+    net = ExitNet(**how)
     fund(net, account_id(net.world.actor("alice")), 1_000 * USD)
     fund(net, house_account(net.network, net.chain), 5_000 * USD)
     fund(net, system_account(net.network, SystemAccount.INSURANCE), 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
-    net.live(net.setting.parameters.clearing.netting_ticks)  # the house has credit too by then
+    net.live(net.setting.parameters.clearing.netting_ticks)  # the pool now has credit too
     trade(net.world, "alice", 4 * E8, call=net.call)
     net.live(12)
     return net
 
 
-def lose(net: Home) -> None:
+def lose(net: ExitNet) -> None:
     """Let the price fall and alice close."""
     net.eth = 1_900
     set_price(net.world, "ETH", 1_900)
@@ -80,7 +80,7 @@ def lose(net: Home) -> None:
 def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> None:
     net = opened()
     insurance = system_account(net.network, SystemAccount.INSURANCE)
-    for _ in range(3):  # she may try as often as she likes
+    for _ in range(3):  # repeated attempts fail too
         net.call("Vault", "start_exit", 0, sender="alice")
         net.live(2)
         net.world.mine(EXIT_DELAY)
@@ -92,13 +92,13 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
     for _ in range(net.setting.parameters.clearing.credit_blocks):
         net.world.mine()
     left = net.balance(account_id(net.world.actor("alice")))
-    net.call("Vault", "start_exit", 0, sender="alice")  # now she owes nothing, and nobody holds her
+    net.call("Vault", "start_exit", 0, sender="alice")  # no liabilities, so no challenge
     net.live(2)
     net.world.mine(EXIT_DELAY)
     assert net.exit("alice") == left > 590 * USD
 
 
-def test_without_the_rule_she_leaves_with_all_of_it() -> None:
+def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> None:
     net = opened(watched=False)
     kept = net.balance(account_id(net.world.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")
@@ -108,7 +108,7 @@ def test_without_the_rule_she_leaves_with_all_of_it() -> None:
     assert net.exit("alice") == kept
 
 
-def test_a_vault_beside_no_venue_holds_who_has_a_position_elsewhere() -> None:
+def test_a_position_on_another_chain_blocks_the_exit() -> None:
     net = opened(venues=False)
     net.call("Vault", "start_exit", 0, sender="alice")
     net.live(2)

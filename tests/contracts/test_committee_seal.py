@@ -1,4 +1,4 @@
-"""Committee.vy believes a FROST seal and a finality certificate, and nothing that resembles one."""
+"""Committee.vy accepts valid FROST seals and finality certificates, and rejects all others."""
 
 import csv
 import json
@@ -47,7 +47,7 @@ def frost_sign(
     return signature
 
 
-class Hall:
+class CommitteeFixture:
     """A deployed committee with a FROST group of 3 of 4."""
 
     def __init__(self) -> None:
@@ -115,20 +115,20 @@ class Hall:
 
 
 @pytest.fixture(scope="module")
-def deployed() -> Hall:
-    hall = Hall()
-    hall.genesis()
-    return hall
+def deployed() -> CommitteeFixture:
+    committee = CommitteeFixture()
+    committee.genesis()
+    return committee
 
 
 @pytest.fixture
-def hall(deployed: Hall) -> Iterator[Hall]:
+def committee(deployed: CommitteeFixture) -> Iterator[CommitteeFixture]:
     deployed.world.exact = False
     with deployed.world.env.anchor():
         yield deployed
 
 
-def test_every_bip340_vector(hall: Hall) -> None:
+def test_every_bip340_vector(committee: CommitteeFixture) -> None:
     with (shared_path("vectors") / "bip340.csv").open() as file:
         table = list(csv.DictReader(file))
     assert len(table) == 19
@@ -139,39 +139,39 @@ def test_every_bip340_vector(hall: Hall) -> None:
         ry = root if root % 2 == 0 else P - root
         px, expected = int(row["public key"], 16), row["verification result"] == "TRUE"
         if len(message) == 32:
-            got = hall.world.call("Committee", "verify_bip340", px, message, rx, ry, s).value
+            got = committee.world.call("Committee", "verify_bip340", px, message, rx, ry, s).value
             assert got == expected, row
-        got = hall.world.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
+        got = committee.world.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
         assert got == expected, row
 
 
-def test_the_published_taproot_frost_signature(hall: Hall) -> None:
+def test_the_published_taproot_frost_signature(committee: CommitteeFixture) -> None:
     path = shared_path("vectors/frost") / "secp256k1-tr-vectors.json"
     vector = json.loads(path.read_text())
     raw = bytes.fromhex(vector["final_output"]["sig"])
     px = int(vector["inputs"]["verifying_key_key"].removeprefix("02"), 16)
     message = bytes.fromhex(vector["inputs"]["message"])
     rx, ry, s = Signature.decode(TR, raw).evm()
-    assert hall.world.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
+    assert committee.world.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
 
 
-def test_a_frost_seal_is_believed(hall: Hall) -> None:
+def test_a_frost_seal_is_accepted(committee: CommitteeFixture) -> None:
     for view in range(1, 9):
-        assert hall.accepts(hall.seal(view=view))
+        assert committee.accepts(committee.seal(view=view))
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_keys_and_nonces_of_both_parities(hall: Hall, seed: int) -> None:
+def test_keys_and_nonces_of_both_parities(committee: CommitteeFixture, seed: int) -> None:
     group, shares = deal(2, 3, seed=("parity", seed))
     digest = keccak(bytes([seed]))
     rx, ry, s = frost_sign(group, shares, digest, seed).evm()
     px = int.from_bytes(group.x_only, "big")
     assert ry % 2 == 0
-    assert hall.world.call("Committee", "verify_bip340", px, digest, rx, ry, s).value
+    assert committee.world.call("Committee", "verify_bip340", px, digest, rx, ry, s).value
 
 
-def test_anything_else_is_not_believed(hall: Hall) -> None:
-    epoch, view, root, rx, ry, s = hall.seal()
+def test_an_altered_seal_is_rejected(committee: CommitteeFixture) -> None:
+    epoch, view, root, rx, ry, s = committee.seal()
     for other in (
         (2, view, root, rx, ry, s),
         (0, view, root, rx, ry, s),
@@ -190,45 +190,45 @@ def test_anything_else_is_not_believed(hall: Hall) -> None:
         (epoch, view, root, rx, P, s),
         (epoch, view, root, 0, 0, s),
     ):
-        assert not hall.accepts(other), other
-    assert not hall.accepts(hall.seal(network=keccak(b"another network")))
-    assert hall.accepts((epoch, view, root, rx, ry, s))
+        assert not committee.accepts(other), other
+    assert not committee.accepts(committee.seal(network=keccak(b"another network")))
+    assert committee.accepts((epoch, view, root, rx, ry, s))
 
 
-def test_a_seal_is_taken_once_by_each_caller(hall: Hall) -> None:
-    seal = hall.seal()
-    hall.world.call("Committee", "take", seal, sender="first")
-    with hall.world.reverts("committee: taken before"):
-        hall.world.call("Committee", "take", seal, sender="first")
-    with hall.world.reverts("committee: taken before"):
-        hall.world.call("Committee", "take", hall.seal(root=keccak(b"x")), sender="first")
-    hall.world.call("Committee", "take", seal, sender="second")
-    hall.world.call("Committee", "take", hall.seal(view=6), sender="first")
-    with hall.world.reverts("committee: bad seal"):
-        hall.world.call("Committee", "take", (*seal[:5], seal[5] ^ 1), sender="third")
+def test_a_seal_is_taken_once_by_each_caller(committee: CommitteeFixture) -> None:
+    seal = committee.seal()
+    committee.world.call("Committee", "take", seal, sender="first")
+    with committee.world.reverts("committee: taken before"):
+        committee.world.call("Committee", "take", seal, sender="first")
+    with committee.world.reverts("committee: taken before"):
+        committee.world.call("Committee", "take", committee.seal(root=keccak(b"x")), sender="first")
+    committee.world.call("Committee", "take", seal, sender="second")
+    committee.world.call("Committee", "take", committee.seal(view=6), sender="first")
+    with committee.world.reverts("committee: bad seal"):
+        committee.world.call("Committee", "take", (*seal[:5], seal[5] ^ 1), sender="third")
 
 
-def test_keys_out_of_range_verify_nothing(hall: Hall) -> None:
-    _, _, _, rx, ry, s = hall.seal()
+def test_keys_out_of_range_verify_nothing(committee: CommitteeFixture) -> None:
+    _, _, _, rx, ry, s = committee.seal()
     for px in (0, N, N + 1, P, 2**256 - 1, 5):
-        assert not hall.world.call("Committee", "verify_bip340", px, ROOT, rx, ry, s).value
+        assert not committee.world.call("Committee", "verify_bip340", px, ROOT, rx, ry, s).value
 
 
 def test_genesis_happens_once_and_by_the_deployer() -> None:
-    hall = Hall()
-    with hall.world.reverts("committee: not the deployer"):
-        hall.genesis(sender="stranger")
-    hall.genesis()
-    with hall.world.reverts("committee: not the deployer"):
-        hall.genesis()
-    assert hall.world.call("Committee", "current").value == 1
-    assert hall.world.call("Committee", "network").value == NETWORK
-    got = hall.world.call("Committee", "members", 1).value
+    committee = CommitteeFixture()
+    with committee.world.reverts("committee: not the deployer"):
+        committee.genesis(sender="stranger")
+    committee.genesis()
+    with committee.world.reverts("committee: not the deployer"):
+        committee.genesis()
+    assert committee.world.call("Committee", "current").value == 1
+    assert committee.world.call("Committee", "network").value == NETWORK
+    got = committee.world.call("Committee", "members", 1).value
     assert [bytes.fromhex(address[2:]) for address in got] == members(4)
-    assert hall.world.call("Committee", "quorum", 1).value == 3
-    assert hall.world.call("Committee", "is_member", 1, members(4)[2]).value
-    assert not hall.world.call("Committee", "is_member", 1, members(5)[4]).value
-    assert not hall.world.call("Committee", "is_member", 2, members(4)[2]).value
+    assert committee.world.call("Committee", "quorum", 1).value == 3
+    assert committee.world.call("Committee", "is_member", 1, members(4)[2]).value
+    assert not committee.world.call("Committee", "is_member", 1, members(5)[4]).value
+    assert not committee.world.call("Committee", "is_member", 2, members(4)[2]).value
 
 
 @pytest.mark.parametrize(
@@ -245,79 +245,81 @@ def test_genesis_happens_once_and_by_the_deployer() -> None:
     ],
 )
 def test_a_bad_genesis_is_refused(changes: dict[str, Any], reason: str) -> None:
-    hall = Hall()
+    committee = CommitteeFixture()
     fields = {
         "epoch": 1,
-        "key": int.from_bytes(hall.group.x_only, "big"),
+        "key": int.from_bytes(committee.group.x_only, "big"),
         "config": CONFIG,
         "members": members(4),
     }
-    with hall.world.reverts(reason):
-        hall.world.call("Committee", "genesis", *{**fields, **changes}.values(), sender="deployer")
+    with committee.world.reverts(reason):
+        committee.world.call(
+            "Committee", "genesis", *{**fields, **changes}.values(), sender="deployer"
+        )
 
 
 # ---- rotation
 
 
-def test_the_old_committee_names_the_next_after_a_timelock(hall: Hall) -> None:
-    change = hall.change()
-    receipt = hall.propose(change)
-    (event,) = hall.world.events(receipt, "Committee", "ChangeProposed")
-    assert event["ready_at"] == hall.world.now + TIMELOCK
-    (used,) = hall.world.events(receipt, "Committee", "LeafUsed")
-    assert used["leaf"] == hall.change_leaf(change)
-    hall.world.mine(TIMELOCK - 1)
-    with hall.world.reverts("committee: timelocked"):
-        hall.world.call("Committee", "activate", members(7))
-    hall.world.mine(1)
-    with hall.world.reverts("committee: other members"):
-        hall.world.call("Committee", "activate", members(4))
-    hall.world.call("Committee", "activate", members(7))
-    assert hall.world.call("Committee", "current").value == 2
-    assert hall.world.call("Committee", "quorum", 2).value == 5
-    # both keys count until the old one expires
-    old = hall.seal(view=9)
+def test_the_old_committee_names_the_next_after_a_timelock(committee: CommitteeFixture) -> None:
+    change = committee.change()
+    receipt = committee.propose(change)
+    (event,) = committee.world.events(receipt, "Committee", "ChangeProposed")
+    assert event["ready_at"] == committee.world.now + TIMELOCK
+    (used,) = committee.world.events(receipt, "Committee", "LeafUsed")
+    assert used["leaf"] == committee.change_leaf(change)
+    committee.world.mine(TIMELOCK - 1)
+    with committee.world.reverts("committee: timelocked"):
+        committee.world.call("Committee", "activate", members(7))
+    committee.world.mine(1)
+    with committee.world.reverts("committee: other members"):
+        committee.world.call("Committee", "activate", members(4))
+    committee.world.call("Committee", "activate", members(7))
+    assert committee.world.call("Committee", "current").value == 2
+    assert committee.world.call("Committee", "quorum", 2).value == 5
+    # Both keys are valid until the old one expires.
+    old = committee.seal(view=9)
     digest = seal_digest(NETWORK, 2, 9, ROOT)
-    new = (2, 9, ROOT, *frost_sign(hall.next, hall.next_shares, digest).evm())
-    assert hall.accepts(old)
-    assert hall.accepts(new)
-    assert hall.world.call("Committee", "expiry", 1).value == 1_050
-    hall.world.mine(1_050 - hall.world.now)
-    assert not hall.accepts(old)
-    assert not hall.world.call("Committee", "is_active", 1).value
-    assert hall.accepts(new)
-    with hall.world.reverts("committee: nothing pending"):
-        hall.world.call("Committee", "activate", members(7))
+    new = (2, 9, ROOT, *frost_sign(committee.next, committee.next_shares, digest).evm())
+    assert committee.accepts(old)
+    assert committee.accepts(new)
+    assert committee.world.call("Committee", "expiry", 1).value == 1_050
+    committee.world.mine(1_050 - committee.world.now)
+    assert not committee.accepts(old)
+    assert not committee.world.call("Committee", "is_active", 1).value
+    assert committee.accepts(new)
+    with committee.world.reverts("committee: nothing pending"):
+        committee.world.call("Committee", "activate", members(7))
 
 
-def test_an_old_key_cannot_outlive_four_grace_periods(hall: Hall) -> None:
-    hall.propose(hall.change(old_expiry=2**64 - 1))
-    hall.world.mine(TIMELOCK)
-    hall.world.call("Committee", "activate", members(7))
-    assert hall.world.call("Committee", "expiry", 1).value == hall.world.now + 4 * GRACE
+def test_an_old_key_cannot_outlive_four_grace_periods(committee: CommitteeFixture) -> None:
+    committee.propose(committee.change(old_expiry=2**64 - 1))
+    committee.world.mine(TIMELOCK)
+    committee.world.call("Committee", "activate", members(7))
+    assert committee.world.call("Committee", "expiry", 1).value == committee.world.now + 4 * GRACE
 
 
-def test_an_old_committee_cannot_change_the_next(hall: Hall) -> None:
-    hall.propose(hall.change())
-    hall.world.mine(TIMELOCK)
-    hall.world.call("Committee", "activate", members(7))
-    with hall.world.reverts("committee: not the current epoch"):
-        hall.propose(hall.change(next_epoch=3), view=99)
+def test_an_old_committee_cannot_change_the_next(committee: CommitteeFixture) -> None:
+    committee.propose(committee.change())
+    committee.world.mine(TIMELOCK)
+    committee.world.call("Committee", "activate", members(7))
+    with committee.world.reverts("committee: not the current epoch"):
+        committee.propose(committee.change(next_epoch=3), view=99)
 
 
-def test_a_later_word_replaces_a_pending_change(hall: Hall) -> None:
-    hall.propose(hall.change())
-    hall.world.mine(5)
-    with hall.world.reverts("committee: older view"):
-        hall.propose(hall.change(old_expiry=1_060))
-    hall.propose(hall.change(old_expiry=1_060), view=6)
-    hall.world.mine(TIMELOCK - 1)
-    with hall.world.reverts("committee: timelocked"):
-        hall.world.call("Committee", "activate", members(7))
+def test_a_later_proposal_replaces_a_pending_change(committee: CommitteeFixture) -> None:
+    committee.propose(committee.change())
+    committee.world.mine(5)
+    with committee.world.reverts("committee: older view"):
+        committee.propose(committee.change(old_expiry=1_060))
+    committee.propose(committee.change(old_expiry=1_060), view=6)
+    committee.world.mine(TIMELOCK - 1)
+    with committee.world.reverts("committee: timelocked"):
+        committee.world.call("Committee", "activate", members(7))
 
 
-def test_bad_changes_are_refused(hall: Hall) -> None:
-    world, change = hall.world, hall.change()
+def test_bad_changes_are_refused(committee: CommitteeFixture) -> None:
+    world, change = committee.world, committee.change()
     for fields, reason in (
         ({"next_epoch": 1}, "committee: not the next epoch"),
         ({"next_epoch": 3}, "committee: not the next epoch"),
@@ -325,7 +327,7 @@ def test_bad_changes_are_refused(hall: Hall) -> None:
         ({"config": bytes(32)}, "committee: empty config"),
     ):
         with world.reverts(reason):
-            hall.propose(hall.change(**fields))
+            committee.propose(committee.change(**fields))
     for place in (
         {"network": keccak(b"x")},
         {"epoch": 2},
@@ -333,14 +335,14 @@ def test_bad_changes_are_refused(hall: Hall) -> None:
         {"contract": b"\x01" * 20},
     ):
         with world.reverts("committee: not in the root"):
-            hall.propose(change, **place)
-    *words, proof = hall.under_votes(hall.change_leaf(change))
+            committee.propose(change, **place)
+    *words, proof = committee.under_votes(committee.change_leaf(change))
     call = ("Committee", "propose_change_by_votes")
     with world.reverts("committee: not in the root"):
-        world.call(*call, *words, proof, hall.change(old_expiry=7))
+        world.call(*call, *words, proof, committee.change(old_expiry=7))
 
 
-def test_a_stolen_group_key_changes_no_committee(hall: Hall) -> None:
+def test_a_stolen_group_key_cannot_change_the_committee(committee: CommitteeFixture) -> None:
     """No call that takes a seal installs members, and a seal is not a vote."""
     abi = artifact("Committee").abi
     taking = [one["name"] for one in abi if any("rx" in str(i) for i in one.get("inputs", ()))]
@@ -351,114 +353,118 @@ def test_a_stolen_group_key_changes_no_committee(hall: Hall) -> None:
         "verify_bip340_bytes",
         "verify_seal",
     ]
-    change = hall.change()
-    finality, _, proof = hall.under_votes(hall.change_leaf(change))
+    change = committee.change()
+    finality, _, proof = committee.under_votes(committee.change_leaf(change))
     call = ("Committee", "propose_change_by_votes")
-    _, _, _, rx, _, s = hall.seal(root=finality[2])
+    _, _, _, rx, _, s = committee.seal(root=finality[2])
     forged = [(rx.to_bytes(32, "big"), s.to_bytes(32, "big"))] * 3
-    with hall.world.reverts("committee: bad certificate"):
-        hall.world.call(*call, finality, forged, proof, change)
-    with hall.world.reverts("committee: bad certificate"):
-        hall.world.call(*call, *hall.under_votes(hall.change_leaf(change), signers=(0, 1)), change)
-    hall.propose(change)
+    with committee.world.reverts("committee: bad certificate"):
+        committee.world.call(*call, finality, forged, proof, change)
+    with committee.world.reverts("committee: bad certificate"):
+        committee.world.call(
+            *call, *committee.under_votes(committee.change_leaf(change), signers=(0, 1)), change
+        )
+    committee.propose(change)
 
 
-def test_nobody_holds_a_change_up_by_bringing_it_again(hall: Hall) -> None:
-    hall.propose(hall.change())
-    ready = hall.world.call("Committee", "ready_at").value
-    hall.world.mine(TIMELOCK - 1)
-    with hall.world.reverts("committee: proposed already"):
-        hall.propose(hall.change(), view=6)
-    assert hall.world.call("Committee", "ready_at").value == ready
+def test_resubmitting_a_change_does_not_restart_its_timelock(committee: CommitteeFixture) -> None:
+    committee.propose(committee.change())
+    ready = committee.world.call("Committee", "ready_at").value
+    committee.world.mine(TIMELOCK - 1)
+    with committee.world.reverts("committee: proposed already"):
+        committee.propose(committee.change(), view=6)
+    assert committee.world.call("Committee", "ready_at").value == ready
 
 
 # ---- a stolen key
 
 
-def test_votes_end_the_seals_of_a_stolen_key_at_once(hall: Hall) -> None:
-    seal = hall.seal()
-    assert hall.accepts(seal)
-    receipt = hall.revoke()
-    assert hall.world.events(receipt, "Committee", "KeyRevoked") == [{"epoch": 1}]
-    assert not hall.accepts(seal)
-    assert not hall.accepts((1, 5, ROOT, 0, 0, 1)), "nothing opens with no key"
-    with hall.world.reverts("committee: no such key"):
-        hall.revoke()
+def test_votes_revoke_a_stolen_key_immediately(committee: CommitteeFixture) -> None:
+    seal = committee.seal()
+    assert committee.accepts(seal)
+    receipt = committee.revoke()
+    assert committee.world.events(receipt, "Committee", "KeyRevoked") == [{"epoch": 1}]
+    assert not committee.accepts(seal)
+    assert not committee.accepts((1, 5, ROOT, 0, 0, 1)), "nothing opens with no key"
+    with committee.world.reverts("committee: no such key"):
+        committee.revoke()
     fields, sigs = voted(ROOT)
-    assert hall.world.call("Committee", "verify_votes", *fields, sigs).value, "work goes on"
-    hall.propose(hall.change())
-    hall.world.mine(TIMELOCK)
-    hall.world.call("Committee", "activate", members(7))
+    assert committee.world.call("Committee", "verify_votes", *fields, sigs).value, "work goes on"
+    committee.propose(committee.change())
+    committee.world.mine(TIMELOCK)
+    committee.world.call("Committee", "activate", members(7))
     digest = seal_digest(NETWORK, 2, 9, ROOT)
-    assert hall.accepts((2, 9, ROOT, *frost_sign(hall.next, hall.next_shares, digest).evm()))
+    assert committee.accepts(
+        (2, 9, ROOT, *frost_sign(committee.next, committee.next_shares, digest).evm())
+    )
 
 
-def test_no_member_alone_and_no_seal_ends_an_honest_committees_seals(hall: Hall) -> None:
-    seal = hall.seal()
+def test_revocation_needs_a_quorum_of_finalize_votes(committee: CommitteeFixture) -> None:
+    seal = committee.seal()
     for few in ((0,), (0, 1), (3, 1)):
-        with hall.world.reverts("committee: bad certificate"):
-            hall.revoke(signers=few)
-    with hall.world.reverts("committee: bad certificate"):
-        hall.revoke(kind=1)
-    with hall.world.reverts("committee: not in the root"):
-        hall.world.call("Committee", "revoke", *voted(ROOT), (), 1)
-    assert hall.accepts(seal)
+        with committee.world.reverts("committee: bad certificate"):
+            committee.revoke(signers=few)
+    with committee.world.reverts("committee: bad certificate"):
+        committee.revoke(kind=1)
+    with committee.world.reverts("committee: not in the root"):
+        committee.world.call("Committee", "revoke", *voted(ROOT), (), 1)
+    assert committee.accepts(seal)
 
 
-def test_an_epoch_revokes_the_one_before_and_never_the_next(hall: Hall) -> None:
-    hall.propose(hall.change())
-    hall.world.mine(TIMELOCK)
-    hall.world.call("Committee", "activate", members(7))
-    seal = hall.seal()
-    with hall.world.reverts("committee: a later epoch"):
-        hall.revoke(2)
+def test_an_epoch_can_revoke_the_previous_key_but_not_the_next(committee: CommitteeFixture) -> None:
+    committee.propose(committee.change())
+    committee.world.mine(TIMELOCK)
+    committee.world.call("Committee", "activate", members(7))
+    seal = committee.seal()
+    with committee.world.reverts("committee: a later epoch"):
+        committee.revoke(2)
     later = {"epoch": 2, "config": keccak(b"next config"), "signers": range(5)}
-    hall.revoke(1, **later)
-    assert not hall.accepts(seal)
+    committee.revoke(1, **later)
+    assert not committee.accepts(seal)
 
 
 # ---- finality certificates
 
 
-def test_a_quorum_of_votes_is_believed(hall: Hall) -> None:
+def test_a_quorum_of_votes_is_accepted(committee: CommitteeFixture) -> None:
     for signers in ([0, 1, 2], [0, 2, 3], [1, 2, 3], [0, 1, 2, 3]):
         fields, sigs = voted(ROOT, signers=signers)
-        assert hall.world.call("Committee", "verify_votes", *fields, sigs).value
+        assert committee.world.call("Committee", "verify_votes", *fields, sigs).value
 
 
-def test_votes_that_are_not_a_quorum_are_not_believed(hall: Hall) -> None:
-    def believed(fields: tuple[Any, ...], sigs: list[tuple[bytes, bytes]]) -> bool:
-        return bool(hall.world.call("Committee", "verify_votes", *fields, sigs).value)
+def test_votes_that_are_not_a_valid_quorum_are_rejected(committee: CommitteeFixture) -> None:
+    def accepted(fields: tuple[Any, ...], sigs: list[tuple[bytes, bytes]]) -> bool:
+        return bool(committee.world.call("Committee", "verify_votes", *fields, sigs).value)
 
     fields, sigs = voted(ROOT, signers=[0, 1, 2])
-    assert believed(fields, sigs)
-    assert not believed(*voted(ROOT, signers=[0, 1]))
-    assert not believed(*voted(ROOT, kind=1))
-    assert not believed(*voted(ROOT, config=keccak(b"other")))
-    assert not believed(*voted(ROOT, signers=[0, 1, 4]))
-    assert not believed(fields, sigs[:2])
-    assert not believed(fields, [*sigs, sigs[0]])
-    assert not believed(fields, [sigs[1], sigs[0], sigs[2]])
-    assert not believed(fields, [sigs[0], sigs[0], sigs[0]])
+    assert accepted(fields, sigs)
+    assert not accepted(*voted(ROOT, signers=[0, 1]))
+    assert not accepted(*voted(ROOT, kind=1))
+    assert not accepted(*voted(ROOT, config=keccak(b"other")))
+    assert not accepted(*voted(ROOT, signers=[0, 1, 4]))
+    assert not accepted(fields, sigs[:2])
+    assert not accepted(fields, [*sigs, sigs[0]])
+    assert not accepted(fields, [sigs[1], sigs[0], sigs[2]])
+    assert not accepted(fields, [sigs[0], sigs[0], sigs[0]])
     for at, other in ((0, 2), (1, 6), (2, keccak(b"x")), (3, 5), (4, keccak(b"y")), (5, 78)):
-        assert not believed((*fields[:at], other, *fields[at + 1 :]), sigs)
-    assert not believed((*fields[:7], 0b1111), sigs)
-    assert not believed((*fields[:7], 0b0111 | 1 << 200), sigs)
+        assert not accepted((*fields[:at], other, *fields[at + 1 :]), sigs)
+    assert not accepted((*fields[:7], 0b1111), sigs)
+    assert not accepted((*fields[:7], 0b0111 | 1 << 200), sigs)
     r, vs = sigs[0]
     high = (N - int.from_bytes(vs, "big") % 2**255).to_bytes(32, "big")
-    assert not believed(fields, [(r, high), *sigs[1:]])
-    assert not believed(fields, [(bytes(32), bytes(32)), *sigs[1:]])
+    assert not accepted(fields, [(r, high), *sigs[1:]])
+    assert not accepted(fields, [(bytes(32), bytes(32)), *sigs[1:]])
 
 
-def test_votes_of_an_expired_committee_are_not_believed(hall: Hall) -> None:
-    hall.propose(hall.change(old_expiry=0))
-    hall.world.mine(TIMELOCK)
-    hall.world.call("Committee", "activate", members(7))
+def test_votes_of_an_expired_committee_are_rejected(committee: CommitteeFixture) -> None:
+    committee.propose(committee.change(old_expiry=0))
+    committee.world.mine(TIMELOCK)
+    committee.world.call("Committee", "activate", members(7))
     fields, sigs = voted(ROOT, signers=[0, 1, 2])
-    assert not hall.world.call("Committee", "verify_votes", *fields, sigs).value
+    assert not committee.world.call("Committee", "verify_votes", *fields, sigs).value
 
 
-def test_operators_are_those_of_the_votes() -> None:
+def test_member_addresses_are_those_of_the_operator_keys() -> None:
     assert address_of(World.key("operator 0")) == members(4)[0]
 
 

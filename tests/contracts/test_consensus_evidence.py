@@ -1,4 +1,4 @@
-"""What the agreement produces is what the contracts accept: evidence from a run, certificates."""
+"""The contracts accept the evidence and certificates that a consensus run produces."""
 
 from keeper.common.hashing import keccak
 from p2p.consensus.signing import EcdsaSigner, VoteSigner
@@ -8,7 +8,7 @@ from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.consensus_cluster import Cluster, Keeper, Weather
 from tests.support.contracts import EPOCH, ETHER, NETWORK, World
 
-SIZE, LIAR = 4, 1
+SIZE, BYZANTINE = 4, 1
 
 
 def secret(index: int) -> bytes:
@@ -24,14 +24,14 @@ class Real(Keeper):
 
 
 class RealEquivocator(Equivocator):
-    """The same, lying."""
+    """An equivocating keeper with its bonded key."""
 
     @property
     def signer(self) -> VoteSigner:
         return EcdsaSigner(secret(self.index))
 
 
-def test_evidence_of_a_run_takes_the_bond_of_who_lied_and_of_nobody_else(world: World) -> None:
+def test_equivocation_evidence_slashes_only_the_equivocator(world: World) -> None:
     for index in range(SIZE):
         admin = world.actor(f"admin {index}")
         world.call("Bonds", "join", admin, b"peer", sender=f"keeper {index}", value=2 * ETHER)
@@ -41,19 +41,19 @@ def test_evidence_of_a_run_takes_the_bond_of_who_lied_and_of_nobody_else(world: 
     committee = Committee(NETWORK, EPOCH, members, keccak(b"parameters"))
     cluster = Cluster(
         SIZE, 3, weather=Weather(calm_at=0.0), committee=committee, keeper=Real,
-        liars={LIAR: RealEquivocator}, scheme=EcdsaSigner(secret(0)),
+        liars={BYZANTINE: RealEquivocator}, scheme=EcdsaSigner(secret(0)),
     )  # fmt: skip
     cluster.run(2.0)
     evidence = cluster.keepers[0].evidence[0]
-    assert evidence.culprit == LIAR
+    assert evidence.culprit == BYZANTINE
     world.actor("reporter")
     world.call("Bonds", "slash_conflict", *slash_arguments(evidence), sender="reporter")
     stakes = [
         world.call("Bonds", "stake", world.actor(f"keeper {index}")).value[0]
         for index in range(SIZE)
     ]
-    assert stakes[LIAR] == 0
-    assert [stake for index, stake in enumerate(stakes) if index != LIAR] == [2 * ETHER] * 3
+    assert stakes[BYZANTINE] == 0
+    assert [stake for index, stake in enumerate(stakes) if index != BYZANTINE] == [2 * ETHER] * 3
 
 
 class Operator(Keeper):
@@ -68,7 +68,9 @@ def test_a_certificate_of_a_run_proves_its_root_on_chain(world: World) -> None:
     keys = [World.key(f"operator {index}") for index in range(SIZE)]
     members = tuple(Member(EcdsaSigner(key).address, b"peer %d" % i) for i, key in enumerate(keys))
     committee = Committee(NETWORK, EPOCH, members, keccak(b"parameters"))
-    object.__setattr__(committee, "config", keccak(b"config"))  # the one of the test world
+    object.__setattr__(
+        committee, "config", keccak(b"config")
+    )  # the config of the deployed committee
     cluster = Cluster(
         SIZE, 3, weather=Weather(calm_at=0.0), committee=committee, keeper=Operator,
         scheme=EcdsaSigner(keys[0]),

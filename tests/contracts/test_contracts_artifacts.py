@@ -1,4 +1,4 @@
-"""Committed artefacts are those of the sources, and every source says what it is for."""
+"""The committed artifacts match the sources, and every source is documented."""
 
 import json
 import subprocess
@@ -63,14 +63,14 @@ def test_every_contract_fits_a_chain_and_is_documented(name: str) -> None:
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name != "Breaker"])
 def test_no_contract_that_holds_value_has_an_owner(name: str) -> None:
-    # the breaker holds nothing: its governor can hold back, and that is written down
+    # The breaker holds no funds. Its governor's power to pause is documented.
     functions = {e["name"] for e in artifact(name).abi if e["type"] == "function"}
     banned = {"set_owner", "transfer_ownership", "pause", "upgrade", "set_admin", "rescue"}
     assert not functions & banned
 
 
 def test_deployed_code_leaves_room_below_the_limit(world: World) -> None:
-    """EIP-170; what a venue knows of its markets is in its code, too."""
+    """The limit is EIP-170's. A venue's market parameters count, because they are immutables."""
     sizes = {name: len(world.env.get_code(hexed(at))) for name, at in world.at.items()}
     assert max(sizes.values()) < 24_576 - 2_000, sizes
 

@@ -1,4 +1,4 @@
-"""A bond is taken by evidence alone, and leaves only after unbonding with nothing locked."""
+"""A bond is slashed only with evidence, and is withdrawn only after unbonding with no locks."""
 
 from typing import Any
 
@@ -31,7 +31,7 @@ ONE, TWO, NONE = keccak(b"one"), keccak(b"two"), bytes(32)
 
 @pytest.fixture
 def bonds(world: World) -> World:
-    """Three keepers with two coins each, and an admin each."""
+    """Three keepers, each with a bond of 2 ETH and its own admin."""
     for i in range(3):
         join(world, i)
     return world
@@ -46,7 +46,7 @@ def stake(world: World, i: int = 0) -> tuple[int, ...]:
     return tuple(world.call("Bonds", "stake", world.actor(f"keeper {i}")).value)
 
 
-def coins(world: World, who: bytes) -> int:
+def native_balance(world: World, who: bytes) -> int:
     return int(world.env.get_balance(hexed(who)))
 
 
@@ -86,7 +86,7 @@ def test_a_keeper_joins_with_its_worker_key_and_another_admin(world: World) -> N
             world.call("Bonds", "join", admin, b"", sender="keeper 1", value=ETHER)
 
 
-def test_anyone_may_add_to_a_bond_and_the_keeper_may_move_its_peer(bonds: World) -> None:
+def test_anyone_may_add_to_a_bond_and_the_keeper_may_change_its_peer_id(bonds: World) -> None:
     keeper = bonds.actor("keeper 0")
     added = bonds.call("Bonds", "post", keeper, sender="friend", value=5)
     assert bonds.events(added, "Bonds", "Bond")[0]["amount"] == 2 * ETHER + 5
@@ -117,9 +117,9 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: World) -> None:
     bonds.mine(1, 1)
     with bonds.reverts("bonds: not the admin"):
         bonds.call("Bonds", "withdraw", keeper, to, sender="keeper 0")
-    before = coins(bonds, to)
+    before = native_balance(bonds, to)
     bonds.call("Bonds", "withdraw", keeper, to, sender="admin 0")
-    assert coins(bonds, to) - before == 2 * ETHER
+    assert native_balance(bonds, to) - before == 2 * ETHER
     with bonds.reverts("bonds: leave first"):
         bonds.call("Bonds", "withdraw", keeper, to, sender="admin 0")
     join(bonds, 0)
@@ -136,16 +136,16 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: World) -> None:
         ((F, ONE), (Z, NONE)),
     ],
 )
-def test_conflicting_votes_take_the_bond(
+def test_conflicting_votes_slash_the_bond(
     bonds: World, a: tuple[int, bytes], b: tuple[int, bytes]
 ) -> None:
-    before = coins(bonds, bonds.actor("reporter"))
+    before = native_balance(bonds, bonds.actor("reporter"))
     done = conflict(bonds, vote(*a), vote(*b))
     (event,) = bonds.events(done, "Bonds", "Slashed")
     assert event["amount"] == 2 * ETHER
     assert stake(bonds)[:2] == (0, 0)
     assert stake(bonds)[4] == 4
-    assert coins(bonds, bonds.actor("reporter")) - before == ETHER // 5
+    assert native_balance(bonds, bonds.actor("reporter")) - before == ETHER // 5
     assert bonds.call("Bonds", "insurance").value == 2 * ETHER - ETHER // 5
     with bonds.reverts("bonds: tombstoned already"):
         conflict(bonds, vote(*a), vote(*b))
@@ -184,7 +184,7 @@ def test_votes_of_two_views_epochs_or_configs_are_no_evidence(
         conflict(bonds, a, b)
 
 
-def test_votes_of_two_keepers_or_of_a_stranger_are_no_evidence(bonds: World) -> None:
+def test_votes_of_two_keepers_or_of_an_unbonded_key_are_no_evidence(bonds: World) -> None:
     with bonds.reverts("bonds: two signers"):
         conflict(bonds, vote(N, ONE, 0), vote(N, TWO, 1))
     with bonds.reverts("bonds: unknown keeper"):
@@ -192,7 +192,7 @@ def test_votes_of_two_keepers_or_of_a_stranger_are_no_evidence(bonds: World) -> 
 
 
 def test_a_high_s_is_refused(bonds: World) -> None:
-    # the compact form leaves room for few of them; the contract refuses those too
+    # The compact form can encode a few high values, and the contract rejects them.
     half_order = 0x7FFFFFFFFFFFFFFFFFFFFFFFFFFFFFFF5D576E7357A4501DDFE92F46681B20A0
     high = (N, ONE, (keccak(b"r"), (half_order + 1).to_bytes(32, "big")))
     with bonds.reverts("heads: high s"):
@@ -246,7 +246,7 @@ def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: Worl
     false = observe(bonds, number, keccak(b"false"))
     with bonds.reverts("heads: not in the observation"):
         bonds.call("Bonds", "slash_head", *false[:4], (), sender="reporter")
-    with bonds.reverts("empty revert"):  # it is no past block
+    with bonds.reverts("empty revert"):  # not a past block
         bonds.call("Bonds", "slash_head", *observe(bonds, bonds.block, NONE), sender="reporter")
     member = bonds.actor("operator 0")
     bonds.call("Bonds", "join", bonds.actor("admin"), b"", sender=member, value=ETHER)
@@ -261,7 +261,7 @@ HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
 
 
 def test_older_heads_are_judged_by_the_history_contract(bonds: World) -> None:
-    # EIP-2935 keeps 8,191 hashes; here its place is taken by code that answers one word
+    # EIP-2935 keeps 8,191 hashes. A stub that returns one word replaces it here.
     bonds.mine(1_000)
     number = bonds.block - 500
     answer = keccak(b"true")
@@ -279,7 +279,7 @@ def test_older_heads_are_judged_by_the_history_contract(bonds: World) -> None:
     assert len(bonds.events(done, "Committee", "FalseHead")) == 1
 
 
-def test_a_head_shown_with_another_observation_names_nobody(bonds: World) -> None:
+def test_a_head_with_a_forged_observation_is_rejected(bonds: World) -> None:
     number = bonds.block - 3
     remember(bonds, {number: keccak(b"true")})
     observation, sig, *rest = observe(bonds, number, keccak(b"false"))
@@ -288,7 +288,7 @@ def test_a_head_shown_with_another_observation_names_nobody(bonds: World) -> Non
         bonds.call("Bonds", "slash_head", forged, sig, *rest)
 
 
-def test_no_shows_jail_and_time_frees(bonds: World) -> None:
+def test_repeated_no_shows_jail_a_keeper_for_a_limited_time(bonds: World) -> None:
     for i in range(3):
         penalise(bonds, task=keccak(bytes([i])), amount=ETHER // 10, nonce=i)
     assert stake(bonds)[3:] == (3, 3)
@@ -297,7 +297,7 @@ def test_no_shows_jail_and_time_frees(bonds: World) -> None:
     with bonds.reverts("bonds: still jailed"):
         bonds.call("Bonds", "unjail", keeper, sender="admin 0")
     bonds.mine(1, DAY)
-    assert bonds.call("Bonds", "is_active", keeper).value is True  # by itself
+    assert bonds.call("Bonds", "is_active", keeper).value is True  # automatically
     with bonds.reverts("bonds: not the admin"):
         bonds.call("Bonds", "unjail", keeper, sender="keeper 0")
     bonds.call("Bonds", "unjail", keeper, sender="admin 0")
@@ -335,7 +335,7 @@ def test_a_keeper_gets_no_part_of_its_own_penalty(bonds: World) -> None:
     assert bonds.call("Bonds", "insurance").value == ETHER // 2
 
 
-def test_locks_never_exceed_the_bond_and_keep_it_in(bonds: World) -> None:
+def test_locks_never_exceed_the_bond_and_block_its_withdrawal(bonds: World) -> None:
     lock(bonds, task=keccak(b"1"), lock=ETHER + 1)
     assert stake(bonds)[1] == ETHER + 1
     with bonds.reverts("bonds: locks exceed the bond"):
@@ -379,9 +379,9 @@ def test_a_lock_for_another_chain_ends_with_its_time_only(bonds: World) -> None:
     bonds.call("Bonds", "unlock", fields["task"])
 
 
-def test_old_awards_keep_no_leaving_bond_in(bonds: World) -> None:
+def test_old_awards_cannot_lock_a_leaving_bond(bonds: World) -> None:
     keeper = bonds.actor("keeper 0")
-    lock(bonds)  # before it leaves: over long before the unbonding is
+    lock(bonds)  # an earlier lock expires long before unbonding ends
     bonds.call("Bonds", "leave", keeper, sender="admin 0")
     with bonds.reverts("bonds: leaving"):
         lock(bonds, task=keccak(b"an old task"))
@@ -399,9 +399,9 @@ def test_the_insurance_is_swept_to_its_address_only(bonds: World) -> None:
     with bonds.reverts("bonds: nothing to sweep"):
         bonds.call("Bonds", "sweep")
     penalise(bonds, beneficiary=bytes(20))
-    before = coins(bonds, bonds.actor("insurance"))
+    before = native_balance(bonds, bonds.actor("insurance"))
     swept = bonds.call("Bonds", "sweep", sender="thief")
     assert bonds.events(swept, "Bonds", "Swept") == [{"amount": ETHER // 2}]
-    assert coins(bonds, bonds.actor("insurance")) - before == ETHER // 2
+    assert native_balance(bonds, bonds.actor("insurance")) - before == ETHER // 2
     with bonds.reverts("bonds: nothing to claim"):
         bonds.call("Bonds", "claim", bonds.actor("thief"), sender="thief")

@@ -1,4 +1,4 @@
-"""A big decision is stopped by whoever shows that its snapshot names a block that never was."""
+"""Anyone can stop a large decision by showing that its snapshot names a non-canonical block."""
 
 from dataclasses import replace
 from typing import Any
@@ -68,7 +68,7 @@ class Queued:
         return int(self.world.call("Vault", "balance_of", account, self.world.at["DevToken"]).value)
 
     def challenge(self, **changes: Any) -> None:
-        """Send the challenge as anybody would, with some part of it changed."""
+        """Submit the challenge, optionally with some arguments changed."""
         shown = {
             "chain": ChainId(self.world.chain),
             "vault": self.world.at["Vault"],
@@ -93,7 +93,7 @@ def past(world: World) -> World:
     return world
 
 
-def test_a_false_block_puts_the_balance_back(past: World) -> None:
+def test_a_false_block_restores_the_balance(past: World) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=FALSE)
     queued.challenge()
     assert queued.balance() == 2 * BIG
@@ -119,7 +119,7 @@ def test_a_block_that_the_chain_does_not_know_proves_nothing(past: World) -> Non
         queued.challenge()
 
 
-def test_what_is_too_old_to_be_known_proves_nothing(past: World) -> None:
+def test_a_block_older_than_the_history_proves_nothing(past: World) -> None:
     queued = Queued(past, block=past.block - 900, block_hash=FALSE)
     code = b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3")
     past.env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", code)
@@ -127,7 +127,7 @@ def test_what_is_too_old_to_be_known_proves_nothing(past: World) -> None:
         queued.challenge()
 
 
-def test_a_snapshot_without_this_chain_says_nothing_about_it(past: World) -> None:
+def test_a_snapshot_without_this_chain_cannot_be_challenged_here(past: World) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=FALSE, chain=past.chain + 1)
     with pytest.raises(ValueError, match="is not in"):
         queued.challenge()
@@ -135,17 +135,17 @@ def test_a_snapshot_without_this_chain_says_nothing_about_it(past: World) -> Non
         queued.challenge(chain=ChainId(past.chain + 1))
 
 
-def test_only_what_was_sealed_together_counts(past: World) -> None:
+def test_the_header_must_be_under_the_same_seal_as_the_decision(past: World) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=TRUE)
     (elsewhere, here) = queued.header.cut
-    lie = replace(queued.header, cut=(elsewhere, replace(here, hash=FALSE)))
+    forged = replace(queued.header, cut=(elsewhere, replace(here, hash=FALSE)))
     with pytest.raises(Reverted, match="header not in the root"):
-        queued.challenge(header=lie)
-    rows = [Queued._top(lie), queued.leaf]
+        queued.challenge(header=forged)
+    rows = [Queued._top(forged), queued.leaf]
     own = make_seal(past.group, EPOCH, past.view, merkle_root(rows))
     unsealed = (*own[:5], own[5] - 1)
     with pytest.raises(Reverted, match="seal: not valid"):
-        queued.challenge(header=lie, leaves=rows, seal=unsealed)
+        queued.challenge(header=forged, leaves=rows, seal=unsealed)
     other = [queued.leaves[0], keccak(b"another")]
     sealed = make_seal(past.group, EPOCH, past.view, merkle_root(other))
     with pytest.raises(Reverted, match="not in the root"):

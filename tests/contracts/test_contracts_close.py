@@ -1,7 +1,7 @@
-"""`Close` pays or changes nothing, and keeps nothing that a later caller could lose.
+"""`Close` either makes a profit or reverts, and leaves no funds or allowances behind.
 
-The pool, the lenders and the router here are made up, and some of them lie; tests of real Aave,
-Morpho and Uniswap are in tests/integration/test_venue_lending.py.
+The pool, lenders and router here are mocks, some of them malicious. The tests with real Aave,
+Morpho and Uniswap contracts are in tests/integration/test_venue_lending.py.
 """
 
 from collections.abc import Iterator
@@ -103,7 +103,7 @@ def flashLoanSimple(
 
 @dataclass
 class Scene:
-    """Tokens worth a dollar each, everybody who is called, and a keeper without funds."""
+    """Tokens worth a dollar each, the mock contracts, and a keeper without funds."""
 
     close: Any
     debt: Any
@@ -113,15 +113,19 @@ class Scene:
     router: Any
     me: str
 
-    def call(self, least: int = 0, kind: int = 1, cover: int = 1_000 * USD, value: int = 0) -> int:
+    def call(
+        self, min_profit: int = 0, kind: int = 1, cover: int = 1_000 * USD, value: int = 0
+    ) -> int:
         job = (self.pool.address, self.me, self.debt.address, self.collateral.address, cover)
-        way = (self.router.address, False, b"")
+        route = (self.router.address, False, b"")
         with boa.env.prank(self.me):
-            found: int = self.close.close(job, way, self.lender.address, kind, least, value=value)
+            found: int = self.close.close(
+                job, route, self.lender.address, kind, min_profit, value=value
+            )
         return found
 
     def left(self) -> list[int]:
-        """What the contract still holds, and what anybody may take from it."""
+        """Return the contract's token balances and the allowances that it has granted."""
         here = self.close.address
         spenders = (self.pool, self.lender, self.router)
         held = [token.balanceOf(here) for token in (self.debt, self.collateral)]
@@ -152,7 +156,7 @@ def scene(_made: Scene) -> Iterator[Scene]:
 
 
 def test_the_caller_gets_the_profit_and_nothing_stays_behind(scene: Scene) -> None:
-    assert scene.call(least=25 * USD) == 25 * USD
+    assert scene.call(min_profit=25 * USD) == 25 * USD
     assert scene.debt.balanceOf(scene.me) == 25 * USD
     assert not any(scene.left()), "although more was borrowed than the pool took"
 
@@ -160,14 +164,14 @@ def test_the_caller_gets_the_profit_and_nothing_stays_behind(scene: Scene) -> No
 def test_too_little_profit_undoes_the_liquidation(scene: Scene) -> None:
     before = scene.collateral.balanceOf(scene.pool.address)
     with boa.reverts("close: too little profit"):
-        scene.call(least=25 * USD + 1)
+        scene.call(min_profit=25 * USD + 1)
     assert scene.collateral.balanceOf(scene.pool.address) == before
 
 
 def test_own_funds_come_back_with_the_profit(scene: Scene) -> None:
     scene.debt.mint(scene.me, 1_000 * USD)
     scene.debt.approve(scene.close.address, 2**256 - 1, sender=scene.me)
-    assert scene.call(least=25 * USD, kind=0) == 25 * USD
+    assert scene.call(min_profit=25 * USD, kind=0) == 25 * USD
     assert scene.debt.balanceOf(scene.me) == 1_025 * USD
     assert not any(scene.left())
     stranger = boa.env.generate_address("stranger")
@@ -177,40 +181,40 @@ def test_own_funds_come_back_with_the_profit(scene: Scene) -> None:
     assert scene.debt.balanceOf(scene.me) == 1_025 * USD, "a stranger spends only his own"
 
 
-def test_shares_are_turned_into_the_debts_token_for_who_has_them(scene: Scene) -> None:
+def test_redeem_converts_the_callers_shares_to_the_debt_token(scene: Scene) -> None:
     share = boa.load(str(TOKEN), "aDAI", "aDAI", 6)
     share.mint(scene.me, 100 * USD)
     pool = boa.loads(FAKE, share.address, scene.collateral.address)
     scene.collateral.mint(pool.address, 100 * USD)
     job = (pool.address, scene.me, scene.debt.address, scene.collateral.address, 100 * USD)
-    way = (scene.router.address, False, b"")
+    route = (scene.router.address, False, b"")
     with boa.env.prank(scene.me):
         with boa.reverts():  # not allowed yet
-            scene.close.redeem(job, share.address, way, 0)
+            scene.close.redeem(job, share.address, route, 0)
         share.approve(scene.close.address, 2**256 - 1)
         with boa.reverts("close: too little profit"):
-            scene.close.redeem(job, share.address, way, 100 * USD + 1)
+            scene.close.redeem(job, share.address, route, 100 * USD + 1)
     with boa.env.prank(boa.env.generate_address("stranger")), boa.reverts():
-        scene.close.redeem(job, share.address, way, 0)
+        scene.close.redeem(job, share.address, route, 0)
     with boa.env.prank(scene.me):
-        assert scene.close.redeem(job, share.address, way, 100 * USD) == 100 * USD
+        assert scene.close.redeem(job, share.address, route, 100 * USD) == 100 * USD
     assert scene.debt.balanceOf(scene.me) == 100 * USD
     assert not any(scene.left())
 
 
-def test_a_false_lender_keeps_no_allowance_for_the_next_caller(scene: Scene) -> None:
+def test_a_malicious_lender_is_left_with_no_allowance(scene: Scene) -> None:
     scene.lender.lie(2**200, False, b"")
     scene.call()
     assert not any(scene.left())
 
 
-def test_a_lender_that_never_calls_is_refused(scene: Scene) -> None:
+def test_a_lender_that_never_calls_back_is_rejected(scene: Scene) -> None:
     scene.lender.lie(0, True, b"")
     with boa.reverts("close: the lender never called"):
         scene.call()
 
 
-def test_nobody_else_comes_in_by_the_back_doors(scene: Scene) -> None:
+def test_unsolicited_callbacks_are_rejected(scene: Scene) -> None:
     close, token = scene.close, scene.debt.address
     with boa.env.prank(scene.me):
         with boa.reverts("close: not called for"):
@@ -221,22 +225,22 @@ def test_nobody_else_comes_in_by_the_back_doors(scene: Scene) -> None:
             close.onMorphoLiquidate(1, b"")
 
 
-def test_no_call_runs_inside_another(scene: Scene) -> None:
+def test_reentrant_calls_are_rejected(scene: Scene) -> None:
     job = (scene.pool.address, scene.me, scene.debt.address, scene.collateral.address, USD)
-    way = (scene.router.address, False, b"")
-    again = scene.close.close.prepare_calldata(job, way, scene.lender.address, 1, 0)
+    route = (scene.router.address, False, b"")
+    again = scene.close.close.prepare_calldata(job, route, scene.lender.address, 1, 0)
     scene.lender.lie(0, False, again)
     with boa.reverts():
         scene.call()
 
 
-def test_a_tip_reaches_the_blocks_maker_only_with_a_profit(scene: Scene) -> None:
+def test_a_tip_reaches_the_block_builder_only_with_a_profit(scene: Scene) -> None:
     maker = boa.env.evm.vm.state.coinbase
     before = boa.env.get_balance("0x" + maker.hex())
     scene.call(value=7)
     assert boa.env.get_balance("0x" + maker.hex()) == before + 7
     with boa.reverts():
-        scene.call(least=10**12, value=7)
+        scene.call(min_profit=10**12, value=7)
     assert boa.env.get_balance(scene.me) == 10**18 - 7
 
 
@@ -247,11 +251,13 @@ def test_collateral_that_the_pool_did_not_buy_goes_to_the_caller(scene: Scene) -
     assert not any(scene.left())
 
 
-def swapped(scene: Scene, swaps: list[tuple[Any, ...]], least: int = 0, sender: str = "") -> int:
+def swapped(
+    scene: Scene, swaps: list[tuple[Any, ...]], min_profit: int = 0, sender: str = ""
+) -> int:
     """Liquidate with a flash loan, and sell through the sender's sandbox."""
     job = (scene.pool.address, scene.me, scene.debt.address, scene.collateral.address, 1_000 * USD)
     nowhere = ("0x" + "00" * 20, False, b"")
-    action = scene.close.close.prepare_calldata(job, nowhere, scene.lender.address, 1, least)
+    action = scene.close.close.prepare_calldata(job, nowhere, scene.lender.address, 1, min_profit)
     return int(scene.close.with_swaps(swaps, action, sender=sender or scene.me))
 
 
@@ -285,7 +291,7 @@ def test_the_profit_check_decides_whatever_the_swaps_do(scene: Scene) -> None:
     with boa.reverts():
         swapped(scene, [diverts])
     with boa.reverts("close: too little profit"):
-        swapped(scene, [(scene.debt.address, *diverts[1:]), rest], least=25 * USD)
+        swapped(scene, [(scene.debt.address, *diverts[1:]), rest], min_profit=25 * USD)
 
 
 def test_swaps_cannot_use_an_allowance_that_was_given_to_close(scene: Scene) -> None:

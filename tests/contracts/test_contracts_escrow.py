@@ -1,4 +1,4 @@
-"""Legs of a flow on two chains all happen or none, whoever is offline, by one sealed outcome."""
+"""The legs of a flow on two chains execute atomically by one sealed outcome, despite outages."""
 
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -149,7 +149,7 @@ def test_abort_gives_every_leg_back(chains: tuple[World, World]) -> None:
     swap.settle(1, ABORT)
     swap.pay(0)
     assert swap.held() == [1_000] * 4
-    # bob cannot lock himself into what is over
+    # Bob cannot lock funds into a flow that is already settled.
     with chains[1].reverts("escrow: flow is settled"):
         swap.prepare(1)
 
@@ -171,7 +171,7 @@ def test_a_side_that_is_offline_for_a_day_loses_nothing(chains: tuple[World, Wor
     assert swap.held() == [900, 1_100, 1_070, 930]
 
 
-def test_the_first_outcome_is_the_last(chains: tuple[World, World]) -> None:
+def test_an_outcome_cannot_be_changed(chains: tuple[World, World]) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.settle(0, COMMIT)
@@ -186,18 +186,18 @@ def test_an_outcome_of_another_chain_flow_or_kind_is_refused(chains: tuple[World
     swap = make_swap(chains)
     swap.prepare(0)
     here, there = chains
-    said = {"flow": swap.id, "outcome": ABORT, "late": 2}
-    leaf = leaves.FLOW_OUTCOME.leaf(*there.place("Escrow"), **said)
+    fields = {"flow": swap.id, "outcome": ABORT, "late": 2}
+    leaf = leaves.FLOW_OUTCOME.leaf(*there.place("Escrow"), **fields)
     sealed = here.seal(leaf)
     with here.reverts("escrow: not in the root"):
-        here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *said.values())
-    leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), **said)
+        here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *fields.values())
+    leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), **fields)
     sealed = here.seal(leaf)
     for wrong in ({"outcome": COMMIT}, {"flow": keccak(b"other flow")}, {"late": 0}):
         with here.reverts("escrow: not in the root"):
-            values = (said | wrong).values()
+            values = (fields | wrong).values()
             here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *values)
-    here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *said.values())
+    here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
 @pytest.mark.parametrize(
@@ -216,14 +216,14 @@ def test_an_outcome_of_another_chain_flow_or_kind_is_refused(chains: tuple[World
     ],
     ids=lambda change: list(change)[-1],
 )
-def test_no_leg_is_changed(chains: tuple[World, World], change: dict[str, Any]) -> None:
+def test_an_altered_leg_is_rejected(chains: tuple[World, World], change: dict[str, Any]) -> None:
     swap, here = make_swap(chains, deposit=2), chains[0]
     elsewhere = next(iter(change)) in ("payer", "chain", "escrow")
     with here.reverts("escrow: another leg" if elsewhere else "escrow: not a leg of the flow"):
         swap.enter("prepare", 0, replace(swap.legs[0], **change))
 
 
-def test_no_leg_is_slipped_in(chains: tuple[World, World]) -> None:
+def test_a_leg_outside_the_flow_is_rejected(chains: tuple[World, World]) -> None:
     swap, here = make_swap(chains), chains[0]
     mine, theirs = swap.legs
     terms, root, path, _ = swap.flow.entry(0)
@@ -245,7 +245,7 @@ def test_no_leg_is_slipped_in(chains: tuple[World, World]) -> None:
         swap.prepare(0)
 
 
-def test_times_are_kept(chains: tuple[World, World]) -> None:
+def test_deadlines_are_enforced(chains: tuple[World, World]) -> None:
     swap, here = make_swap(chains, deposit=5), chains[0]
     with here.reverts("escrow: too far away"):
         make_swap(chains, lock_s=86_401).prepare(0)
@@ -267,7 +267,7 @@ def test_times_are_kept(chains: tuple[World, World]) -> None:
         make_swap(chains, began=swap.began).prepare(0)
 
 
-def test_a_deposit_needs_a_time(chains: tuple[World, World]) -> None:
+def test_a_deposit_needs_a_deposit_deadline(chains: tuple[World, World]) -> None:
     here = chains[0]
     leg = replace(make_swap(chains).legs[0], deposit=1)
     flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, here.now + 60), [leg])
@@ -293,7 +293,9 @@ def test_deposits_come_back_after_a_commit(chains: tuple[World, World]) -> None:
     assert swap.held() == [900, 1_100, 1_070, 930]
 
 
-def test_a_deposit_of_who_did_not_lock_goes_to_who_did(chains: tuple[World, World]) -> None:
+def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(
+    chains: tuple[World, World],
+) -> None:
     swap = make_swap(chains, deposit=5)
     for index in range(2):
         swap.pledge(index)
@@ -341,7 +343,7 @@ def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[World, World]) -> Non
         (event,) = here.events(receipt, "Escrow", "Compensated")
         shares.append(event["amount"])
     assert sorted(shares) == [1, 2, 2, 2]
-    with here.reverts("escrow: not late"):  # not with other terms, whatever they say
+    with here.reverts("escrow: not late"):  # different terms are a different flow
         other = (EPOCH, 1, *terms.struct[2:])
         here.call("Escrow", "compensate", other, structs, 1, 0)
     with here.reverts("escrow: no such leg"):  # nor with the legs in another order
@@ -361,19 +363,19 @@ def test_a_leg_is_paid_into_a_margin_account(chains: tuple[World, World]) -> Non
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow, COMMIT, 0)
     here.call("Escrow", "pay", flow, leg.struct)
     assert here.call("Vault", "balance_of", account, here.at["DevToken"]).value == 100
-    bad = replace(base, receiver=account)  # an account is no address
+    bad = replace(base, receiver=account)  # an account ID is not an address
     with here.reverts("escrow: bad receiver"):
         entry = Flow.of(NETWORK, terms, [bad]).entry(0)
         here.call("Escrow", "prepare", *entry, sender="alice")
 
 
-def test_the_escape_is_for_a_quorum_that_is_lost(chains: tuple[World, World]) -> None:
+def test_the_escape_refunds_a_leg_if_no_outcome_arrives(chains: tuple[World, World]) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     chains[0].mine(ESCAPE)
     swap.escape(0)
     assert swap.held()[0] == 1_000
-    # what it trades: an outcome that comes after all finds this leg gone
+    # The trade-off: an outcome that arrives later finds this leg already refunded.
     swap.settle(0, COMMIT)
     with chains[0].reverts("escrow: nothing locked"):
         swap.pay(0)
@@ -391,7 +393,7 @@ def test_the_escape_gives_a_deposit_back_too(chains: tuple[World, World]) -> Non
         swap.escape(0)
 
 
-def test_ids_are_those_of_python(chains: tuple[World, World]) -> None:
+def test_ids_match_the_python_implementation(chains: tuple[World, World]) -> None:
     swap, here = make_swap(chains, deposit=3), chains[0]
     leg = replace(swap.legs[1], vault=b"\x01" * 20, market=b"\x02" * 32)
     assert here.call("Escrow", "leg_hash", leg.struct).value == leg.hash
@@ -417,7 +419,7 @@ def lock(world: World, token: str, amount: int) -> Flow:
     return flow
 
 
-def test_hostile_tokens_find_no_hole(chains: tuple[World, World]) -> None:
+def test_fee_on_transfer_and_reentrant_tokens_are_harmless(chains: tuple[World, World]) -> None:
     world = chains[0]
     world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
     with world.reverts("escrow: token takes a fee"):

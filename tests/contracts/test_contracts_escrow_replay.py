@@ -1,4 +1,4 @@
-"""A certificate of an outcome replayed where it tempts most: on a twin, in the next epoch."""
+"""An outcome cannot be replayed on a chain with identical addresses, or in the next epoch."""
 
 from collections.abc import Iterator
 
@@ -19,7 +19,7 @@ NEXT = PrivateKey(keccak(b"next committee"))
 
 @pytest.fixture(scope="module")
 def built() -> tuple[World, World]:
-    """Two chains whose contracts have the very same addresses, as one deployer's often have."""
+    """Two chains with identical contract addresses, as is common for one deployer."""
     here, there = small_world(FIRST), small_world(FIRST)
     there.env.evm.patch.chain_id = FIRST + 1
     assert here.at == there.at
@@ -56,7 +56,7 @@ def leaf_of(world: World, flow: Flow, outcome: int = COMMIT, epoch: int = EPOCH)
     return leaves.FLOW_OUTCOME.leaf(*place, flow=flow.id, outcome=outcome, late=0)
 
 
-def test_a_twins_certificate_is_none_here(twins: tuple[World, World]) -> None:
+def test_an_outcome_for_the_other_chain_is_rejected(twins: tuple[World, World]) -> None:
     here, there = twins
     flow = opened(twins)
     leaf = leaf_of(there, flow)
@@ -65,18 +65,18 @@ def test_a_twins_certificate_is_none_here(twins: tuple[World, World]) -> None:
         here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
     there.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
     assert here.call("Escrow", "outcome", flow.id).value == 0
-    # nor is the twin's leg one of this chain's
+    # The other chain's leg is rejected too.
     with here.reverts("escrow: another leg"):
         here.call("Escrow", "prepare", *flow.entry(1), sender="alice")
 
 
 def hand_over(world: World) -> None:
-    """Seat a committee of the next epoch; the first one's key lives on for a while."""
+    """Install the next epoch's committee. The previous key stays valid for a while."""
     seat(world, NEXT, 40)
 
 
-def test_a_leaf_of_one_epoch_is_none_of_the_next(twins: tuple[World, World]) -> None:
-    """The next committee's own seal does not carry what the first decided, nor the reverse."""
+def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[World, World]) -> None:
+    """A seal of one epoch cannot carry a leaf of the other, in either direction."""
     here = twins[0]
     flow = opened((here,))
     hand_over(here)
@@ -90,7 +90,7 @@ def test_a_leaf_of_one_epoch_is_none_of_the_next(twins: tuple[World, World]) -> 
                 here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, outcome, 0)
     leaf = leaf_of(here, flow, epoch=EPOCH + 1)
     sealed = here.seal(leaf, epoch=EPOCH + 1)
-    with here.reverts("seal: not valid"):  # the first one's key for the next
+    with here.reverts("seal: not valid"):  # the old key for the new epoch
         here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
     sealed = here.seal(leaf, epoch=EPOCH + 1, key=NEXT)
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)

@@ -1,4 +1,4 @@
-"""A bound breaker holds releases, growth and liquidation back; reducing and exits ask nobody."""
+"""A bound breaker blocks releases, increases and liquidations, but not reductions or exits."""
 
 from typing import Any
 
@@ -53,7 +53,7 @@ def grade(world: World, scope: bytes, action: int, level: int, nonce: int = 1) -
 
 
 @pytest.mark.parametrize("scope", [EVERYWHERE, ETH_USD])
-def test_growth_stops_and_reduction_goes_on(gated: World, scope: bytes) -> None:
+def test_increases_stop_and_reductions_continue(gated: World, scope: bytes) -> None:
     grade(gated, scope, INCREASE, STOP)
     with gated.reverts("breaker: stopped"):
         trade(gated, "trader", 1)
@@ -114,7 +114,7 @@ def test_the_deployer_binds_once(gated: World) -> None:
         assert bytes.fromhex(gated.call(name, "breaker").value[2:]) == gated.at["Breaker"]
 
 
-def test_without_a_breaker_nothing_is_held_back(world: World) -> None:
+def test_without_a_breaker_nothing_is_blocked(world: World) -> None:
     assert int(world.call("Vault", "breaker").value, 16) == 0
     with world.reverts("breaker: no breaker"):
         world.call("Vault", "bind", bytes(20), sender="deployer")

@@ -1,4 +1,4 @@
-"""Every contract says what it guarantees, and which test holds it."""
+"""The documentation lists each contract's guarantees and the tests that check them."""
 
 import ast
 from pathlib import Path
@@ -10,7 +10,7 @@ BEGIN, END = "<!-- guarantees: begin -->\n", "\n<!-- guarantees: end -->"
 
 
 def faults(text: str) -> list[str]:
-    """Return what is wrong with the page's table."""
+    """Return the errors in the page's table."""
     lines = text[text.index(BEGIN) + len(BEGIN) : text.index(END)].splitlines()[2:]
     rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
     found = [
@@ -29,7 +29,7 @@ def faults(text: str) -> list[str]:
     return found
 
 
-def test_every_guarantee_names_the_test_that_holds_it() -> None:
+def test_every_guarantee_names_an_existing_test() -> None:
     assert faults(PAGE.read_text()) == []
 
 

@@ -1,4 +1,4 @@
-"""A member's signed head that is not this chain's block is confirmed here, and nobody else's."""
+"""The chain confirms that a member signed a false head, and rejects other accusations."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ def signed(
 
 
 def found(world: World, observation: SignedObservation) -> FalseHead:
-    """Return the evidence as a keeper finds it that follows this chain alone."""
+    """Return the evidence that a keeper following only this chain would find."""
     (one,) = contradicted(
         [observation], lambda chain, number: keccak(b"own") if chain == world.chain else None
     )
@@ -61,11 +61,11 @@ def test_a_false_head_is_found_and_confirmed_by_the_chain(past: World) -> None:
     assert (event["head"], event["number"]) == (FALSE, past.block - 3)
 
 
-def test_a_right_head_accuses_nobody(past: World) -> None:
+def test_a_correct_head_cannot_be_accused(past: World) -> None:
     right = signed(past, TRUE)
     assert list(contradicted([right], lambda chain, number: None)) == []
     assert list(contradicted([right], lambda c, n: TRUE if c == past.chain else None)) == []
-    with past.reverts("heads: the head is right"):  # whoever follows a lying endpoint learns it
+    with past.reverts("heads: the head is right"):  # the accuser's own endpoint was wrong
         accuse(past, found(past, right))
 
 

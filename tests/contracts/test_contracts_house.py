@@ -1,4 +1,4 @@
-"""What a jump of the prices takes from the house stays within what keepers lent it."""
+"""The liquidity pool's loss in a price jump stays within the credit that keepers granted it."""
 
 from contextlib import suppress
 from random import Random
@@ -21,7 +21,7 @@ from tests.support.contracts import (
 )
 
 GAP = 500_000
-"""ppm: of both markets under test."""
+"""The price gap of both markets, in ppm."""
 PRICES = {ETH_USD: 2_000, BTC_USD: 60_000}
 
 
@@ -30,11 +30,11 @@ def at_risk(world: World) -> int:
 
 
 def lost(world: World) -> int:
-    """Return what the house has lost since the venue was deployed."""
+    """Return the pool's loss since the venue was deployed."""
     return -int(world.call("Perps", "realised", account_id(world.actor("house"))).value)
 
 
-def test_positions_grow_while_the_house_could_pay_for_the_gap(world: World) -> None:
+def test_positions_grow_only_while_the_pool_can_cover_the_gap(world: World) -> None:
     back_house(world, 10_000 * USD, 2)
     give_credit(world, "long", 10_000 * USD)
     give_credit(world, "short", 10_000 * USD)
@@ -62,15 +62,15 @@ def test_without_keepers_positions_only_shrink(world: World) -> None:
     assert at_risk(world) == 0
 
 
-def _evening(world: World, seed: int, limit: int) -> tuple[int, int]:
-    """Trade at random, let prices jump by the gap; return what the house lost, and may lose."""
+def _trade_and_jump(world: World, seed: int, limit: int) -> tuple[int, int]:
+    """Trade at random, then move prices by the gap. Return the pool's loss and its bound."""
     random, held = Random(seed), dict[tuple[str, bytes], int]()
     back_house(world, limit, 2)
-    people = [f"trader {at}" for at in range(4)]
-    for who in people:
+    traders = [f"trader {at}" for at in range(4)]
+    for who in traders:
         give_credit(world, who, 10**6 * USD)
     for _ in range(24):
-        who, market = random.choice(people), random.choice([ETH_USD, BTC_USD])
+        who, market = random.choice(traders), random.choice([ETH_USD, BTC_USD])
         size = held.get((who, market), 0)
         if size and random.random() < 0.4:
             part = random.randint(1, abs(size))
@@ -79,52 +79,52 @@ def _evening(world: World, seed: int, limit: int) -> tuple[int, int]:
             continue
         side = random.choice([1, 1, 1, -1]) if not size else (1 if size > 0 else -1)
         more = side * random.randint(1, 40_000 * E8 // PRICES[market])
-        with suppress(Reverted):  # the house is full
+        with suppress(Reverted):  # the pool is at its limit
             trade(world, who, more, market)
             held[who, market] = size + more
-    most = 0
+    bound = 0
     for market, price in PRICES.items():
         sizes = [size for (_, one), size in held.items() if one == market]
         larger = max(sum(s for s in sizes if s > 0), -sum(s for s in sizes if s < 0))
-        most += larger * price * USD * GAP // 10**6 // E8
-    assert abs(at_risk(world) - most) <= 4
+        bound += larger * price * USD * GAP // 10**6 // E8
+    assert abs(at_risk(world) - bound) <= 4
     before = lost(world)
     for feed, price in (("ETH", 2_000), ("BTC", 60_000)):
         set_price(world, feed, price * 3 // 2)
     for (who, market), size in held.items():
-        if size > 0:  # who has won closes; who has lost cannot pay
+        if size > 0:  # winners close; losers cannot pay
             close(world, who, size, market)
-    return lost(world) - before, most
+    return lost(world) - before, bound
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_gap_takes_no_more_than_the_house_was_lent(world: World, seed: int) -> None:
+def test_a_gap_costs_the_pool_no_more_than_its_credit(world: World, seed: int) -> None:
     limit = 60_000 * USD
-    taken, most = _evening(world, seed, limit)
-    assert taken <= most + 10 <= limit + 10
+    taken, bound = _trade_and_jump(world, seed, limit)
+    assert taken <= bound + 10 <= limit + 10
 
 
-def test_the_gap_takes_more_where_nobody_bounds_the_house(world: World) -> None:
-    """The control: the same evenings with a house that was lent more than anybody has."""
-    assert max(_evening_alone(world, seed) for seed in range(2)) > 60_000 * USD
+def test_a_gap_costs_more_if_the_pools_credit_is_unlimited(world: World) -> None:
+    """The control: the same trades with a practically unlimited credit."""
+    assert max(_unbounded_loss(world, seed) for seed in range(2)) > 60_000 * USD
 
 
-def _evening_alone(world: World, seed: int) -> int:
+def _unbounded_loss(world: World, seed: int) -> int:
     with world.anchor():
-        return _evening(world, seed, 10**12 * USD)[0]
+        return _trade_and_jump(world, seed, 10**12 * USD)[0]
 
 
-def test_a_wish_stands_for_a_day(world: World) -> None:
-    """One that could be written over at once could be taken back, by a later one."""
+def test_a_request_cannot_be_overwritten_for_a_day(world: World) -> None:
+    """Otherwise a later request could cancel it."""
     world.deploy("House", world.at["Snapshots"])
     account, places = account_id(world.actor("lender"), 3), set()
-    for wish in range(5):
-        function, value = ("lend", 7 * USD) if wish % 2 else ("leave", 10**6)
+    for number in range(5):
+        function, value = ("lend", 7 * USD) if number % 2 else ("leave", 10**6)
         done = world.call("House", function, 3, value, sender="lender")
-        (said,) = world.events(done, "House", "Wished")
-        assert (said["account"], said["at"]) == (account, world.now)
-        assert (said["lend"], said["part"]) == ((value, 0) if wish % 2 else (0, value))
-        places.add(said["place"])
+        (event,) = world.events(done, "House", "Wished")
+        assert (event["account"], event["at"]) == (account, world.now)
+        assert (event["lend"], event["part"]) == ((value, 0) if number % 2 else (0, value))
+        places.add(event["place"])
     assert len(places) == 5
     world.mine(1, 86_400)
     with world.reverts("house: too many wishes in a day"):
@@ -143,7 +143,9 @@ def test_a_wish_stands_for_a_day(world: World) -> None:
         ("leave", 10**6 + 1, "house: no part"),
     ],
 )
-def test_a_wish_for_nothing_is_refused(world: World, function: str, value: int, why: str) -> None:
+def test_an_empty_or_excessive_request_is_rejected(
+    world: World, function: str, value: int, why: str
+) -> None:
     world.deploy("House", world.at["Snapshots"])
     with world.reverts(why):
         world.call("House", function, 0, value, sender="lender")

@@ -121,7 +121,7 @@ def test_an_order_is_filled_and_its_filler_paid(chains: Chains) -> None:
         fill(chains, order_id, data)
 
 
-def test_resolve_says_what_open_will_announce(chains: Chains) -> None:
+def test_resolve_matches_the_event_of_open(chains: Chains) -> None:
     origin, destination = chains
     asked = order(chains)
     resolved = origin.call("Intents", "resolve", asked, sender="user").value
@@ -138,7 +138,7 @@ def test_resolve_says_what_open_will_announce(chains: Chains) -> None:
     assert spent == ((token, 90, recipient, destination.chain),)
     assert received == ((word(origin.at["DevToken"]), 100, bytes(32), origin.chain),)
     assert instructions[0][:2] == (destination.chain, word(destination.at["Intents"]))
-    # the next order of the same words has another id
+    # A second identical order has a different ID.
     again = origin.call("Intents", "resolve", asked, sender="user").value
     assert again[4] != resolved[4]
 
@@ -158,7 +158,7 @@ def test_a_fill_with_other_data_neither_blocks_nor_earns(chains: Chains) -> None
     claim(chains, order_id, data, origin.actor("filler"))
 
 
-def test_a_claim_pays_only_whom_the_filler_named(chains: Chains) -> None:
+def test_a_claim_pays_only_the_payee_that_the_filler_named(chains: Chains) -> None:
     origin = chains[0]
     order_id, data = opened(chains)
     filler, thief = origin.actor("filler"), origin.actor("thief")
@@ -257,7 +257,7 @@ def signed(chains: Chains, signer: str = "user", **changes: Any) -> tuple[Any, b
     return tuple(message.values()), bytes(made.signature)
 
 
-def test_anyone_opens_for_a_user_who_signed(chains: Chains) -> None:
+def test_anyone_can_open_an_order_that_the_user_signed(chains: Chains) -> None:
     origin = chains[0]
     wanted, signature = signed(chains)
     resolved = origin.call("Intents", "resolveFor", wanted, b"").value
@@ -293,7 +293,9 @@ def test_a_signed_order_cannot_be_changed(chains: Chains) -> None:
 
 
 @pytest.mark.parametrize("how", [0, 1, 2], ids=["reverts", "says no", "burns gas"])
-def test_a_token_that_refuses_its_receiver_stops_no_settlement(chains: Chains, how: int) -> None:
+def test_a_token_that_rejects_its_receiver_does_not_block_settlement(
+    chains: Chains, how: int
+) -> None:
     origin, destination = chains
     picky = origin.deploy_source("PickyToken", HOSTILE / "PickyToken.vy")
     origin.call("PickyToken", "mint", origin.actor("user"), 200)

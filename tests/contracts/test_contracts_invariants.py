@@ -1,11 +1,11 @@
-"""Laws that hold after every step, whoever does what in whatever order.
+"""Contract invariants that hold after every step of any sequence of actions.
 
     deposits, withdrawals, transfers, exits ─┐
     credits, trades, liquidations, prices ───┤─▶ one chain ─▶ sums, locks, replay, sum of Realised
     bonds, locks, slashes, penalties ────────┘                 re-entrant and fee-taking tokens too
 
-A step that a contract refuses is a step like any other: it must change nothing. Sealed decisions
-wait in a bag and may be brought late, twice, in any order, or never; a reorg forgets some again.
+A reverted step must change nothing. Sealed decisions are pooled and may be submitted late, twice,
+in any order, or never. A reorg rolls some of them back.
 """
 
 from collections import Counter
@@ -52,30 +52,30 @@ from tests.support.contracts import (
 )
 
 HOSTILE = Path(__file__).parent / "hostile"
-PEOPLE = ("alice", "bob", "carol")
+USERS = ("alice", "bob", "carol")
 KEEPERS = ("keeper 0", "keeper 1", "keeper 2")
 TOKENS = ("DevToken", "FeeToken", "ReentrantToken")
 CONFIG = keccak(b"config")
-WHO = st.sampled_from(PEOPLE)
+WHO = st.sampled_from(USERS)
 NOW = st.booleans()
 KEEPER = st.sampled_from(range(len(KEEPERS)))
 TOKEN = st.sampled_from(TOKENS)
 AMOUNT = st.sampled_from([1, 7, USD, 100_000 * USD, 100_001 * USD, 150_000 * USD])
 KEYS = (PrivateKey(keccak(b"dealer")), PrivateKey(keccak(b"second group")))
 """Group keys of the two epochs; the first is the one the test world is built with."""
-MOST_WAITING = 8
-"""Orders of one account."""
+MAX_PENDING = 8
+"""The limit on pending orders of one account."""
 went: Counter[str] = Counter()
-"""How often each function went through, over all runs."""
+"""How often each function succeeded, over all runs."""
 
 
 def hostile_world() -> World:
-    """A hub chain with two hostile tokens; everybody approved the vault for everything."""
+    """A hub chain with two hostile tokens, on which every user has approved the vault."""
     world = build_world()
     world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
     world.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
     for token in TOKENS:
-        for who in PEOPLE:
+        for who in USERS:
             world.call(token, "mint", world.actor(who), 10**13)
             world.call(token, "approve", world.at["Vault"], 10**14, sender=who)
     reentrant = world.at["ReentrantToken"]
@@ -83,7 +83,7 @@ def hostile_world() -> World:
     world.call("ReentrantToken", "approve_own", world.at["Vault"], 10**13)
     again = encode_call("Vault", "deposit_for", account_id(world.actor("alice")), reentrant, 7)
     world.call("ReentrantToken", "arm", world.at["Vault"], again)
-    for name in (*PEOPLE, "reporter", "passer-by", "payee", *KEEPERS):
+    for name in (*USERS, "reporter", "passer-by", "payee", *KEEPERS):
         world.actor(name)
     return world
 
@@ -108,7 +108,7 @@ class Chain(RuleBasedStateMachine):
         self.anchor.__exit__(None, None, None)
 
     def send(self, name: str, function: str, *args: object, **options: Any) -> bool:
-        """Send a transaction; return whether it went through."""
+        """Send a transaction, and return whether it succeeded."""
         try:
             receipt = self.world.call(name, function, *args, **options)
         except Reverted:
@@ -119,8 +119,8 @@ class Chain(RuleBasedStateMachine):
             for event in self.world.events(receipt, contract, "LeafUsed"):
                 self.served[event["leaf"]] = self.served.get(event["leaf"], 0) + 1
                 assert self.made[event["leaf"]] == self.epoch or not self.is_expired()
-        told = [event["leaf"] for event in self.world.events(receipt, "Vault", "Queued")]
-        self.queued += [leaf for leaf in told if leaf not in self.queued]
+        logged = [event["leaf"] for event in self.world.events(receipt, "Vault", "Queued")]
+        self.queued += [leaf for leaf in logged if leaf not in self.queued]
         return True
 
     def seal(self, leaf: bytes) -> Sealed:
@@ -138,14 +138,14 @@ class Chain(RuleBasedStateMachine):
         return leaves.ATTESTATION.leaf(*self.place(name), event_hash=event)
 
     def is_expired(self) -> bool:
-        """Return whether the first committee's key is over."""
+        """Return whether the first committee's key has expired."""
         return not self.world.call("Committee", "is_active", EPOCH).value
 
     @precondition(lambda self: self.epoch == EPOCH)
-    @rule(chance=st.integers(0, 7))
-    def the_committee_changes(self, chance: int) -> None:
-        """Rarely: from then on the old key seals nothing that is taken, soon."""
-        if chance:
+    @rule(roll=st.integers(0, 7))
+    def the_committee_changes(self, roll: int) -> None:
+        """Occasionally rotate the committee, after which the old key soon expires."""
+        if roll:
             return
         seat(self.world, KEYS[1], 12, self.send)
         self.epoch += 1
@@ -156,7 +156,7 @@ class Chain(RuleBasedStateMachine):
     def decide(
         self, name: str, function: str, leaf: bytes, fields: dict[str, Any], now: bool = True
     ) -> None:
-        """Seal a decision, put bringing it into the bag, and perhaps bring it at once."""
+        """Seal a decision and add it to the pool, optionally submitting it immediately."""
         sealed = self.seal(leaf)
         if function == "penalise":
             sealed = keep_root(self.world, sealed)
@@ -190,13 +190,13 @@ class Chain(RuleBasedStateMachine):
 
     @invariant()
     def the_laws_hold(self) -> None:
-        if self.changed:  # what was refused changed nothing
+        if self.changed:  # a reverted step changed nothing
             self.changed = False
             assert all(times == 1 for times in self.served.values())
             self.check()
 
     def check(self) -> None:
-        """Assert the laws of this machine."""
+        """Assert this machine's invariants."""
 
 
 class VaultChain(Chain):
@@ -205,7 +205,7 @@ class VaultChain(Chain):
     @initialize()
     def start(self) -> None:
         self.nonce = 0
-        for who in PEOPLE:
+        for who in USERS:
             for token in ("DevToken", "ReentrantToken"):
                 self.send("Vault", "deposit", 0, self.world.at[token], 10**12, sender=who)
 
@@ -283,12 +283,12 @@ class VaultChain(Chain):
         assert not went or blocks == 200
 
     def check(self) -> None:
-        """Per token: what the vault holds is what it owes."""
+        """The vault's balance of each token equals its liabilities."""
         world = self.world
         waiting = [world.call("Vault", "queued", leaf).value for leaf in self.queued]
         for token in TOKENS:
             at = world.at[token]
-            owed = sum(self.balance(who, token) for who in PEOPLE)
+            owed = sum(self.balance(who, token) for who in USERS)
             owed += sum(p[4] for p in waiting if p[0] and bytes.fromhex(p[3][2:]) == at)
             held = world.call(token, "balanceOf", world.at["Vault"]).value
             assert held == owed
@@ -304,7 +304,7 @@ class VenueChain(Chain):
         for i in range(len(KEEPERS)):
             admin = self.world.actor(f"admin {i}")
             self.send("Bonds", "join", admin, b"", sender=KEEPERS[i], value=2 * ETHER)
-        for who in PEOPLE:
+        for who in USERS:
             self.credit(who, 30_000 * USD, 2_000)
             self.grow(who, ETH_USD, 5 * E8)
             self.fill(who)
@@ -340,13 +340,13 @@ class VenueChain(Chain):
     def shrink(self, who: str, market: bytes, size: int) -> None:
         account = account_id(self.world.actor(who))
         held = abs(self.world.call("Perps", "position", account, market).value[0])
-        full = self.world.call("Perps", "waiting", account).value == MOST_WAITING
+        full = self.world.call("Perps", "waiting", account).value == MAX_PENDING
         went = self.send("Perps", "order", 0, market, min(size, held), True, 0, sender=who)
         assert went or held == 0 or full
 
     @rule(who=WHO)
     def fill(self, who: str) -> None:
-        """Once there is a price an order is always over, and never opens beyond the credit."""
+        """With a price, an order always completes and never opens beyond the credit."""
         world, account = self.world, account_id(self.world.actor(who))
         if not world.call("Perps", "waiting", account).value:
             return
@@ -430,7 +430,7 @@ class VenueChain(Chain):
     def check(self) -> None:
         """Realised sums to zero, tasks are executed once, the skew is the sum of sizes."""
         world = self.world
-        names = [*PEOPLE, *KEEPERS, "house", "passer-by", *(f"share {i}" for i in range(4))]
+        names = [*USERS, *KEEPERS, "house", "passer-by", *(f"share {i}" for i in range(4))]
         accounts = [account_id(world.actor(name)) for name in names]
         accounts.append(world.call("Perps", "pot").value)
         assert sum(world.call("Perps", "realised", a).value for a in accounts) == 0
@@ -438,7 +438,7 @@ class VenueChain(Chain):
         for market in (ETH_USD, BTC_USD):
             sizes = [
                 world.call("Perps", "position", account_id(world.actor(who)), market).value[0]
-                for who in PEOPLE
+                for who in USERS
             ]
             assert world.call("Perps", "skew", market).value == sum(sizes)
 
@@ -456,7 +456,7 @@ class BondChain(Chain):
         return tuple(self.world.call("Bonds", "stake", self.world.actor(keeper)).value)
 
     def send(self, name: str, function: str, *args: object, **options: Any) -> bool:
-        """Send a transaction, and see that it takes from no bond without a reason for that bond."""
+        """Send a transaction, and check that no bond shrinks without a cause for that bond."""
         if not super().send(name, function, *args, **options):
             return False
         before, self.held = self.held, self.bonds()
@@ -494,9 +494,9 @@ class BondChain(Chain):
     def post(self, i: int, value: int) -> None:
         self.send("Bonds", "post", self.world.actor(KEEPERS[i]), sender="reporter", value=value)
 
-    @rule(i=KEEPER, verb=st.sampled_from(["leave", "unjail"]))
-    def admin(self, i: int, verb: str) -> None:
-        self.send("Bonds", verb, self.world.actor(KEEPERS[i]), sender=f"admin {i}")
+    @rule(i=KEEPER, function_name=st.sampled_from(["leave", "unjail"]))
+    def admin(self, i: int, function_name: str) -> None:
+        self.send("Bonds", function_name, self.world.actor(KEEPERS[i]), sender=f"admin {i}")
 
     @rule(i=KEEPER, by=st.sampled_from(["admin 0", "admin 1", "admin 2", "keeper 0", "deployer"]))
     def withdraw(self, i: int, by: str) -> None:
@@ -576,7 +576,7 @@ class BondChain(Chain):
         self.send("Bonds", "sweep")
 
     def check(self) -> None:
-        """Locks stay within bonds, and the coin held is the coin owed."""
+        """Locks stay within bonds, and the contract's balance equals its liabilities."""
         world = self.world
         stakes = [self.stake(keeper) for keeper in KEEPERS]
         assert all(locked <= amount for amount, locked, *_ in stakes)
@@ -601,7 +601,7 @@ OVER = ("activate", "brought too late")
 
 
 def run(machine: type[Chain], *functions: str, phases: Sequence[Phase] = tuple(Phase)) -> None:
-    """Run a machine, and see that the functions it is about went through."""
+    """Run a machine, and check that each of the given functions succeeded at least once."""
     machine.world = _WORLD
     went.clear()
     run_state_machine_as_test(machine, settings=settings(_SETTINGS, phases=phases))
@@ -621,7 +621,7 @@ def test_bonds_are_locked_within_and_taken_by_evidence() -> None:
 
 
 class Thief(BondChain):
-    """A machine in which a bond is taken that nobody was accused for."""
+    """A machine that slashes a bond without recording an accusation."""
 
     @rule()
     def take(self) -> None:

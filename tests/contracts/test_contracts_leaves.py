@@ -1,4 +1,4 @@
-"""Every leaf that keepers compute is the one the contract consumes, whatever the numbers."""
+"""The leaves that keepers compute are identical to those that the contracts consume."""
 
 from typing import Any
 
@@ -122,7 +122,7 @@ def test_an_award_leaf_is_consumed_for_any_fields(
     chain: int,
     contract: bytes,
 ) -> None:
-    # Bonds.lock takes an award for any chain and contract, so it can be asked about every field
+    # Bonds.lock accepts an award for any chain and contract, so every field can be varied.
     world = _WORLD
     start, exclusive, step, open_at, last = blocks
     fields = award_fields(

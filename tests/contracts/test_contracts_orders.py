@@ -1,4 +1,4 @@
-"""An order has one price, which nobody knew when it was asked for. It is filled, or it ends."""
+"""An order executes at the first price observed after it, or ends without a trade."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -45,8 +45,8 @@ def price_of(world: World, who: str) -> int:
     return int(filled["price"])
 
 
-def test_who_sees_the_next_price_first_does_not_win(world: World) -> None:
-    """Twenty moves known beforehand took thousands of dollars where a trade was made at once."""
+def test_front_running_the_oracle_is_not_profitable(world: World) -> None:
+    """With immediate execution, these twenty known price moves earned thousands of dollars."""
     give_credit(world, "trader", 15_000 * USD)
     price = 2_000
     for step in range(20):
@@ -70,7 +70,7 @@ def test_a_round_observed_before_the_order_is_not_its_price(world: World) -> Non
     world.mine(1, 10)
     world.call(
         "ETH feed", "report", 2_100 * E8, seen, sender="deployer"
-    )  # the trader saw it coming
+    )  # the trader could have foreseen it
     with world.reverts("perps: the price is yet to come"):
         fill(world, "trader")
     world.mine()
@@ -80,7 +80,9 @@ def test_a_round_observed_before_the_order_is_not_its_price(world: World) -> Non
 
 
 @pytest.mark.parametrize(("size", "price"), [(E8, 2_010), (-E8, 1_990)])
-def test_in_a_still_market_a_trade_costs_the_threshold(world: World, size: int, price: int) -> None:
+def test_without_a_new_round_a_trade_pays_the_deviation_threshold(
+    world: World, size: int, price: int
+) -> None:
     give_credit(world, "trader", 10_500 * USD)
     order(world, "trader", size)
     world.mine(1, WAIT)
@@ -90,8 +92,8 @@ def test_in_a_still_market_a_trade_costs_the_threshold(world: World, size: int, 
     assert price_of(world, "trader") == price * E8
 
 
-def test_what_cannot_be_carried_out_ends_and_pays_whoever_ended_it() -> None:
-    """An order that only waited for a better price would be an option on the house."""
+def test_an_unfillable_order_ends_and_pays_its_filler() -> None:
+    """An order that kept waiting for a better price would be a free option against the pool."""
     world = build_world(fill_fee=FEE)
     give_credit(world, "trader", 300 * USD)
     order(world, "trader", E8)
@@ -118,7 +120,7 @@ def test_fees_of_orders_never_exceed_the_credit() -> None:
     assert -realised(world, "trader") < 3 * FEE
 
 
-def test_an_order_takes_nobody_elses_turn(world: World) -> None:
+def test_pending_orders_are_limited_and_cannot_be_bypassed(world: World) -> None:
     give_credit(world, "trader", 10_500 * USD)
     for _ in range(8):
         order(world, "trader", E8)
@@ -131,7 +133,7 @@ def test_an_order_takes_nobody_elses_turn(world: World) -> None:
     assert world.call("Perps", "waiting", account_id(world.actor("trader"))).value == 8
 
 
-def test_keepers_find_totals_and_positions_where_they_prove_them(world: World) -> None:
+def test_the_audited_storage_slots_hold_totals_and_positions(world: World) -> None:
     give_credit(world, "trader", 10_500 * USD)
     trade(world, "trader", 3 * E8)
     close(world, "trader", E8)
@@ -148,7 +150,7 @@ def test_keepers_find_totals_and_positions_where_they_prove_them(world: World) -
 
 @dataclass
 class Market:
-    """A market that moves each second; its feed tells late, and its chain stops now and then."""
+    """A market that moves every second, with a delayed feed and occasional chain outages."""
 
     world: World
     random: Random
@@ -188,14 +190,14 @@ class Market:
             self.tell(price, seen)
 
     def outage(self) -> None:
-        """The chain stands still, and the market does not."""
+        """Halt the chain while the market keeps moving."""
         self.world.mine(1, self.random.choice([600, 3_000]))
         self.true = self.true * self.random.randint(900, 1_100) // 1_000
         self.up, self.coming = self.world.now, None
         self.world.call("Uptime", "report", 0, self.up, sender="deployer")
 
     def price(self, size: int, at: int) -> int | None:
-        """Return the one price of an order, from all rounds there ever were; None: not yet."""
+        """Return an order's expected price from all rounds so far, or None if there is none yet."""
         until, now = at + WAIT, self.world.now
         after = next(((price, came) for price, seen, came in self.rounds if seen > at), None)
         if after is not None and after[1] <= until:
@@ -236,7 +238,7 @@ def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> No
     assert traded > 4
 
 
-def test_whoever_fills_with_too_little_gas_ends_nothing() -> None:
+def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
     world = build_world()
     give_credit(world, "trader", 10_500 * USD)
     order(world, "trader", E8)

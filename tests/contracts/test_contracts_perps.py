@@ -1,4 +1,4 @@
-"""The reference venue: within credit, at oracle prices, sums to zero, and equal to Python."""
+"""The reference venue trades within credit at oracle prices, sums to zero and matches Python."""
 
 import random
 from dataclasses import dataclass
@@ -72,7 +72,7 @@ def apply_credit(world: World, **fields: Any) -> Receipt:
         ({9: 0}, "perps: no skew scale"),
     ],
 )
-def test_markets_that_make_no_sense_are_refused_at_deployment(
+def test_invalid_markets_are_rejected_at_deployment(
     world: World, change: dict[int, int], reason: str
 ) -> None:
     row = list(perps_markets(world)[0])
@@ -114,7 +114,7 @@ def test_margin_counts_every_market(world: World) -> None:
     assert (imr, mmr) == (1_600 * USD, 800 * USD)
 
 
-def test_local_losses_take_credit(world: World) -> None:
+def test_local_losses_use_up_credit(world: World) -> None:
     give_credit(world, "trader", 2_000 * USD)
     increase(world, "trader", 5 * E8)
     set_price(world, "ETH", 1_800)
@@ -154,7 +154,7 @@ def test_credit_expires_and_lower_nonces_are_refused(world: World) -> None:
     with world.reverts("perps: credit expired"):
         world.call(*order, sender="trader")
     tell_again(world)
-    with world.reverts("perps: credit expired"):  # asked for in time, and too late to be filled
+    with world.reverts("perps: credit expired"):  # placed in time, but filled too late
         fill(world, "trader")
     reduce(world, "trader", E8)
     account = account_id(world.actor("trader"))
@@ -200,7 +200,7 @@ def test_limit_prices_hold_on_both_sides(world: World) -> None:
         reduce(world, "trader", E8, 1_999 * E8)
 
 
-def test_a_position_is_not_turned_round_nor_reduced_below_zero(world: World) -> None:
+def test_a_position_cannot_be_flipped_or_reduced_below_zero(world: World) -> None:
     give_credit(world, "trader", 50_000 * USD)
     increase(world, "trader", E8)
     with world.reverts("perps: reduce first"):
@@ -214,7 +214,7 @@ def test_a_position_is_not_turned_round_nor_reduced_below_zero(world: World) -> 
         increase(world, "trader", 1, market=keccak(b"no market"))
 
 
-def test_profit_and_loss_go_against_the_house(world: World) -> None:
+def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(world: World) -> None:
     give_credit(world, "trader", 50_000 * USD)
     increase(world, "trader", 10 * E8)
     set_price(world, "ETH", 2_100)
@@ -263,7 +263,7 @@ def test_only_awards_liquidates_by_certificate(world: World) -> None:
         world.call(*call, sender=world.at["Awards"])
 
 
-def sicken(world: World) -> bytes:
+def make_liquidatable(world: World) -> bytes:
     """Open ten ETH within a credit of 2,500 and let the price fall to 1,800."""
     give_credit(world, "trader", 2_500 * USD)
     increase(world, "trader", 10 * E8)
@@ -281,7 +281,7 @@ def public(world: World, account: bytes, size: int = 10 * E8) -> Receipt:
 
 
 def test_anyone_liquidates_after_public_after_with_no_certificate(world: World) -> None:
-    account = sicken(world)
+    account = make_liquidatable(world)
     with world.reverts("perps: not flagged"):
         public(world, account)
     world.call("Perps", "flag", account)
@@ -299,8 +299,8 @@ def test_anyone_liquidates_after_public_after_with_no_certificate(world: World) 
         public(world, account)
 
 
-def test_a_sound_account_is_not_flagged_and_a_healed_one_is_safe(world: World) -> None:
-    account = sicken(world)
+def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(world: World) -> None:
+    account = make_liquidatable(world)
     set_price(world, "ETH", 1_950)
     with world.reverts("perps: within its credit"):
         world.call("Perps", "flag", account)
@@ -315,7 +315,7 @@ def test_a_sound_account_is_not_flagged_and_a_healed_one_is_safe(world: World) -
     with world.reverts("perps: within its credit"):
         public(world, account)
     world.call("Perps", "unflag", account)
-    # sick again: the clock starts anew
+    # The account is liquidatable again, so the delay restarts.
     set_price(world, "ETH", 1_800)
     with world.reverts("perps: not flagged"):
         public(world, account)
@@ -325,7 +325,7 @@ def test_a_sound_account_is_not_flagged_and_a_healed_one_is_safe(world: World) -
 
 
 def test_an_old_flag_goes_stale(world: World) -> None:
-    account = sicken(world)
+    account = make_liquidatable(world)
     world.call("Perps", "flag", account)
     world.mine(1_021)
     with world.reverts("perps: flag is stale"):
@@ -336,7 +336,7 @@ def test_an_old_flag_goes_stale(world: World) -> None:
 
 
 def test_the_owner_may_reduce_while_flagged(world: World) -> None:
-    account = sicken(world)
+    account = make_liquidatable(world)
     world.call("Perps", "flag", account)
     reduce(world, "trader", E8)
     world.mine(20)
@@ -401,17 +401,17 @@ def test_the_crowded_side_pays_funding(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_trading_equals_python_to_the_bit_and_sums_to_zero(world: World, seed: int) -> None:
+def test_random_trading_matches_python_exactly_and_sums_to_zero(world: World, seed: int) -> None:
     rng = random.Random(seed)
-    people = ["alice", "bob", "carol"]
-    books = {who: Reference() for who in people}
-    totals = dict.fromkeys([*people, "house", "share 1"], 0)
+    traders = ["alice", "bob", "carol"]
+    books = {who: Reference() for who in traders}
+    totals = dict.fromkeys([*traders, "house", "share 1"], 0)
     index = skew = 0
     price, last = 2_000 * E8, world.now
-    for who in people:
+    for who in traders:
         give_credit(world, who, 2**100)
     for _ in range(40):
-        who, book = (name := rng.choice(people)), books[name]
+        who, book = (name := rng.choice(traders)), books[name]
         world.mine(rng.randrange(1, 100), rng.choice([1, 7, 3_000]))
         price = max(1, price + rng.randrange(-200 * E8, 200 * E8) // rng.choice([1, 7, 10**6]))
         world.call("ETH feed", "set_answer", price, sender="deployer")

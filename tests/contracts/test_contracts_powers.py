@@ -1,4 +1,4 @@
-"""Who may change what is written down completely, and nothing can be changed behind it."""
+"""The documentation lists every state-changing function and its callers, and code is immutable."""
 
 from pathlib import Path
 
@@ -15,7 +15,13 @@ NAMES = sorted(
     for path in FOLDER.glob("*.vy")
     if path.stem[0].isupper() and not path.stem.startswith("Dev")
 )
-WAYS = ("is_delegate_call", "selfdestruct", "create_minimal_proxy_to", "create_copy_of", "create_")
+FORBIDDEN = (
+    "is_delegate_call",
+    "selfdestruct",
+    "create_minimal_proxy_to",
+    "create_copy_of",
+    "create_",
+)
 OWN_CODE = (
     "`create_minimal_proxy_to`",
     "create_minimal_proxy_to(self, salt=convert(msg.sender, bytes32))",
@@ -27,7 +33,7 @@ ONCE = {"Committee": "genesis"} | dict.fromkeys(("Escrow", "Intents", "Perps", "
 
 
 def written() -> dict[str, dict[str, str]]:
-    """Return contract → function → who, as the page says."""
+    """Return contract → function → permitted callers, as documented."""
     text = PAGE.read_text()
     lines = text[text.index(BEGIN) + len(BEGIN) : text.index(END)].splitlines()[2:]
     found: dict[str, dict[str, str]] = {}
@@ -40,7 +46,7 @@ def written() -> dict[str, dict[str, str]]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_function_that_changes_something_is_written_down(name: str) -> None:
+def test_every_state_changing_function_is_documented(name: str) -> None:
     changing = {
         entry["name"]
         for entry in artifact(name).abi
@@ -71,7 +77,7 @@ def test_no_source_delegates_creates_or_destroys(path: Path) -> None:
     source = path.read_text()
     for use in OWN_CODE if path.stem == "Close" else ():
         source = source.replace(use, "")
-    assert [way for way in WAYS if way in source] == []
+    assert [construct for construct in FORBIDDEN if construct in source] == []
 
 
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)

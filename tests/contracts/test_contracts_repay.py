@@ -1,4 +1,4 @@
-"""Debt is repaid by a leg, and no pool, token or receiver keeps the leg from ending."""
+"""A leg repays debt, and no pool, token or receiver can prevent the leg from completing."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -67,7 +67,7 @@ def owed(bank: World, token: str, who: str = "debtor") -> int:
     return int(bank.call("Repay", "owed", bank.actor(who), bank.at[token]).value)
 
 
-def told(bank: World, receipt: Receipt) -> tuple[int, int]:
+def repaid_and_surplus(bank: World, receipt: Receipt) -> tuple[int, int]:
     (event,) = bank.events(receipt, "Repay", "Repaid")
     return event["repaid"], event["rest"]
 
@@ -77,56 +77,60 @@ def allowance(bank: World, token: str) -> int:
 
 
 def clean(bank: World, token: str) -> bool:
-    """Nothing stays, and the pool may take nothing more."""
+    """Return whether Repay holds no tokens and the pool has no allowance left."""
     return (held(bank, token, "Repay"), allowance(bank, token)) == (0, 0)
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_debt_is_repaid_and_the_rest_is_the_debtors(bank: World, token: str) -> None:
+def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: World, token: str) -> None:
     lend(bank, token, 100)
-    assert told(bank, repay(bank, token, 70)) == (70, 0)
+    assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
     assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (30, 0, 70)
-    assert told(bank, repay(bank, token, 50)) == (30, 20)
+    assert repaid_and_surplus(bank, repay(bank, token, 50)) == (30, 20)
     assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (0, 20, 100)
     assert clean(bank, token)
 
 
-def test_only_the_named_addresss_debt_is_repaid(bank: World) -> None:
+def test_only_the_debt_of_the_named_address_is_repaid(bank: World) -> None:
     lend(bank, "DevToken", 100, "other")
-    assert told(bank, repay(bank, "DevToken", 70)) == (0, 70)
+    assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (0, 70)
     assert (debt(bank, "DevToken", "other"), held(bank, "DevToken")) == (100, 70)
 
 
 @pytest.mark.parametrize("token", TOKENS)
 @pytest.mark.parametrize("how", [PAUSED, IDLE, GREEDY])
-def test_what_a_pool_refuses_is_the_debtors(bank: World, token: str, how: int) -> None:
+def test_the_debtor_gets_the_funds_if_the_pool_rejects_them(
+    bank: World, token: str, how: int
+) -> None:
     lend(bank, token, 100)
     behave(bank, how)
-    assert told(bank, repay(bank, token, 70)) == (0, 70)
+    assert repaid_and_surplus(bank, repay(bank, token, 70)) == (0, 70)
     assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (100, 70, 0)
     assert clean(bank, token)
     behave(bank, HONEST)
-    assert told(bank, repay(bank, token, 70)) == (70, 0)
+    assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_what_a_pool_says_it_took_is_not_believed(bank: World, token: str) -> None:
+def test_the_repaid_amount_is_measured_and_not_taken_from_the_pools_answer(
+    bank: World, token: str
+) -> None:
     lend(bank, token, 100)
     behave(bank, HALF)
-    assert told(bank, repay(bank, token, 70)) == (35, 35)
+    assert repaid_and_surplus(bank, repay(bank, token, 70)) == (35, 35)
     assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (65, 35, 35)
     assert clean(bank, token)
 
 
-def test_a_pool_that_gives_is_no_hindrance(bank: World) -> None:
+def test_a_pool_that_sends_tokens_back_does_not_block_the_leg(bank: World) -> None:
     lend(bank, "DevToken", 100)
     bank.call("DevToken", "mint", bank.at["Lender"], 1)
     behave(bank, GIVES)
-    assert told(bank, repay(bank, "DevToken", 70)) == (0, 70)
+    assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (0, 70)
     assert held(bank, "DevToken", "Repay") == 1, "nobody's"
 
 
-def test_a_pool_cannot_come_back_in(bank: World) -> None:
+def test_a_pool_cannot_reenter(bank: World) -> None:
     debtor, token = bank.actor("debtor"), bank.at["PickyToken"]
     bank.call("PickyToken", "refuse", debtor, 0)
     repay(bank, "PickyToken", 30)
@@ -134,13 +138,13 @@ def test_a_pool_cannot_come_back_in(bank: World) -> None:
     lend(bank, "PickyToken", 100)
     collect = encode_call("Repay", "collect", debtor, token)
     behave(bank, CALLS, bank.at["Repay"], collect)
-    assert told(bank, repay(bank, "PickyToken", 70)) == (70, 0)
+    assert repaid_and_surplus(bank, repay(bank, "PickyToken", 70)) == (70, 0)
     assert bank.call("Lender", "successes").value == 0
     assert owed(bank, "PickyToken") == 30
-    bank.call("Repay", "collect", debtor, token)  # by itself the very same call goes through
+    bank.call("Repay", "collect", debtor, token)  # the same call succeeds without reentrancy
 
 
-def test_a_token_cannot_come_back_in(bank: World) -> None:
+def test_a_token_cannot_reenter(bank: World) -> None:
     token = bank.at["ReentrantToken"]
     lend(bank, "ReentrantToken", 100)
     bank.call("ReentrantToken", "mint", token, 2)
@@ -148,7 +152,7 @@ def test_a_token_cannot_come_back_in(bank: World) -> None:
     again = encode_call("Repay", "deposit_for", word(bank.actor("thief")), token, 1)
     give(bank, "ReentrantToken", 130)
     bank.call("ReentrantToken", "arm", bank.at["Repay"], again)
-    assert told(bank, deliver(bank, "ReentrantToken", 130)) == (100, 30)
+    assert repaid_and_surplus(bank, deliver(bank, "ReentrantToken", 130)) == (100, 30)
     assert bank.call("ReentrantToken", "tries").value == 3
     assert bank.call("ReentrantToken", "successes").value == 0
     assert held(bank, "ReentrantToken", "thief") == 0
@@ -163,13 +167,13 @@ def test_a_receiver_that_a_token_refuses_is_owed(bank: World, how: int) -> None:
     bank.call("PickyToken", "refuse", debtor, how)
     lend(bank, "PickyToken", 100)
     receipt = repay(bank, "PickyToken", 130)
-    assert told(bank, receipt) == (100, 30)
+    assert repaid_and_surplus(bank, receipt) == (100, 30)
     (event,) = bank.events(receipt, "Repay", "Owed")
     assert (event["who"], event["amount"]) == ("0x" + debtor.hex(), 30)
     repay(bank, "PickyToken", 12)  # no debt: all of it
     assert (owed(bank, "PickyToken"), held(bank, "PickyToken", "Repay")) == (42, 42)
-    # what is owed to one is nobody else's
-    assert told(bank, repay(bank, "PickyToken", 5, "other")) == (0, 5)
+    # One receiver's claim does not affect another's.
+    assert repaid_and_surplus(bank, repay(bank, "PickyToken", 5, "other")) == (0, 5)
     assert held(bank, "PickyToken", "other") == 5
     with bank.reverts("repay: token refused"):
         bank.call("Repay", "collect", debtor, bank.at["PickyToken"])
@@ -183,9 +187,9 @@ def test_a_receiver_that_a_token_refuses_is_owed(bank: World, how: int) -> None:
         bank.call("Repay", "collect", debtor, bank.at["PickyToken"])
 
 
-def test_a_token_that_sends_nothing_without_a_word_is_owed(bank: World) -> None:
+def test_a_transfer_that_fails_silently_is_recorded_as_owed(bank: World) -> None:
     bank.call("OddToken", "behave", 3, ZERO)
-    assert told(bank, repay(bank, "OddToken", 30)) == (0, 30)
+    assert repaid_and_surplus(bank, repay(bank, "OddToken", 30)) == (0, 30)
     assert (owed(bank, "OddToken"), held(bank, "OddToken")) == (30, 0)
     with bank.reverts("repay: token refused"):
         bank.call("Repay", "collect", bank.actor("debtor"), bank.at["OddToken"])
@@ -197,27 +201,27 @@ def test_a_token_that_sends_nothing_without_a_word_is_owed(bank: World) -> None:
 def test_a_token_that_may_not_be_approved_goes_to_the_debtor(bank: World) -> None:
     lend(bank, "OddToken", 100)
     bank.call("OddToken", "behave", 2, bank.at["Lender"])
-    assert told(bank, repay(bank, "OddToken", 70)) == (0, 70)
+    assert repaid_and_surplus(bank, repay(bank, "OddToken", 70)) == (0, 70)
     bank.call("OddToken", "behave", 0, ZERO)
-    assert told(bank, repay(bank, "OddToken", 70)) == (70, 0)
+    assert repaid_and_surplus(bank, repay(bank, "OddToken", 70)) == (70, 0)
 
 
-def test_a_token_whose_allowance_cannot_be_taken_back_is_no_hindrance(bank: World) -> None:
+def test_a_token_whose_allowance_cannot_be_reset_does_not_block_the_leg(bank: World) -> None:
     lend(bank, "OddToken", 100)
     bank.call("OddToken", "behave", 1, ZERO)
     behave(bank, PAUSED)
-    assert told(bank, repay(bank, "OddToken", 70)) == (0, 70)
+    assert repaid_and_surplus(bank, repay(bank, "OddToken", 70)) == (0, 70)
     assert allowance(bank, "OddToken") == 70
-    behave(bank, HONEST)  # the old allowance stands, no new one is given, and it is enough
-    assert told(bank, repay(bank, "OddToken", 60)) == (60, 0)
+    behave(bank, HONEST)  # the old allowance remains and is sufficient
+    assert repaid_and_surplus(bank, repay(bank, "OddToken", 60)) == (60, 0)
 
 
-def test_what_comes_is_counted(bank: World) -> None:
+def test_only_the_amount_actually_received_is_used(bank: World) -> None:
     lend(bank, "FeeToken", 100)
-    assert told(bank, repay(bank, "FeeToken", 70)) == (69, 0)
-    bank.call("DevToken", "mint", bank.at["Repay"], 1_000)  # a stranger's gift stays out of it
+    assert repaid_and_surplus(bank, repay(bank, "FeeToken", 70)) == (69, 0)
+    bank.call("DevToken", "mint", bank.at["Repay"], 1_000)  # a donation is ignored
     lend(bank, "DevToken", 100)
-    assert told(bank, repay(bank, "DevToken", 70)) == (70, 0)
+    assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (70, 0)
     bank.call("OddToken", "behave", 4, ZERO)
     with bank.reverts("repay: nothing came"):
         repay(bank, "OddToken", 70)
@@ -243,7 +247,7 @@ def test_a_pool_is_a_contract(bank: World) -> None:
 
 
 @pytest.mark.parametrize(("how", "step"), [(HONEST, 2_000), (BURNS, 10_000)])
-def test_no_gas_makes_a_leg_miss_the_debt(bank: World, how: int, step: int) -> None:
+def test_no_gas_limit_makes_a_leg_skip_the_repayment(bank: World, how: int, step: int) -> None:
     lend(bank, "OddToken", 10_000)
     behave(bank, how)
     give(bank, "OddToken", 10_000)
@@ -256,7 +260,7 @@ def test_no_gas_makes_a_leg_miss_the_debt(bank: World, how: int, step: int) -> N
 
 def test_a_pool_that_reverts_without_a_reason_is_bypassed(bank: World) -> None:
     bank.deploy("Repay", bank.at["DevToken"])  # this "pool" has no `repay`
-    assert told(bank, repay(bank, "OddToken", 10)) == (0, 10)
+    assert repaid_and_surplus(bank, repay(bank, "OddToken", 10)) == (0, 10)
     assert held(bank, "OddToken") == 10
 
 
@@ -286,7 +290,9 @@ def in_escrow(bank: World, token: str, amount: int, deposit: int) -> Callable[[]
 
 @pytest.mark.parametrize("how", [HONEST, PAUSED, IDLE, HALF, CALLS, GREEDY])
 @pytest.mark.parametrize("refused", [False, True])
-def test_a_committed_leg_ends_whoever_is_in_its_way(bank: World, how: int, refused: bool) -> None:
+def test_a_committed_leg_completes_despite_a_hostile_pool_or_token(
+    bank: World, how: int, refused: bool
+) -> None:
     debtor = bank.actor("debtor")
     pay = in_escrow(bank, "PickyToken", 130, deposit=7)
     lend(bank, "PickyToken", 100)

@@ -24,7 +24,7 @@ def check(world: World, seal: tuple[Any, ...]) -> bool:
     return bool(world.call("Snapshots", "check", seal).value)
 
 
-def test_a_seal_is_accepted_and_votes_keep_a_root_once(world: World) -> None:
+def test_a_seal_is_accepted_and_votes_store_a_root_once(world: World) -> None:
     sealed = world.seal()
     assert check(world, sealed.seal)
     assert world.call("Snapshots", "root_of", EPOCH, world.view).value == bytes(32)
@@ -51,7 +51,7 @@ def test_another_groups_seal_is_refused(world: World) -> None:
         check(world, sealed.seal)
 
 
-def test_a_kept_root_needs_no_signature(world: World) -> None:
+def test_a_stored_root_needs_no_signature(world: World) -> None:
     sealed = world.seal()
     bare = (*sealed.seal[:3], 0, 0, 0)
     with world.reverts("snapshots: unknown root"):
@@ -104,7 +104,7 @@ def certificate(world: World, view: int, signers: int, **changes: Any) -> tuple[
     return (*fields, sigs)
 
 
-def test_a_finality_certificate_stands_for_a_seal(world: World) -> None:
+def test_a_finality_certificate_can_replace_a_seal(world: World) -> None:
     quorum = 3
     world.call("Snapshots", "ensure_votes", *certificate(world, 7, quorum))
     assert check(world, (EPOCH, 7, keccak(b"root"), 0, 0, 0))

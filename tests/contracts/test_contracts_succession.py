@@ -1,4 +1,4 @@
-"""A vault hands over: votes name the successor, anyone moves the balances, nobody loses a unit."""
+"""Vault migration: members vote for a successor, anyone moves the balances, and none is lost."""
 
 from collections.abc import Mapping
 from random import Random
@@ -9,7 +9,7 @@ from keeper.contracts import leaves
 from tests.support.contracts import HAND_OVER, USD, Reverted, World, account_id
 
 BIG = 100_000 * USD
-PEOPLE = ("alice", "bob", "carol", "insurance", "house")
+OWNERS = ("alice", "bob", "carol", "insurance", "house")
 QUORUM = 3
 
 
@@ -35,11 +35,11 @@ def held(world: World, vault: str) -> dict[str, int]:
     token = world.at["DevToken"]
     return {
         who: int(world.call(vault, "balance_of", account_id(world.actor(who)), token).value)
-        for who in PEOPLE
+        for who in OWNERS
     }
 
 
-def test_a_quorum_of_members_names_the_successor_and_nobody_else(world: World) -> None:
+def test_only_a_quorum_of_members_can_name_the_successor(world: World) -> None:
     deposit(world, "alice", 1_000)
     move = ("Vault", "move", account_id(world.actor("alice")), world.at["DevToken"])
     successor = deploy_successor(world)
@@ -68,7 +68,7 @@ def test_a_quorum_of_members_names_the_successor_and_nobody_else(world: World) -
         world.call("Vault", "hand_over", bytes(20), sender="operator 0")
 
 
-def test_votes_for_another_successor_begin_the_delay_anew(world: World) -> None:
+def test_votes_for_another_successor_restart_the_delay(world: World) -> None:
     deposit(world, "alice", 1_000)
     first, second = deploy_successor(world, "First"), deploy_successor(world, "Second")
     vote(world, first)
@@ -77,11 +77,11 @@ def test_votes_for_another_successor_begin_the_delay_anew(world: World) -> None:
     world.mine()
     with world.reverts("succession: still waiting"):
         world.call("Vault", "move", account_id(world.actor("alice")), world.at["DevToken"])
-    vote(world, bytes(20))  # and they may want none at all
+    vote(world, bytes(20))  # members can also vote for no successor
     world.mine(1, HAND_OVER)
     with world.reverts("succession: nobody is named"):
         world.call("Vault", "move", account_id(world.actor("alice")), world.at["DevToken"])
-    vote(world, first)  # votes of before count for nothing, and forbid nothing
+    vote(world, first)  # earlier votes are discarded and can be cast again
 
 
 def test_only_a_vault_of_the_same_network_can_be_named(world: World) -> None:
@@ -98,16 +98,16 @@ def test_only_a_vault_of_the_same_network_can_be_named(world: World) -> None:
 
 
 class History:
-    """Somebody deposits, somebody pays, something waits in the queue: whatever was drawn."""
+    """A random sequence of deposits, transfers and releases, some of which are queued."""
 
     def __init__(self, world: World, seed: int) -> None:
         self.world, self.random = world, Random(seed)
         self.waiting: list[tuple[bytes, str, str | None, int]] = []
-        """(leaf, who pays, who is credited or None for a release, amount)."""
+        """(leaf, payer, credited account or None for a release, amount)."""
         self.nonce = 0
 
     def step(self) -> None:
-        who, other = self.random.sample(PEOPLE, 2)
+        who, other = self.random.sample(OWNERS, 2)
         amount = self.random.choice([1, 7, 1_000 * USD, BIG + 1, 2 * BIG])
         owned = held(self.world, "Vault")[who]
         if self.random.random() < 0.5 or owned == 0:
@@ -159,7 +159,7 @@ class History:
             self.waiting.append((leaf, who, to, amount))
 
     def end_one(self) -> None:
-        """Finish what waits, or let its owner take it back."""
+        """Finish a queued decision, or let its owner cancel it."""
         leaf, who, to, _ = self.waiting.pop(self.random.randrange(len(self.waiting)))
         if to is None and self.random.random() < 0.5:
             self.world.call("Vault", "take_back", 0, leaf, sender=who)
@@ -169,28 +169,28 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_after_any_history_everybody_owns_what_they_owned(world: World, seed: int) -> None:
-    story, token = History(world, seed), world.at["DevToken"]
+def test_migration_preserves_all_balances_after_any_history(world: World, seed: int) -> None:
+    history, token = History(world, seed), world.at["DevToken"]
     successor = deploy_successor(world)
     for _ in range(12):
-        story.step()
+        history.step()
     vote(world, successor)
     for _ in range(6):
-        story.step()
+        history.step()
     world.mine(50, HAND_OVER)
     paid = int(world.call("DevToken", "balanceOf", world.actor("payee")).value)
     before = held(world, "Vault")
-    after = dict(before)  # what each account is to own once nothing waits any more
-    everything = sum(before.values()) + sum(amount for *_, amount in story.waiting)
+    after = dict(before)  # the expected balances once the queue is empty
+    everything = sum(before.values()) + sum(amount for *_, amount in history.waiting)
     moved = 0
-    while story.waiting or any(held(world, "Vault").values()):
-        if story.waiting and story.random.random() < 0.4:
+    while history.waiting or any(held(world, "Vault").values()):
+        if history.waiting and history.random.random() < 0.4:
             now = held(world, "Vault")
-            story.end_one()
+            history.end_one()
             then = held(world, "Vault")
-            after = {one: after[one] + then[one] - now[one] for one in PEOPLE}
+            after = {one: after[one] + then[one] - now[one] for one in OWNERS}
             continue
-        who = story.random.choice(PEOPLE)
+        who = history.random.choice(OWNERS)
         account, owned = account_id(world.actor(who)), held(world, "Vault")[who]
         if owned:
             world.call("Vault", "move", account, token)

@@ -1,4 +1,4 @@
-"""The vault moves tokens by certificate, to whom the owner named, or after the exit delay."""
+"""The vault pays out only by a sealed decision that the owner asked for, or after a delay."""
 
 from pathlib import Path
 from typing import Any
@@ -191,10 +191,10 @@ def test_a_big_release_waits_and_can_be_stopped(world: World) -> None:
     assert held(world, world.actor("payee")) == 0
     with world.reverts("vault: still waiting"):
         world.call("Vault", "finish", leaf)
-    lie = world.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
-    sealed = world.seal(lie)
+    wrong = world.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
+    sealed = world.seal(wrong)
     with world.reverts("vault: not in the root"):
-        world.call("Vault", "stop", sealed.seal, sealed.proof(lie), leaf)
+        world.call("Vault", "stop", sealed.seal, sealed.proof(wrong), leaf)
     attested = world.attest("Vault", "Stop(bytes32 leaf)", leaf)
     sealed = world.seal(attested)
     world.call("Vault", "stop", sealed.seal, sealed.proof(attested), leaf)
@@ -215,7 +215,7 @@ def test_a_big_release_is_paid_after_its_delay(world: World) -> None:
         world.call("Vault", "finish", leaf)
 
 
-def test_a_chain_that_stood_still_leaves_time_to_stop_a_thief(world: World) -> None:
+def test_a_chain_halt_still_leaves_time_to_stop_a_queued_release(world: World) -> None:
     fund(world, "alice", 2 * BIG)
     queued = release(world, request(world, "alice", BIG + 1))
     (first,) = world.events(queued, "Vault", "Queued")
@@ -263,7 +263,7 @@ def test_an_idle_account_leaves_without_any_keeper(world: World) -> None:
         exit_(world, "alice")
 
 
-def test_an_exit_can_be_called_off(world: World) -> None:
+def test_an_exit_can_be_cancelled(world: World) -> None:
     fund(world, "alice", 500)
     with world.reverts("vault: no exit under way"):
         world.call("Vault", "cancel_exit", 0, sender="alice")
@@ -291,7 +291,7 @@ def test_any_decision_about_the_account_interrupts_its_exit(world: World) -> Non
         exit_(world, "alice")
 
 
-def test_evidence_stops_the_exit_that_it_is_about_and_no_other(world: World) -> None:
+def test_exit_evidence_applies_only_to_the_exit_that_it_names(world: World) -> None:
     fund(world, "alice", 500)
     account, (network, epoch, chain, vault) = account_id(world.actor("alice")), world.place("Vault")
 
@@ -310,7 +310,7 @@ def test_evidence_stops_the_exit_that_it_is_about_and_no_other(world: World) -> 
         for place, venue, nonce in (
             (chain, world.at["Perps"], ready),  # a credit that she really had
             (chain + 1, vault, ready),
-            (chain, vault, ready - 1),  # what stopped an earlier exit
+            (chain, vault, ready - 1),  # evidence for an earlier exit
         ):
             with world.reverts("vault: not about this exit"):
                 challenge(place, venue, nonce=nonce)
@@ -322,7 +322,7 @@ def test_evidence_stops_the_exit_that_it_is_about_and_no_other(world: World) -> 
             exit_(world, "alice")
 
 
-def test_an_exit_that_was_not_used_is_to_be_begun_anew(world: World) -> None:
+def test_an_unused_exit_expires_and_must_be_restarted(world: World) -> None:
     fund(world, "alice", 500)
     world.call("Vault", "start_exit", 0, sender="alice")
     world.mine(401)
@@ -345,7 +345,7 @@ def test_an_account_engaged_at_a_local_venue_cannot_exit(world: World) -> None:
     exit_(world, "alice")
 
 
-def test_a_living_credit_alone_keeps_an_account_from_exiting(world: World) -> None:
+def test_an_unexpired_credit_alone_blocks_an_exit(world: World) -> None:
     fund(world, "alice", 5_000 * USD)
     give_credit(world, "alice", 1_000 * USD, expiry=NEVER)
     world.call("Vault", "start_exit", 0, sender="alice")
@@ -390,13 +390,13 @@ def arm(world: World, function: str) -> None:
 
 
 @pytest.mark.parametrize("function", ["deposit_for", "finish"])
-def test_a_reentrant_token_finds_the_door_locked(world: World, function: str) -> None:
+def test_a_reentrant_token_cannot_reenter(world: World, function: str) -> None:
     arm(world, function)
     world.call("Vault", "deposit", 0, world.at["ReentrantToken"], 50, sender="alice")
     assert world.call("ReentrantToken", "tries").value == 1
     assert world.call("ReentrantToken", "successes").value == 0
     assert balance(world, "alice", "ReentrantToken") == 100
-    # the same call outside a transfer does work, so it was the lock that refused it
+    # The same call succeeds outside a transfer, so the reentrancy lock rejected it.
     world.call("ReentrantToken", "poke")
     assert world.call("ReentrantToken", "successes").value == 1
 

@@ -1,6 +1,6 @@
-"""A vault that guards its breaker's limits: what it lets out is limited and counted, all else free.
+"""A vault that is a breaker's guard enforces its rate limits on releases, and counts all flows.
 
-Each refusal stands beside the same release that passes: without a limit, within it, or unguarded.
+Each rejected release has a control that passes: without a limit, within it, or without the guard.
 """
 
 import random
@@ -70,7 +70,7 @@ def available(world: World) -> int:
 
 
 def counted(world: World) -> int:
-    """Return what the breaker believes is left."""
+    """Return the balance that the breaker has recorded."""
     (state,) = world.call("Breaker", "outflows", scope(world)).values
     return int(state[5])
 
@@ -160,7 +160,7 @@ def test_another_tokens_limits_do_not_matter(guarded: World) -> None:
     take_out(guarded, 90_000 * USD)
 
 
-def test_net_outflow_refuses_what_leaves_too_little(guarded: World) -> None:
+def test_the_net_outflow_limit_rejects_a_release_that_leaves_too_little(guarded: World) -> None:
     limit_outflow(guarded)
     take_out(guarded, 20_000 * USD)
     fields = request(guarded, "trader", 10_000 * USD + 1)
@@ -176,12 +176,12 @@ def test_net_outflow_refuses_what_leaves_too_little(guarded: World) -> None:
     take_out(guarded, 21_000 * USD)
 
 
-def test_a_window_that_begins_small_never_refuses(guarded: World) -> None:
+def test_a_window_that_starts_below_the_threshold_has_no_limit(guarded: World) -> None:
     limit_outflow(guarded, begin=100_000 * USD + 1)
     take_out(guarded, 90_000 * USD)
 
 
-def test_a_trip_that_another_guard_left_refuses_all_until_the_window_ends(guarded: World) -> None:
+def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(guarded: World) -> None:
     limit_outflow(guarded)
     loosen(guarded, "guard_change", guarded.actor("bridge"), True)
     govern(guarded, "set_guard", guarded.actor("bridge"), True)
@@ -210,7 +210,7 @@ def test_neither_a_deposit_nor_an_exit_is_refused_and_both_are_counted(guarded: 
     assert counted(guarded) == 7
 
 
-def test_an_account_larger_than_was_counted_leaves_all_the_same(guarded: World) -> None:
+def test_an_account_larger_than_the_recorded_balance_can_still_exit(guarded: World) -> None:
     govern(guarded, "set_outflow", scope(guarded), WINDOW, RETAINED, 0, 5)
     with guarded.reverts("breaker: too much outflow"):
         take_out(guarded, 6)
@@ -218,7 +218,7 @@ def test_an_account_larger_than_was_counted_leaves_all_the_same(guarded: World) 
     assert counted(guarded) == 0
 
 
-def test_a_deposit_beyond_what_can_be_counted_is_a_deposit(guarded: World) -> None:
+def test_a_deposit_that_overflows_the_counter_is_still_credited(guarded: World) -> None:
     limit_outflow(guarded)
     fund(guarded, "trader", 2**200)
     assert counted(guarded) == 2**128 - 1
@@ -256,7 +256,7 @@ def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: World
     release(guarded, fields)
 
 
-def test_a_vault_without_a_breaker_knows_no_limits(world: World) -> None:
+def test_a_vault_without_a_breaker_has_no_limits(world: World) -> None:
     world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
     govern(world, "set_guard", world.at["Vault"], True)
     limit_lane(world, 11 * USD)
@@ -303,14 +303,14 @@ def test_random_releases_follow_the_models(guarded: World) -> None:
         if amount > balance(guarded, "trader"):
             continue
         taken, after = bucket.take(amount, guarded.now), flow.flow(-amount, guarded.now, limits)
-        said = _try(guarded, amount)
-        seen[said] = seen.get(said, 0) + 1
+        outcome = _try(guarded, amount)
+        seen[outcome] = seen.get(outcome, 0) + 1
         if isinstance(taken, NotTaken):
-            assert said == "breaker: lane is empty"
+            assert outcome == "breaker: lane is empty"
         elif _trips(after, limits):
-            assert said == "breaker: too much outflow"
+            assert outcome == "breaker: too much outflow"
         else:
-            assert said == "paid"
+            assert outcome == "paid"
             bucket, flow = taken, after
             assert (available(guarded), counted(guarded)) == (
                 bucket.tokens,
@@ -334,7 +334,7 @@ def _try(world: World, amount: int) -> str:
 
 
 @pytest.mark.parametrize("guard", [True, False])
-def test_moving_to_a_successor_makes_no_limit_wider_or_narrower(
+def test_moving_to_a_successor_does_not_change_the_outflow_count(
     guarded: World, guard: bool
 ) -> None:
     delays = (50, 200, HAND_OVER)

@@ -1,4 +1,4 @@
-"""Whoever holds a stolen group key takes out of a vault an hour's sum, and what leaks away."""
+"""A stolen group key can take at most the vault's hourly limit plus its refill."""
 
 from itertools import accumulate
 from random import Random
@@ -21,13 +21,13 @@ HOUR = 3_600
 
 
 def taken(world: World, amount: int, who: str = "alice") -> bool:
-    """Let the key release an amount; return whether it went out at once."""
+    """Release an amount with the group key, and return whether it was paid immediately."""
     before = held(world, world.actor("payee"))
     release(world, request(world, who, amount))
     return held(world, world.actor("payee")) > before
 
 
-def test_many_small_releases_are_one_big_one(world: World) -> None:
+def test_small_releases_add_up_toward_the_hourly_limit(world: World) -> None:
     fund(world, "alice", 10 * BIG)
     assert [taken(world, BIG // 4) for _ in range(5)] == [True] * 4 + [False]
     world.mine(1, HOUR // 2)
@@ -37,15 +37,15 @@ def test_many_small_releases_are_one_big_one(world: World) -> None:
     assert taken(world, BIG)
 
 
-def test_many_small_transfers_are_one_big_one(world: World) -> None:
+def test_small_transfers_add_up_toward_the_hourly_limit(world: World) -> None:
     fund(world, "alice", 10 * BIG)
     for nonce in range(1, 6):
         transfer(world, transfer_fields(world, "alice", "thief", BIG // 4, nonce))
     assert balance(world, "thief") == BIG
-    assert taken(world, BIG)  # what goes out is another sum
+    assert taken(world, BIG)  # releases have a separate limit
 
 
-def test_what_comes_in_may_go_out(world: World) -> None:
+def test_deposits_restore_the_release_limit(world: World) -> None:
     fund(world, "alice", BIG)
     for _ in range(5):  # in and out again, at the price of gas
         assert taken(world, BIG)
@@ -54,7 +54,7 @@ def test_what_comes_in_may_go_out(world: World) -> None:
     assert taken(world, BIG, who="bob")
 
 
-def test_an_exit_takes_only_what_lay_there_since_it_began(world: World) -> None:
+def test_an_exit_takes_only_funds_that_were_there_when_it_started(world: World) -> None:
     fund(world, "alice", 4 * BIG)
     fund(world, "thief", 5)
     world.call("Vault", "start_exit", 0, sender="thief")
@@ -66,7 +66,7 @@ def test_an_exit_takes_only_what_lay_there_since_it_began(world: World) -> None:
     with world.reverts("vault: nothing to take"):
         exit_(world, "thief")
     assert balance(world, "thief") == BIG + 7
-    world.call("Vault", "start_exit", 0, sender="thief")  # the rest lies there from now on
+    world.call("Vault", "start_exit", 0, sender="thief")  # a new exit covers the remainder
     with world.reverts("vault: still waiting"):
         exit_(world, "thief")
     world.mine(200)
@@ -75,11 +75,13 @@ def test_an_exit_takes_only_what_lay_there_since_it_began(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_no_span_of_time_lets_out_more_than_the_sum_and_its_leak(world: World, seed: int) -> None:
+def test_outflow_in_any_period_is_bounded_by_the_limit_and_its_refill(
+    world: World, seed: int
+) -> None:
     draw = Random(seed)
     fund(world, "alice", 1_000 * BIG)
     world.mine(1, HOUR)
-    moves: list[tuple[int, int]] = []  # (time, what went out less what came in)
+    moves: list[tuple[int, int]] = []  # (time, net outflow)
     for _ in range(60):
         amount = draw.randint(1, BIG // draw.choice([1, 2, 10]))
         if draw.random() < 0.2:

@@ -1,4 +1,4 @@
-"""Nobody's money is stuck: not behind a token, a feed, or keepers that are gone."""
+"""Funds can be recovered despite a blocking token, a retired feed or absent keepers."""
 
 from pathlib import Path
 from typing import Any
@@ -69,7 +69,7 @@ def test_an_owner_takes_back_a_big_release_that_its_token_refuses(world: World) 
     assert world.call("PickyToken", "balanceOf", world.actor("another address")).value == 1_000
 
 
-def test_who_must_pay_cannot_take_the_payment_back(world: World) -> None:
+def test_a_payer_cannot_cancel_a_queued_transfer(world: World) -> None:
     world.deploy(
         "Vault", world.at["Snapshots"], 50, 200, HAND_OVER, [(world.at["DevToken"], 100)], []
     )
@@ -113,16 +113,16 @@ def test_positions_of_a_retired_feed_are_wound_down_by_anyone(world: World) -> N
 
 
 @pytest.mark.parametrize("closed", [0, 8])
-def test_what_was_lost_already_counts_when_an_account_is_flagged(world: World, closed: int) -> None:
+def test_realised_losses_count_when_an_account_is_flagged(world: World, closed: int) -> None:
     give_credit(world, "trader", 2_500 * USD)
     trade(world, "trader", 10 * E8)
-    set_price(world, "ETH", 1_750)  # all that the credit was for is lost
+    set_price(world, "ETH", 1_750)  # the loss uses up the whole credit
     if closed:
         close(world, "trader", closed * E8)
     world.call("Perps", "flag", account_id(world.actor("trader")))
 
 
-def test_a_feed_with_other_decimals_is_no_feed(world: World) -> None:
+def test_a_feed_with_other_decimals_is_rejected(world: World) -> None:
     market = (ETH_USD, world.at["DevToken"], *perps_markets(world)[0][2:])
     with pytest.raises(Exception, match="feed has other decimals"):
         world.deploy("Perps", *perps_args(world, markets=[market]))

@@ -1,4 +1,4 @@
-"""A flow commits everywhere or nowhere, whoever stops at whichever step; a hash lock does not."""
+"""A flow commits on all chains or none, wherever a party stops. A hash lock does not."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -55,7 +55,7 @@ def net(deployed: list[World]) -> Iterator[Net]:
 
 @dataclass
 class Flow:
-    """A flow on a net, and what its parties do; with a deposit, every leg has the same."""
+    """A flow and the actions of its parties. All legs have the same deposit."""
 
     net: Net
     legs: Sequence[Leg]
@@ -105,13 +105,13 @@ class Flow:
         self.net.send(at, "Escrow", "pay", self.id, struct, sender="anyone")
 
     def pay_all(self) -> None:
-        """Anyone sends what is settled to whom it belongs."""
+        """Pay every settled leg, from an unrelated account."""
         for call in payments(self.net.spec, self.net.records(), self.id):
             self.net.do(call)
         assert payments(self.net.spec, self.net.records(), self.id) == []
 
     def finish(self) -> None:
-        """Anyone brings what is outstanding and pays what is settled, with nobody's help."""
+        """Submit the outstanding decisions and pay the settled legs, from an unrelated account."""
         for _ in range(2):
             self.net.settle_down()
             for decision in self.net.outstanding():
@@ -121,26 +121,28 @@ class Flow:
         self.net.settle_down()
 
     def held(self) -> dict[tuple[int, str], int]:
-        """Return what everybody holds everywhere."""
+        """Return every actor's balance on every chain."""
         return {(at, who): self.net.held(at, who) for at in range(3) for who in ACTORS}
 
     def due(self, outcome: int, late: int = 0) -> dict[tuple[int, str], int]:
-        """Return what everybody must hold everywhere after an outcome, to the wei."""
+        """Return every actor's exact expected balance on every chain after an outcome."""
         due = {(at, who): PURSE for at in range(3) for who in ACTORS}
         for index, (at, payer, receiver, amount) in enumerate(self.legs):
             if outcome == COMMIT:
                 due[at, payer] -= amount
                 due[at, receiver] += amount
             if late >> index & 1:
-                heirs = [
+                beneficiaries = [
                     other[1]
                     for place, other in enumerate(self.legs)
                     if not late >> place & 1 and other[1] != payer
                 ]
                 due[at, payer] -= self.deposit
-                for rank, heir in enumerate(heirs):
+                for rank, beneficiary in enumerate(beneficiaries):
                     upper, lower = self.deposit * (rank + 1), self.deposit * rank
-                    due[at, heir] += upper // len(heirs) - lower // len(heirs)
+                    due[at, beneficiary] += upper // len(beneficiaries) - lower // len(
+                        beneficiaries
+                    )
         return due
 
     def result(self) -> set[str]:
@@ -152,7 +154,7 @@ class Flow:
 
 
 def steps(flow: Flow) -> list[Callable[[], None]]:
-    """Return every step of a flow that goes well, keepers' and carriers' included."""
+    """Return every step of a successful flow, including those of keepers and relayers."""
 
     def pledged(index: int) -> Callable[[], None]:
         def step() -> None:
@@ -206,7 +208,7 @@ def test_a_flow_that_goes_well_pays_every_leg(net: Net) -> None:
 
 @pytest.mark.parametrize("deposit", [0, 10], ids=["no deposits", "deposits"])
 @pytest.mark.parametrize("legs", [TWO, FOUR], ids=["two legs", "four legs"])
-def test_whoever_stops_at_whichever_step_for_a_day_there_is_no_split(
+def test_a_day_long_stall_at_any_step_never_splits_a_flow(
     deployed: list[World], legs: tuple[Leg, ...], deposit: int
 ) -> None:
     outcomes, blamed = [], set()
@@ -216,7 +218,7 @@ def test_whoever_stops_at_whichever_step_for_a_day_there_is_no_split(
             flow = Flow(Net(deployed), legs, deposit=deposit)
             for step in steps(flow)[:stop]:
                 step()
-            flow.net.day()  # nobody brings or pays anything for a day
+            flow.net.day()  # no transactions for a day
             flow.finish()
             if not stop:
                 assert (flow.net.decided, flow.held()) == ([], flow.due(ABORT))
@@ -229,9 +231,9 @@ def test_whoever_stops_at_whichever_step_for_a_day_there_is_no_split(
             assert all(flow.net.in_contract(at, "Escrow") == 0 for at in range(3))
             outcomes.append(outcome)
             blamed |= {(stop - first, late)} if late else set()
-    before = first + len(legs) - 1  # steps of which none makes the flow whole
+    before = first + len(legs) - 1  # the steps before the last lock
     assert outcomes == [ABORT] * before + [COMMIT] * (len(outcomes) - before)
-    # who had not locked when the others waited for it, and nobody else
+    # Only payers that had not locked while the others waited are late.
     rest = [(1 << len(legs)) - (1 << locked) for locked in range(len(legs))]
     if deposit and legs is TWO:
         assert blamed == {(1, rest[1])}
@@ -241,7 +243,7 @@ def test_whoever_stops_at_whichever_step_for_a_day_there_is_no_split(
         assert blamed == set()
 
 
-def test_a_leg_that_nobody_locks_aborts_the_others(net: Net) -> None:
+def test_an_unlocked_leg_aborts_the_others(net: Net) -> None:
     flow = Flow(net, FOUR)
     for index in (0, 1, 3):
         flow.prepare(index)
@@ -277,39 +279,39 @@ def stand_still(net: Net, at: int, seconds: int) -> None:
     patch.timestamp = before
 
 
-def test_a_chain_that_stands_still_is_waited_for_and_nobody_is_blamed(net: Net) -> None:
+def test_a_halted_chain_is_waited_for_and_no_payer_is_blamed(net: Net) -> None:
     flow = Flow(net, TWO, deposit=10)
     for index in range(2):
         flow.pledge(index)
     flow.prepare(0)
     stand_still(net, 1, LOCK_S + 100)
-    assert net.view() == ()  # leg 1 may be locked in time, for all that is known
+    assert net.view() == ()  # leg 1 may still be locked in time
     with net.fork(1):
         flow.prepare(1)
     stand_still(net, 1, STALL_S)
     made = net.view()
     assert {decision.fields[1:] for decision in made} == {(ABORT, 0)}
     assert [decision.chain - FIRST for decision in made] == [0, 1]
-    flow.prepare(1)  # whole now by its own clock, and it gets what the others got
+    flow.prepare(1)  # in time by its own clock, but it is aborted too
     net.settle_down(6)
     assert {d.fields[1] for d in net.decided} == {ABORT}
     flow.finish()
     assert flow.result() == {"back"}
 
 
-def test_two_outcomes_are_never_sealed_and_the_first_is_the_last(net: Net) -> None:
+def test_only_one_outcome_is_ever_sealed(net: Net) -> None:
     flow = Flow(net, TWO)
     flow.prepare(0)
     stand_still(net, 1, LOCK_S + STALL_S + 100)
     assert [d.fields[1] for d in net.view()] == [ABORT]
-    flow.prepare(1)  # whole now, and too late
+    flow.prepare(1)  # complete now, but too late
     net.settle_down(6)
     assert {d.fields[1] for d in net.decided} == {ABORT}
     (first, second) = net.outstanding()
     net.bring(first)
     with pytest.raises(Reverted, match="flow is settled"):
         net.bring(first)
-    # no certificate of the other outcome could change what has come
+    # A certificate of the other outcome cannot change the settled one.
     other = forged(net, first, COMMIT)
     with pytest.raises(Reverted, match="flow is settled"):
         net.bring(other)
@@ -414,14 +416,14 @@ def test_a_leg_that_comes_again_after_a_reorg_commits(net: Net) -> None:
     assert flow.result() == {"paid"}
 
 
-def test_nothing_commits_on_the_word_of_a_chain_that_broke_its_finality(net: Net) -> None:
+def test_a_flow_with_a_leg_on_a_cursed_chain_does_not_commit(net: Net) -> None:
     flow, other = Flow(net, TWO), Flow(net, ((0, "alice", "bob", 5), (2, "bob", "alice", 4)))
     net.curse(1)
     for index in range(2):
         flow.prepare(index)
         other.prepare(index)
     net.settle_down()
-    assert {d.fields[0] for d in net.decided} == {other.id}  # a flow over sound chains goes on
+    assert {d.fields[0] for d in net.decided} == {other.id}  # a flow on other chains commits
     net.mine(LAG + 1, LOCK_S)
     net.mine(LAG + 1)
     net.view()
@@ -454,7 +456,7 @@ def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
     assert flow.result() == {"back"}
 
 
-def test_junk_cannot_keep_a_whole_flow_from_its_outcome(net: Net) -> None:
+def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> None:
     junk = [Flow(net, TWO, number) for number in range(1, 9)]
     for one in junk:
         one.prepare(0)
@@ -479,14 +481,14 @@ def test_aborts_never_crowd_out_a_commit(net: Net, monkeypatch: pytest.MonkeyPat
     net.mine(LOCK_S + 5)
     net.settle_down()
     rows = FlowState.decode(net.snapshot.book.rules["flow"]).rows
-    assert [row.outcome for row in rows] == [ABORT] * 2  # half of the room, and no more
+    assert [row.outcome for row in rows] == [ABORT] * 2  # at most half of the capacity
     flow = Flow(net, TWO)
     flow.prepare(0)
     flow.prepare(1)
     net.settle_down()
     made = {d.fields[0]: d.fields[1] for d in net.decided}
     assert made[flow.id] == COMMIT
-    for _ in range(4):  # what is brought makes room for the rest
+    for _ in range(4):  # each submitted outcome frees capacity
         for decision in net.outstanding():
             net.bring(decision)
         net.settle_down()
@@ -501,13 +503,13 @@ def test_a_late_lock_cannot_be_made_by_pledging_late(net: Net) -> None:
     for enter in (flow.pledge, flow.prepare):
         with pytest.raises(Reverted, match="too late for a deposit"):
             enter(1)
-    # not all deposits were placed in time: nobody has to lock, and nobody is late
+    # A deposit was missing, so no payer had to lock and none is late.
     flow.finish()
     assert {d.fields[1:] for d in net.decided} == {(ABORT, 0)}
     assert flow.result() == {"back"}
 
 
-def test_who_locks_with_its_deposit_at_once_needs_no_pledge(net: Net) -> None:
+def test_locking_with_the_deposit_needs_no_separate_pledge(net: Net) -> None:
     flow = Flow(net, TWO, deposit=10)
     flow.prepare(0)
     flow.prepare(1)
@@ -527,7 +529,7 @@ def test_a_payer_is_not_late_towards_itself(net: Net) -> None:
     assert flow.result() == {"back"}
 
 
-def test_an_outcome_that_nobody_brings_is_sealed_again(net: Net) -> None:
+def test_an_outcome_that_is_never_submitted_is_sealed_again(net: Net) -> None:
     flow, (here, there) = committed(net)
     for world in net.worlds:
         world.mine(700)

@@ -1,4 +1,4 @@
-"""`keeper flow check`: what a second payer finds out about a plan, and about the flow behind it."""
+"""`keeper flow check`: a second payer verifies a plan and the flow that implements it."""
 
 import json
 from collections.abc import Callable
@@ -26,12 +26,12 @@ WANTED = 500_000
 ACCOUNT = "11" * 32
 SENT = 500_501
 FUNDS = 505_523
-"""What the cheaper maker holds: just what its lane needs for `SENT`, deposit and rounding."""
+"""The cheaper maker's balance: just enough for `SENT`, the deposit and rounding."""
 
 
 @dataclass
-class Desk:
-    """A plan of alice's over bob's lane, as files; carol's lane is dearer."""
+class PlanFiles:
+    """The files of alice's plan over bob's lane. Carol's lane is more expensive."""
 
     home: Home
     stopped: bool = False
@@ -68,7 +68,7 @@ class Desk:
         return row | rates
 
     def check(self, *more: str) -> tuple[int, Any]:
-        """Return the exit status and what was printed for a machine."""
+        """Return the exit status and the JSON output."""
         names = [str(self.file(name)) for name in ("flow", "plan", "offers")]
         words = ["flow", "check", names[0], "--plan", names[1], "--offers", names[2], *more]
         words += ["--home", str(self.home.folder)]
@@ -92,8 +92,8 @@ class Desk:
 
 
 @pytest.fixture
-def desk(home: Home, monkeypatch: pytest.MonkeyPatch) -> Desk:
-    made = Desk(home)
+def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
+    made = PlanFiles(home)
     here, there = home.net.worlds
     here.call("DevToken", "mint", here.actor("alice"), 2 * WANTED)
     there.call("DevToken", "mint", there.actor("bob"), FUNDS - PURSE)
@@ -101,7 +101,7 @@ def desk(home: Home, monkeypatch: pytest.MonkeyPatch) -> Desk:
     home.view()
 
     def state(folder: Path) -> Any:
-        """What the node certified, where prices are agreed and vaults stand on every chain."""
+        """Return the certified state, with agreed prices and a vault on every chain."""
         found = certified_state.load_state(folder)
         more = (("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))
         chains = tuple(
@@ -125,38 +125,38 @@ def desk(home: Home, monkeypatch: pytest.MonkeyPatch) -> Desk:
     return made
 
 
-def test_a_sound_plan_passes_and_what_is_beyond_it_is_listed(desk: Desk) -> None:
-    status, value = desk.check()
+def test_a_valid_plan_passes_and_extra_legs_are_listed(files: PlanFiles) -> None:
+    status, value = files.check()
     assert (status, value["faults"]) == (0, [])
-    assert (value["payer"], value["account"]) == (desk.who("alice"), "0x" + ACCOUNT)
+    assert (value["payer"], value["account"]) == (files.who("alice"), "0x" + ACCOUNT)
     assert (value["delivered"], value["sent"]) == (WANTED, SENT)
     assert [leg["amount"] for leg in value["beyond"]] == [100, 70]
     assert [leg["index"] for leg in value["beyond"]] == [2, 3]
 
 
-def test_what_makers_gave_for_the_flow_itself_is_still_theirs(desk: Desk) -> None:
-    net, flow, maker = desk.home.net, desk.home.flow, desk.home.net.worlds[1].actor("bob")
+def test_funds_locked_for_the_flow_itself_still_count_for_the_maker(files: PlanFiles) -> None:
+    net, flow, maker = files.home.net, files.home.flow, files.home.net.worlds[1].actor("bob")
     assert flow.legs[1].payer == maker
     assert net.held(1, "bob") == FUNDS
     for function in ("pledge", "prepare"):
-        for index, who in enumerate(("alice", "bob")):  # each on the chain of that place
+        for index, who in enumerate(("alice", "bob")):  # each on its own chain
             net.send(index, "Escrow", function, *flow.entry(index), sender=who)
-        desk.home.view()
-        assert desk.check()[0] == 0
+        files.home.view()
+        assert files.check()[0] == 0
     assert net.held(1, "bob") == FUNDS - WANTED - WANTED // 100
-    # the control: by another flow with the same legs, the same maker has nothing left
-    desk.home.run("flow", "draft", str(desk.file("route")), *desk.out(), "--number", "1")
-    assert "is sent more than is there, or than it takes" in desk.fault()
+    # The control: for another flow with the same legs, the maker has no funds left.
+    files.home.run("flow", "draft", str(files.file("route")), *files.out(), "--number", "1")
+    assert "is sent more than is there, or than it takes" in files.fault()
 
 
-Change = Callable[[Desk], None]
+Change = Callable[[PlanFiles], None]
 
 
 def planned(change: Callable[[Any], object]) -> Change:
-    def made(desk: Desk) -> None:
-        value = desk.read("plan")
+    def made(files: PlanFiles) -> None:
+        value = files.read("plan")
         change(value)
-        desk.write("plan", value)
+        files.write("plan", value)
 
     return made
 
@@ -166,47 +166,47 @@ def plan(change: Callable[[Any], object]) -> Change:
 
 
 def flow(index: int, **fields: Any) -> Change:
-    def made(desk: Desk) -> None:
-        value = desk.read("flow")
+    def made(files: PlanFiles) -> None:
+        value = files.read("flow")
         value["legs"][index] |= fields
-        desk.write("flow", value)
+        files.write("flow", value)
 
     return made
 
 
-def stop(desk: Desk) -> None:
-    desk.stopped = True
+def stop(files: PlanFiles) -> None:
+    files.stopped = True
 
 
-def spend(desk: Desk) -> None:
-    there = desk.home.net.worlds[1]
+def spend(files: PlanFiles) -> None:
+    there = files.home.net.worlds[1]
     there.call("DevToken", "transfer", there.actor("dave"), FUNDS // 2, sender="bob")
 
 
-def swap(desk: Desk) -> None:
-    value = desk.read("flow")
+def swap(files: PlanFiles) -> None:
+    value = files.read("flow")
     first, last, *_ = value["legs"]
-    first["receiver"], last["payer"] = (desk.who("carol"),) * 2
-    desk.write("flow", value)
+    first["receiver"], last["payer"] = (files.who("carol"),) * 2
+    files.write("flow", value)
 
 
-def over_the_dear_lane(desk: Desk) -> None:
+def over_the_expensive_lane(files: PlanFiles) -> None:
     """Plan as if there were no cheaper lane."""
-    desk.plan("carol")
+    files.plan("carol")
 
 
-def with_a_slow_rival(desk: Desk) -> None:
-    """Plan in a hurry that nobody is in, so that the cheaper lane is not in time."""
-    desk.write("offers", [desk.offer("bob", p95_ms=5_000), desk.offer("carol")])
-    dear = desk.read("plan")
-    dear["plan"]["request"]["deadline_ms"] = 3_000
-    desk.write("plan", dear)
+def with_a_slow_rival(files: PlanFiles) -> None:
+    """Give the plan a needlessly short deadline that excludes the cheaper lane."""
+    files.write("offers", [files.offer("bob", p95_ms=5_000), files.offer("carol")])
+    expensive = files.read("plan")
+    expensive["plan"]["request"]["deadline_ms"] = 3_000
+    files.write("plan", expensive)
 
 
 CHANGES: list[tuple[Change, str]] = [
     (plan(lambda row: row["certificate"].update(bound=WANTED)), "claimed bound 500000 is below"),
     (plan(lambda row: row["certificate"].update(bound=WANTED + 600)), "ppb is above the"),
-    (over_the_dear_lane, "below"),
+    (over_the_expensive_lane, "below"),
     (with_a_slow_rival, "its deadline of 3000 ms shuts out the lane"),
     (stop, "cursed"),
     (spend, "is sent more than is there, or than it takes"),
@@ -232,49 +232,51 @@ CHANGES: list[tuple[Change, str]] = [
 
 
 @pytest.mark.parametrize(("change", "why"), CHANGES)
-def test_what_is_wrong_is_refused_and_said(desk: Desk, change: Change, why: str) -> None:
-    assert desk.check()[0] == 0  # the control
-    change(desk)
-    assert why in desk.fault()
+def test_an_invalid_plan_is_rejected_with_the_reason(
+    files: PlanFiles, change: Change, why: str
+) -> None:
+    assert files.check()[0] == 0  # the control
+    change(files)
+    assert why in files.fault()
 
 
-def test_a_looser_gap_and_other_deposits_are_for_the_reader_to_say(desk: Desk) -> None:
-    value = desk.read("plan")
+def test_the_reader_chooses_the_allowed_gap_and_deposit(files: PlanFiles) -> None:
+    value = files.read("plan")
     value["plan"]["certificate"]["bound"] += 600
-    desk.write("plan", value)
-    assert "0.1" not in desk.fault("--gap", "1000")
-    assert desk.check("--gap", "3000")[0] == 0
-    assert "deposits of 10000 ppm, not 20000" in desk.fault("--gap", "3000", "--deposit", "20000")
+    files.write("plan", value)
+    assert "0.1" not in files.fault("--gap", "1000")
+    assert files.check("--gap", "3000")[0] == 0
+    assert "deposits of 10000 ppm, not 20000" in files.fault("--gap", "3000", "--deposit", "20000")
 
 
-def test_the_account_must_surely_hold_until_the_plan_has_arrived(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_the_account_must_stay_healthy_until_the_funds_arrive(
+    files: PlanFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for seconds, why in (
         (0, "may be liquidated before anything arrives"),
         (1, "2000 ms on the way, and the account surely holds 1000 ms"),
     ):
         monkeypatch.setattr(cli_plan, "seconds_held", lambda *_, found=seconds: found)
-        assert why in desk.fault()
+        assert why in files.fault()
     monkeypatch.setattr(cli_plan, "seconds_held", lambda *_: 2)
-    assert desk.check()[0] == 0
+    assert files.check()[0] == 0
 
 
 @pytest.mark.parametrize("name", ["flow", "plan", "offers"])
 @pytest.mark.parametrize(
     "text", ["", "{}", "5", "[" * 100_000, " " * (1 << 21) + "{}", "[{}]", "1e999", "[NaN]"]
 )
-def test_files_that_are_none_are_refused(desk: Desk, name: str, text: str) -> None:
-    desk.file(name).write_text(text)
+def test_malformed_or_missing_files_are_rejected(files: PlanFiles, name: str, text: str) -> None:
+    files.file(name).write_text(text)
     with pytest.raises(ConfigError):
-        desk.check()
-    desk.file(name).unlink()
+        files.check()
+    files.file(name).unlink()
     with pytest.raises(ConfigError):
-        desk.check()
+        files.check()
 
 
-def test_nothing_is_checked_against_tables_that_nobody_agreed_on(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_a_check_needs_tables_that_match_the_agreed_state(
+    files: PlanFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = flow_check.load_state
 
@@ -283,10 +285,10 @@ def test_nothing_is_checked_against_tables_that_nobody_agreed_on(
 
     monkeypatch.setattr(flow_check, "load_state", other)
     with pytest.raises(ConfigError, match=f"keepers agreed on; at chain {FIRST + 1}"):
-        desk.check()
+        files.check()
 
 
-def test_offers_for_chains_outside_the_network_are_refused(desk: Desk) -> None:
-    desk.write("offers", [desk.offer("bob") | {"origin": 5}])
+def test_offers_for_chains_outside_the_network_are_refused(files: PlanFiles) -> None:
+    files.write("offers", [files.offer("bob") | {"origin": 5}])
     with pytest.raises(ConfigError, match="chain 5, which the network does not have"):
-        desk.check()
+        files.check()

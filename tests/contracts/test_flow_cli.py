@@ -70,7 +70,7 @@ def rows(net: Net) -> list[dict[str, Any]]:
 
 
 class Home:
-    """A home of a node that has followed a net, and what its verbs sent to chains."""
+    """The home of a node that followed a net. It records the transactions that commands send."""
 
     def __init__(self, folder: Path, net: Net) -> None:
         self.folder = self.home = folder
@@ -97,7 +97,7 @@ class Home:
         return out
 
     def play(self, who: str) -> None:
-        """Let the chains take what a person's verbs sent last."""
+        """Execute the recorded transactions as an actor."""
         for chain, secret, sends in self.sent:
             assert secret == World.key(who)
             for one in sends:
@@ -181,7 +181,7 @@ def test_open_locks_the_legs_of_one_payer(home: Home) -> None:
     assert home.run("flow", "open", flow)["flow"] == hexed(home.flow.id)
     assert home.sent == []
     home.run("flow", "open", flow, "--key", key)
-    del home.sent[1:]  # it ran once for a machine and once for a person
+    del home.sent[1:]  # `run` executes each command twice
     home.play("alice")
     assert stages(home) == [2, 0]
     home.run("flow", "open", flow, "--key", key)
@@ -222,7 +222,7 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     assert home.net.conserved()
 
 
-def test_open_refuses_a_stranger_and_bad_files(home: Home) -> None:
+def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     flow, out = home.draft(), str(home.folder / "out.json")
     stranger = home.folder / "stranger.key"
     stranger.write_text("11" * 32)
@@ -290,7 +290,7 @@ def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
     assert [leg["state"] for leg in flow["legs"]] == ["paid", "paid"]
 
 
-def test_a_plan_is_the_best_way_now(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     home.view()
     near, far = (home.net.worlds[0].actor(who) for who in ("bob", "carol"))
     ends = {"origin": FIRST, "destination": FIRST + 1, "asset": "USDC"}
@@ -309,7 +309,7 @@ def test_a_plan_is_the_best_way_now(home: Home, monkeypatch: pytest.MonkeyPatch)
     level = 0
 
     def state(folder: Path) -> Any:
-        """What the node certified, where prices are agreed and vaults stand on every chain."""
+        """Return the certified state, with agreed prices and a vault on every chain."""
         made = certified_state.load_state(folder)
         prices = {symbol("USDC"): AgreedPrice(symbol("USDC"), 10**8, False)}
         contracts = [
@@ -358,7 +358,7 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
 
     def does(*words: str) -> int:
         home.run("account", *words, *place)
-        del home.sent[1:]  # it ran once for a machine and once for a person
+        del home.sent[1:]  # `run` executes each command twice
         home.play("alice")
         return int(net.worlds[0].call("Perps", "position", account, ETH_USD).value[0])
 
@@ -386,7 +386,7 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     assert "there is no market 'ETH–USD' on chain" in str(result.exception)
 
 
-def test_a_lender_asks_by_words_and_sees_the_houses(home: Home) -> None:
+def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> None:
     net, place = home.net, ["--chain", str(FIRST), "--key", str(home.folder / "alice.key")]
     for words in (("lend", "1_250.5"), ("leave", "12.5%"), ("leave", " All ")):
         home.run("house", *words, *place)

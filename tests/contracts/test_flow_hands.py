@@ -1,4 +1,4 @@
-"""What anyone may do by hand: bring, pay, escape, collect, and open what another has signed."""
+"""Permissionless manual commands: bring, pay, escape, collect, and open a signed order."""
 
 import json
 from pathlib import Path
@@ -34,13 +34,13 @@ def refused(home: Home, *words: str) -> str:
 
 
 def seal_all(home: Home) -> None:
-    """Give every view of the archive the seal that its root has."""
+    """Add the seal of every outstanding decision's view to the archive."""
     for decision in home.net.outstanding():
         seal, _ = home.net.sealed[decision.leaf]
         home.archive.add_seal(seal[1], seal[3:], 0)
 
 
-def test_anyone_brings_a_certified_decision(home: Home) -> None:
+def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
     home.draft()
     prepare(home)
     home.net.mine(LAG)
@@ -64,7 +64,7 @@ def test_anyone_brings_a_certified_decision(home: Home) -> None:
     assert home.run("snapshot", "bring") == []
 
 
-def test_one_leg_that_cannot_be_paid_keeps_no_other_waiting(
+def test_an_unpayable_leg_does_not_block_the_others(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home.draft()
@@ -123,7 +123,7 @@ def order(home: Home, **changes: Any) -> Path:
     return path
 
 
-def test_a_signed_order_is_opened_by_anybody(home: Home) -> None:
+def test_anyone_can_open_a_signed_order(home: Home) -> None:
     signed, world = home.folder / "signed.json", home.net.worlds[0]
     alice, bob = (str(home.folder / f"{who}.key") for who in ("alice", "bob"))
     made = home.run("intent", "sign", str(order(home)), "--key", alice, "--out", str(signed))
@@ -156,8 +156,8 @@ def test_a_signed_order_is_opened_by_anybody(home: Home) -> None:
         refused(home, "intent", "open-for", str(signed), "--key", bob)
     world.call("DevToken", "approve", world.at["Intents"], 99, sender="alice")
     signed.write_text(json.dumps(made))
-    said = refused(home, "intent", "open-for", str(signed), "--key", bob)
-    assert "lets the settler take 99 of the 100" in said
+    error = refused(home, "intent", "open-for", str(signed), "--key", bob)
+    assert "lets the settler take 99 of the 100" in error
     elsewhere, signature = gasless.signed_order(made, "signed.json")
     assert gasless.plain(elsewhere, signature) == made
 
@@ -175,7 +175,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
         call = Envelope(ChainId(FIRST), 0, one.to or b"", one.data, 0, 1, offer)
         notes.put(one.data.hex(), Signer(secret).sign(call)[1])
     del home.sent[1:]
-    home.net.worlds[0].mine(5)  # so that its deadline would be another one
+    home.net.worlds[0].mine(5)  # a new order would get a different deadline
     assert home.run(*words)["order"] == shown["order"]
     assert [sent[2] for sent in home.sent] == [sends] * 3
     del home.sent[1:]
@@ -187,7 +187,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     assert home.run(*words)["order"] != shown["order"]
 
 
-def test_an_input_comes_back_by_escape_and_what_is_owed_is_collected(
+def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key, world = str(home.folder / "alice.key"), home.net.worlds[0]

@@ -1,4 +1,4 @@
-"""Positions on two chains are opened by one flow, or none is, whatever happens meanwhile."""
+"""One flow opens positions on two chains atomically."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -84,7 +84,7 @@ def test_both_sides_are_opened_together(net: Net) -> None:
 
 
 def seen(net: Net) -> Any:
-    """What the rules of clearing look at: the network, its tables and clocks."""
+    """Return the context that the clearing rules read: the network, its tables and clocks."""
     clocks = {ChainId(world.chain): world.now for world in net.worlds}
     live = SimpleNamespace(once=lambda name, given, make: make())
     tables = net.records()
@@ -92,13 +92,13 @@ def seen(net: Net) -> Any:
 
 
 def spoil(net: Net) -> None:
-    """All that would end an order: its price doubles, and its credit is over for a day."""
+    """Double the price. With the expired credit, that would cancel an ordinary order."""
     for at in range(2):
         net.send(at, "ETH feed", "set_answer", 4_000 * E8, sender="deployer")
 
 
 @pytest.mark.parametrize("after", [refresh, spoil], ids=["as it was", "dearer"])
-def test_whoever_stops_at_whichever_step_for_a_day_both_are_opened_or_none(
+def test_a_day_long_stall_at_any_step_opens_both_positions_or_none(
     deployed: list[World], after: Callable[[Net], None]
 ) -> None:
     outcomes = []
@@ -118,7 +118,7 @@ def test_whoever_stops_at_whichever_step_for_a_day_both_are_opened_or_none(
 
 
 def test_plain_orders_with_the_same_pause_between_them_do_split(net: Net) -> None:
-    """The control: where nothing is promised, the second venue may refuse."""
+    """The control: without reserved credit, the second venue can reject its order."""
     net.trade(0, "alice", OPENS[0])
     net.day()
     refresh(net)
@@ -160,17 +160,17 @@ def test_a_lock_needs_credit_that_lasts_and_is_free(net: Net) -> None:
         basis(net, 1).enter(0)
 
 
-def test_nobody_else_asks_a_venue_to_open(net: Net) -> None:
+def test_only_the_escrow_can_reserve_credit_or_open_for_a_flow(net: Net) -> None:
     world = net.worlds[0]
     for function, last in (("promise", world.now), ("open_for", True)):
         with world.reverts("perps: only the escrow"):
             args = (world.actor("alice"), 0, ETH_USD, E8, last)
             world.call("Perps", function, *args, sender="alice")
-    with world.reverts("perps: number too large"):  # what marks a flow's order is no limit
+    with world.reverts("perps: number too large"):  # the marker of flow orders is reserved
         world.call("Perps", "order", 0, ETH_USD, E8, False, 2**59 - 1, sender="alice")
 
 
-def test_the_agreed_state_counts_the_promise_beyond_the_credits_life(net: Net) -> None:
+def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: Net) -> None:
     deal = basis(net)
     deal.enter(0)
     net.day()

@@ -59,7 +59,7 @@ def opened(deployed: Sequence[World], **settings: Any) -> Net:
 
 
 def size_of(net: Net, at: int) -> int:
-    """Return alice's position on a chain, as its venue says."""
+    """Return alice's position size at a chain's venue."""
     world = net.worlds[at]
     found = world.call("Perps", "position", account_id(world.actor("alice")), ETH_USD).value
     return int(found[0])
@@ -129,7 +129,7 @@ class Deal:
         self.net.settle_down()
 
     def finish(self) -> None:
-        """Anyone brings what is outstanding and pays what is settled."""
+        """Submit the outstanding decisions and pay the settled legs, from an unrelated account."""
         for _ in range(2):
             self.net.settle_down()
             self.bring()
@@ -180,7 +180,7 @@ def steps(deal: Deal) -> list[Callable[[], None]]:
 
 
 def refresh(net: Net) -> None:
-    """The feeds publish again, as they do: a price of yesterday closes nothing."""
+    """Publish new prices, because a stale price cannot fill an order."""
     for at in range(3):
         net.send(at, "ETH feed", "set_answer", 2_000 * E8, sender="deployer")
 
@@ -204,7 +204,7 @@ def test_positions_on_two_chains_are_reduced_together(net: Net) -> None:
     assert leg.size == SIZES[0] - CLOSES[0]
 
 
-def test_whoever_stops_at_whichever_step_for_a_day_both_are_reduced_or_none(
+def test_a_day_long_stall_at_any_step_reduces_both_positions_or_none(
     deployed: list[World],
 ) -> None:
     outcomes = []
@@ -236,7 +236,7 @@ def test_a_reorg_of_one_lock_reduces_nothing(net: Net) -> None:
     assert (result(net), deal.outcomes()) == ("none", {ABORT})
 
 
-def test_nobody_reduces_what_is_not_its_own(net: Net) -> None:
+def test_only_the_owner_can_reduce_a_position(net: Net) -> None:
     world = net.worlds[0]
     with pytest.raises(Reverted, match="not that much open"):
         Deal(net, [reduction(net, 0, CLOSES[0], who="bob")]).enter(0)
@@ -245,7 +245,7 @@ def test_nobody_reduces_what_is_not_its_own(net: Net) -> None:
     with pytest.raises(Reverted, match="not that much open"):
         Deal(net, [reduction(net, 0, SIZES[0] + 1)]).enter(0)
     deal = Deal(net, [reduction(net, 0, CLOSES[0])])
-    with pytest.raises(Reverted, match="another leg"):  # alice's leg, brought by bob
+    with pytest.raises(Reverted, match="another leg"):  # alice's leg, submitted by bob
         net.send(0, "Escrow", "prepare", *deal.flow.entry(0), sender="bob")
     for who in ("alice", "bob", "deployer"):
         with world.reverts("perps: only the escrow"):
@@ -254,7 +254,7 @@ def test_nobody_reduces_what_is_not_its_own(net: Net) -> None:
     assert size_of(net, 0) == SIZES[0]
 
 
-def test_what_is_left_of_a_position_is_closed_and_the_leg_ends(net: Net) -> None:
+def test_a_reduction_closes_the_remainder_of_a_position_that_shrank(net: Net) -> None:
     deal = pair(net)
     deal.lock()
     net.close(0, "alice", 8 * E8)  # always allowed
@@ -286,7 +286,7 @@ def test_a_deposit_of_a_reduction_comes_back(net: Net) -> None:
     world = net.worlds[0]
     deal = Deal(net, [reduction(net, 0, CLOSES[0], token=world.at["DevToken"], deposit=7)])
     deal.enter(0, "pledge")
-    assert owed(net.spec, net.records()) == {}  # a size is no amount of its deposit's token
+    assert owed(net.spec, net.records()) == {}  # a trade's size is not a token amount
     deal.lock()
     assert net.held(0, "alice") == PURSE - 7
     deal.finish()
@@ -312,7 +312,7 @@ def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
 
 
 def with_window(net: Net, dollars: int, blocks: int = 100) -> None:
-    """Let governance allow so much per market and window."""
+    """Set governance's limit per market and window."""
     made: Parameters = net.parameters
     limits = replace(made.liquidation, window_value=dollars * USD, window_blocks=blocks)
     net.parameters = replace(made, liquidation=limits)
@@ -327,7 +327,7 @@ def test_a_flow_above_the_limit_aborts_at_once(net: Net) -> None:
     assert result(net) == "none"
 
 
-def test_a_flow_waits_for_room_in_the_next_window(net: Net) -> None:
+def test_a_flow_waits_for_capacity_in_the_next_window(net: Net) -> None:
     with_window(net, 10_000)
     first = Deal(net, [reduction(net, 0, 4 * E8)], 1)
     first.lock()
@@ -346,7 +346,7 @@ def test_a_flow_waits_for_room_in_the_next_window(net: Net) -> None:
     assert size_of(net, 0) == SIZES[0] - 4 * E8 - CLOSES[0]
 
 
-def test_without_room_until_the_last_second_to_lock_it_aborts(net: Net) -> None:
+def test_a_flow_aborts_if_there_is_no_capacity_by_its_lock_deadline(net: Net) -> None:
     with_window(net, 10_000, blocks=10**6)
     Deal(net, [reduction(net, 0, 4 * E8)], 1).lock()
     deal = pair(net)
@@ -358,7 +358,7 @@ def test_without_room_until_the_last_second_to_lock_it_aborts(net: Net) -> None:
     assert deal.outcomes() == {ABORT}
 
 
-def test_what_is_no_longer_open_takes_no_room(net: Net) -> None:
+def test_an_already_closed_position_uses_no_capacity(net: Net) -> None:
     with_window(net, 10_000, blocks=10**6)
     empty = Deal(net, [reduction(net, 1, 4 * E8)], 1)
     empty.enter(0)
@@ -379,8 +379,8 @@ def test_a_reduction_without_a_price_waits_for_one(net: Net) -> None:
     assert deal.outcomes() == {COMMIT}
 
 
-def test_a_venue_of_nobodys_commits_nothing(net: Net) -> None:
-    """A contract that only says it has a position would be taken for done, and never be."""
+def test_a_leg_at_an_unregistered_venue_aborts_the_flow(net: Net) -> None:
+    """A fake venue could report a position and never reduce it."""
     world = net.worlds[0]
     fake = world.deploy(
         "Perps",

@@ -1,4 +1,4 @@
-"""Random schedules of payers, keepers, carriers and outages over several flows: never a split."""
+"""Random schedules of payers, keepers, relayers and outages never split a flow."""
 
 import random
 from typing import Any

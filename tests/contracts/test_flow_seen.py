@@ -1,4 +1,4 @@
-"""What is seen of makers' lanes: real escrows' logs and tables become fees and times."""
+"""The observed fees and latencies of makers' lanes, derived from real escrow logs and tables."""
 
 import json
 from collections.abc import Iterator
@@ -78,7 +78,7 @@ def commit(net: LoggedNet, flow: Flow) -> None:
     net.settle(flow)
 
 
-def test_a_maker_is_charged_for_its_own_time_and_the_committees(net: LoggedNet) -> None:
+def test_latency_counts_the_makers_and_the_committees_time_only(net: LoggedNet) -> None:
     flow = pair(net, deposit=3)
     net.enter(flow, 0, "pledge")
     net.mine(2)
@@ -92,14 +92,14 @@ def test_a_maker_is_charged_for_its_own_time_and_the_committees(net: LoggedNet) 
     (before,) = {world.now for world in net.worlds}
     for decision in net.outstanding():
         net.bring(decision)
-    net.day()  # nobody fetches it
+    net.day()  # unpaid for a day
     assert seen(net, lane(net)) == [[]]  # and it has not arrived yet
     net.settle(flow)
     took = 2 + 3 + (before - last) + 1
     assert seen(net, lane(net)) == [[SeenDelivery(90_001, took * 1_000)]]
 
 
-def test_what_was_not_paid_by_a_commit_is_no_delivery(net: LoggedNet) -> None:
+def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
     flow = pair(net)
     net.enter(flow, 1)  # alice never locks
     net.day()
@@ -123,28 +123,28 @@ def test_what_was_not_paid_by_a_commit_is_no_delivery(net: LoggedNet) -> None:
     assert len(seen(net, lane(net))[0]) == 1
 
 
-def test_all_that_a_maker_gets_and_pays_in_a_flow_is_one_delivery(net: LoggedNet) -> None:
+def test_a_makers_legs_in_one_flow_are_one_delivery(net: LoggedNet) -> None:
     flow = net.flow(
         net.leg(0, "alice", "bob", 100),
         net.leg(0, "carol", "bob", 50),
         net.leg(1, "bob", "carol", 90),
         net.leg(1, "bob", "alice", 45),
-        net.leg(1, "bob", "bob", 70),  # to himself: nothing
+        net.leg(1, "bob", "bob", 70),  # a self-payment is ignored
     )
     commit(net, flow)
     offers = (lane(net), lane(net, fee_fixed=5), lane(net, "carol"), lane(net, asset=ETH_USD))
     fees = [[one.fee_ppm for one in rows] for rows in seen(net, *offers)]
-    assert fees == [[93_334], [60_001], [], []]  # 15 of 150, 10 of them no fixed fee
+    assert fees == [[93_334], [60_001], [], []]  # 15 of 150; 10 after the fixed fee
     back = lane(net, origin=THERE, destination=HERE)
     assert seen(net, back) == [[]]
-    # a maker that pays more than it gets asked for nothing, and is not paid for it
+    # If a maker pays more than it receives, the fee is zero and not negative.
     commit(net, pair(net, 50, 60, number=1))
     assert [one.fee_ppm for one in seen(net, lane(net))[0]] == [93_334, 0]
 
 
 @given(st.integers(1, 10**15), st.integers(0, PPM - 1), st.integers(0, 10))
-def test_a_fee_seen_is_never_more_than_the_fee_taken(sent: int, fee_ppm: int, fixed: int) -> None:
-    """And it takes as much: a lane with the fee that was seen keeps what this one kept."""
+def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, fixed: int) -> None:
+    """A lane with the observed fee rate also gives the same output."""
     chains = [
         ChainSpec(chain, (("Escrow", b"\x01" * 20),), (Token(USDC, b"\x02" * 20, 6),))
         for chain in (HERE, THERE)
@@ -171,8 +171,8 @@ def test_a_fee_seen_is_never_more_than_the_fee_taken(sent: int, fee_ppm: int, fi
     assert gives(edges_of(replace(one, fee_ppm=found.fee_ppm))[0], sent) == paid
 
 
-def test_a_flow_that_reduces_positions_says_nothing_of_a_lane(net: LoggedNet) -> None:
-    """It may wait for governance's room: somebody could make a maker look slow by it."""
+def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None:
+    """Such a flow may wait for governance's rate limit, which could make a maker look slow."""
     give_credit(net.worlds[0], "alice", 100_000 * USD)
     net.trade(0, "alice", 10 * E8)
     legs = pair(net).legs
@@ -183,7 +183,7 @@ def test_a_flow_that_reduces_positions_says_nothing_of_a_lane(net: LoggedNet) ->
     assert len(seen(net, lane(net))[0]) == 1
 
 
-def test_a_flow_counts_once_all_its_chains_know_the_outcome(net: LoggedNet) -> None:
+def test_a_flow_counts_once_all_its_chains_have_the_outcome(net: LoggedNet) -> None:
     legs = (net.leg(0, "alice", "bob", 100), net.leg(1, "bob", "carol", 90))
     flow = net.flow(*legs, net.leg(2, "carol", "dave", 80))
     for index in range(3):
@@ -219,7 +219,7 @@ def as_logged(flow: Flow, leg: FlowLeg) -> list[IndexedLog]:
 
 
 @pytest.mark.parametrize(("vault", "count"), [(NOWHERE, 1), (b"\x0b" * 20, 0)])
-def test_what_a_vault_credits_is_not_paid_to_a_maker(
+def test_a_payment_into_a_vault_is_not_a_payment_to_a_maker(
     net: LoggedNet, vault: bytes, count: int
 ) -> None:
     came = replace(net.leg(0, "alice", "bob", 100), vault=vault)
@@ -232,7 +232,7 @@ def test_what_a_vault_credits_is_not_paid_to_a_maker(
     assert len(passages(net.spec, tables, net.logs, [lane(net)])[lane(net)]) == count
 
 
-def test_tokens_that_nobody_named_and_other_escrows_move_no_lane(net: LoggedNet) -> None:
+def test_unlisted_tokens_and_other_escrows_are_ignored(net: LoggedNet) -> None:
     commit(net, pair(net))
     nameless = replace(net.spec, chains=tuple(replace(one, tokens=()) for one in net.spec.chains))
     assert seen(net, lane(net), spec=nameless) == [[]]
@@ -242,7 +242,7 @@ def test_tokens_that_nobody_named_and_other_escrows_move_no_lane(net: LoggedNet)
     assert seen(net, lane(net)) == [[]]
 
 
-def test_flows_among_strangers_do_not_touch_a_lane(net: LoggedNet) -> None:
+def test_flows_between_third_parties_do_not_affect_a_lane(net: LoggedNet) -> None:
     commit(net, pair(net))
     before = seen(net, lane(net))
     for number in range(1, 4):  # dave deals with himself at any price, and pays bob for nothing
@@ -257,13 +257,13 @@ def test_flows_among_strangers_do_not_touch_a_lane(net: LoggedNet) -> None:
     assert seen(net, lane(net, "dave")) == [[]]
 
 
-def test_an_endpoint_can_only_lie_about_when(net: LoggedNet) -> None:
+def test_a_faulty_endpoint_can_distort_only_the_times(net: LoggedNet) -> None:
     commit(net, pair(net))
     (fair,) = seen(net, lane(net))
     honest = {chain: list(rows) for chain, rows in net.logs.items()}
-    dearer = pair(net, 1_000, 1)
+    expensive = pair(net, 1_000, 1)
     forged = [
-        replace(one, topics=(one.topics[0], dearer.id, *one.topics[2:]), data=one.data)
+        replace(one, topics=(one.topics[0], expensive.id, *one.topics[2:]), data=one.data)
         for one in honest[HERE]
     ]
     net.logs[HERE] = [*honest[HERE], *forged]  # a flow that no table knows
@@ -278,7 +278,7 @@ def test_an_endpoint_can_only_lie_about_when(net: LoggedNet) -> None:
     assert slow.fee_ppm == fair[0].fee_ppm
     assert slow.latency_ms > fair[0].latency_ms
     del late[next(iter(held[lane(net)][0].blocks))]
-    assert deliveries(held, late)[lane(net)] == ()  # not without all its times
+    assert deliveries(held, late)[lane(net)] == ()  # a timestamp is missing
 
 
 def test_only_the_newest_count_and_every_lane_has_enough_of_them(
@@ -287,11 +287,11 @@ def test_only_the_newest_count_and_every_lane_has_enough_of_them(
     for number in range(MIN_DELIVERIES + 1):
         commit(net, pair(net, 10, 10 - number % 2, number=number))
     whole = seen(net, lane(net))[0]
-    assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # a unit of ten is no tenth
+    assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # one unit of ten is within rounding
     monkeypatch.setattr("keeper.flows.lane_statistics.MOST_FLOWS", 4)
     assert seen(net, lane(net)) == [whole[1:]]
     assert MOST_FLOWS >= WINDOW
-    # enough of them, and the lane is what it was seen to be, and never cheaper than asked
+    # With enough deliveries the lane uses the observed figures, but never a fee below the offer.
     now = Condition(10**6, 0, 10**9, deliveries=tuple(whole))
     live = lane_of(net.spec, lane(net), now)
     assert (live.fee_ppm, live.p50_ms) == (1_000, sorted(one.latency_ms for one in whole)[4])
@@ -384,7 +384,7 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
 
 
 def test_the_tables_of_the_net_are_those_of_its_logs(net: LoggedNet) -> None:
-    """The harness: what an endpoint would serve is what keepers have read."""
+    """Check the harness: the logs that an endpoint would serve match the keepers' tables."""
     commit(net, pair(net))
     for chain, rows in net.logs.items():
         table = FOLDING.apply(IndexedLog(one.address, one.topics, one.data) for one in rows)

@@ -1,4 +1,4 @@
-"""Whoever has stolen the group key is noticed by what it does, shut off, and made to give back."""
+"""Use of a stolen group key is detected, the key is revoked, and the funds are restored."""
 
 from typing import Any
 
@@ -21,7 +21,7 @@ from tests.support.contracts import (
 
 
 def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -> None:
-    """Move tokens as nobody agreed, with the group's own key."""
+    """Transfer tokens with the group key but without consensus."""
     world = net.world
     move: dict[str, Any] = {
         "source": source,
@@ -38,7 +38,7 @@ def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -
 
 @pytest.fixture
 def net() -> Net:
-    """Return a chain on which some hold money."""
+    """Return a chain with some funded accounts."""
     made = Net()
     for who in ("rich", "friend"):
         fund(made, account_id(made.world.actor(who)), 1_000 * USD)
@@ -47,11 +47,11 @@ def net() -> Net:
     return made
 
 
-def test_a_thief_is_shut_off_and_the_tokens_go_back(net: Net) -> None:
+def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
     rich, friend, thief = (account_id(net.world.actor(w)) for w in ("rich", "friend", "thief"))
     token, to = net.world.at["DevToken"], net.world.actor("thief")
     forge(net, rich, thief, 400 * USD)
-    forge(net, thief, friend, 1 * USD, nonce=10**6 + 1)  # to trouble an honest one
+    forge(net, thief, friend, 1 * USD, nonce=10**6 + 1)  # to implicate an honest account
     net.call("Vault", "request_withdraw", 0, token, 399 * USD, to, sender="thief")
     net.call("Vault", "start_exit", 0, sender="thief")
     net.view()
@@ -61,7 +61,7 @@ def test_a_thief_is_shut_off_and_the_tokens_go_back(net: Net) -> None:
     assert net.world.call("Committee", "verify_seal", *seal).value
     net.bring(net.only("Revocation"))
     assert not net.world.call("Committee", "verify_seal", *seal).value
-    net.settle()  # by roots that votes have kept
+    net.settle()  # using roots stored by votes
     assert [net.balance(who) for who in (rich, friend, thief)] == [1_000 * USD, 1_000 * USD, 0]
     net.call("Vault", "request_withdraw", 0, token, 1_000 * USD, to, sender="friend")
     net.view()
@@ -72,8 +72,8 @@ def test_a_thief_is_shut_off_and_the_tokens_go_back(net: Net) -> None:
     assert net.balance(friend) == 0, "who was troubled is free"
 
 
-def test_insurance_pays_what_a_thief_took_out_once_all_is_seen(net: Net) -> None:
-    """What it moved on may still come back: then it would be paid for that."""
+def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
+    """Funds that the thief moved may still be recovered, and must not be compensated twice."""
     world, insurance = net.world, system_account(net.network, SystemAccount.INSURANCE)
     rich, thief = (account_id(world.actor(who)) for who in ("rich", "thief"))
     fund(net, insurance, 1_000 * USD)
@@ -91,7 +91,7 @@ def test_insurance_pays_what_a_thief_took_out_once_all_is_seen(net: Net) -> None
     assert [net.balance(who) for who in (insurance, rich, thief)] == [600 * USD, 1_000 * USD, 0]
 
 
-def test_nothing_is_released_for_a_while_to_whom_a_forged_leaf_gave_credit(net: Net) -> None:
+def test_releases_are_paused_for_an_account_with_a_forged_credit(net: Net) -> None:
     world, rich = net.world, account_id(net.world.actor("rich"))
     credit: dict[str, Any] = {
         "account": rich,
@@ -114,8 +114,8 @@ def test_nothing_is_released_for_a_while_to_whom_a_forged_leaf_gave_credit(net: 
     assert rich in [d.fields[0] for d in net.snapshot.decisions if d.kind == "Release"]
 
 
-def test_what_keepers_decided_themselves_is_no_theft(net: Net) -> None:
-    """The positive twin: late, brought by strangers, or once more, it revokes nothing."""
+def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
+    """The control: an agreed decision revokes nothing, even if a third party submits it late."""
     token, to = net.world.at["DevToken"], net.world.actor("rich")
     net.call("Vault", "request_withdraw", 0, token, 5 * USD, to, sender="rich")
     net.call("Perps", "request_credit", 0, 100 * USD, sender="friend")
@@ -129,11 +129,11 @@ def test_what_keepers_decided_themselves_is_no_theft(net: Net) -> None:
     assert net.thefts == ()
 
 
-def test_a_forged_award_is_seen_too(net: Net) -> None:
+def test_a_forged_award_is_detected(net: Net) -> None:
     world, thief = net.world, account_id(net.world.actor("thief"))
     fund(net, account_id(world.actor("alice")), 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
-    for _ in range(3):  # the house's as well
+    for _ in range(3):  # including the pool's credit
         for decision in net.view().decisions:
             net.bring(decision)
     trade(world, "alice", 4 * E8, call=net.call)

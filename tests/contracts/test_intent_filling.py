@@ -1,4 +1,4 @@
-"""Orders as a filler sees them, and a filler at work on the real settlers."""
+"""The filler's selection of orders, and its fills on the real settler contracts."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -50,7 +50,7 @@ def seen(net: Net) -> list[Deliverable]:
     return list(deliverable(net.spec, net.records()))
 
 
-def test_what_is_delivered_by_its_calls_is_paid(net: Net) -> None:
+def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:
     resolved = opened(net, wanted(net))
     (one,) = seen(net)
     assert (one.open.id, one.given, one.asked) == (resolved.order_id, USDC, USDC)
@@ -78,19 +78,21 @@ def test_what_is_delivered_by_its_calls_is_paid(net: Net) -> None:
     ],
     ids=["chain", "settler", "token", "no address", "vault", "zero", "account", "nothing", "huge"],
 )
-def test_what_no_keeper_could_deliver_is_not_shown(net: Net, changes: dict[str, Any]) -> None:
+def test_undeliverable_orders_are_not_listed(net: Net, changes: dict[str, Any]) -> None:
     opened(net, wanted(net, **changes))
     assert seen(net) == []
 
 
-def test_a_false_delivery_hides_nothing(net: Net) -> None:
+def test_a_fill_with_wrong_data_does_not_hide_the_order(net: Net) -> None:
     order = wanted(net)
     resolved = opened(net, order)
     fill(net, resolved, replace(order, output_amount=1).origin_data(resolved.fill_deadline))
     assert [one.open.id for one in seen(net)] == [resolved.order_id]
 
 
-def test_those_that_give_most_are_shown_first(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_orders_with_the_largest_inputs_are_kept(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("keeper.policy_runtime.filling.orders.MAX_ORDERS", 2)
     for nonce, amount in enumerate((5, 7, 6)):
         opened(net, wanted(net, input_amount=amount * 10), nonce=nonce)
@@ -103,11 +105,11 @@ def test_those_that_give_most_are_shown_first(net: Net, monkeypatch: pytest.Monk
     assert [one.order for one in shown] == sorted(one.order for one in shown)
 
 
-# --- what an account needs
+# --- urgency of an order ---
 
 
 def needed(net: Net, dollars: int, delivered: int, **order: Any) -> int:
-    """Return until when an account needs a delivery: long 1 ETH at 2,000, and some dollars."""
+    """Return the deadline for a delivery to an account that is long 1 ETH at 2,000."""
     chains = [ChainId(FIRST), ChainId(FIRST + 1)]
     parameters = Parameters.devnet(chains)
     account, vault = keccak(b"account"), b"\x07" * 20
@@ -126,19 +128,19 @@ def needed(net: Net, dollars: int, delivered: int, **order: Any) -> int:
     return needed_ms(parameters, snapshot, prices, one, 1_000_000)
 
 
-def test_an_account_near_its_limit_needs_what_lifts_it_in_time(net: Net) -> None:
+def test_an_order_that_rescues_an_account_has_a_deadline(net: Net) -> None:
     assert needed(net, 120, 100) >= 1_000_000
 
 
-def test_who_is_well_needs_nothing(net: Net) -> None:
+def test_an_order_for_a_healthy_account_is_not_urgent(net: Net) -> None:
     assert needed(net, 1_000, 100) == 0
 
 
-def test_too_little_is_no_rescue(net: Net) -> None:
+def test_an_order_too_small_to_rescue_is_not_urgent(net: Net) -> None:
     assert needed(net, 50, 1) == 0
 
 
-def test_what_goes_elsewhere_is_no_rescue(net: Net) -> None:
+def test_an_order_for_another_account_is_not_urgent(net: Net) -> None:
     assert needed(net, 120, 100, recipient=keccak(b"other")) == 0
 
 
@@ -285,8 +287,8 @@ async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:
     rich(net)
     opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
     bank, host = Bank(net), Host(FREE)
-    said = host.policy.decide
-    host.policy.decide = lambda view, state: (2 * said(view, state)[0], b"")
+    decide = host.policy.decide
+    host.policy.decide = lambda view, state: (2 * decide(view, state)[0], b"")
     filler = make_filler(net, bank, host)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(filler.run)
@@ -313,7 +315,7 @@ async def test_members_take_turns(net: Net) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_what_cannot_be_approved_is_not_filled_nor_tried_for_ever(net: Net) -> None:
+async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(net: Net) -> None:
     rich(net)
     opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
     bank = Bank(net, fail=Status.REVERTED)
@@ -325,7 +327,7 @@ async def test_what_cannot_be_approved_is_not_filled_nor_tried_for_ever(net: Net
     assert len(bank.sent) == 1
 
 
-async def test_what_others_of_this_keeper_are_about_to_take_is_not_spent(net: Net) -> None:
+async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> None:
     rich(net)
     opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
     bank, host, place = Bank(net), Host(FREE), (net.worlds[1].chain, USDC)
@@ -343,7 +345,7 @@ async def test_what_others_of_this_keeper_are_about_to_take_is_not_spent(net: Ne
         nursery.cancel_scope.cancel()
 
 
-async def test_funds_are_read_from_the_chain_and_bound_what_is_taken(net: Net) -> None:
+async def test_fills_are_limited_by_the_on_chain_balance(net: Net) -> None:
     rich(net)
     for nonce in range(2):
         opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD), nonce=nonce)

@@ -1,4 +1,4 @@
-"""Intents from open to paid or refunded: real settlers, and the rule that attests for them."""
+"""Intents from opening to payment or refund, with real settlers and the attestation rule."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -71,7 +71,7 @@ def fill(net: Net, resolved: ResolvedOrder, data: bytes | None = None, at: int =
 
 
 def bring_all(net: Net) -> list[str]:
-    """Bring what is outstanding; return the kinds."""
+    """Submit the outstanding decisions, and return their kinds."""
     net.settle_down()
     kinds = [decision.kind for decision in net.outstanding()]
     for decision in net.outstanding():
@@ -96,7 +96,7 @@ def test_a_filled_order_pays_the_filler_once(net: Net) -> None:
 
 
 @pytest.mark.parametrize("at", [0, 1])
-def test_a_chain_that_broke_its_finality_answers_nothing(net: Net, at: int) -> None:
+def test_nothing_is_attested_while_a_chain_is_cursed(net: Net, at: int) -> None:
     resolved = opened(net, wanted(net))
     fill(net, resolved)
     net.curse(at)
@@ -130,7 +130,7 @@ def test_a_signed_order_is_filled_and_paid_like_any_other(net: Net) -> None:
     assert [net.held(0, who) for who in ("alice", "bob")] == [PURSE - 100, PURSE + 100]
 
 
-def test_an_order_that_nobody_fills_is_refunded_after_its_deadline(net: Net) -> None:
+def test_an_unfilled_order_is_refunded_after_its_deadline(net: Net) -> None:
     resolved = opened(net, wanted(net))
     net.settle_down()
     assert net.decided == []
@@ -163,7 +163,7 @@ def test_a_fill_in_the_last_second_is_not_raced_by_a_refund(net: Net) -> None:
     ],
     ids=["recipient", "amount", "token", "vault"],
 )
-def test_a_fill_of_something_else_is_no_fill(net: Net, changes: dict[str, Any]) -> None:
+def test_a_fill_with_different_terms_does_not_count(net: Net, changes: dict[str, Any]) -> None:
     order = wanted(net)
     resolved = opened(net, order)
     if "recipient" in changes:
@@ -188,10 +188,10 @@ def test_a_fill_of_something_else_is_no_fill(net: Net, changes: dict[str, Any]) 
     assert net.conserved()
 
 
-def test_a_fill_on_another_chain_is_no_fill(net: Net) -> None:
+def test_a_fill_on_another_chain_does_not_count(net: Net) -> None:
     order = wanted(net)
     resolved = opened(net, order)
-    # the very data, with the third chain's token so that it can be delivered there at all
+    # The same terms, but with the third chain's token so that the fill succeeds there.
     third = word(net.worlds[2].at["DevToken"])
     fill(net, resolved, replace(order, output_token=third).origin_data(resolved.fill_deadline), 2)
     net.mine(LIFE_S + 5)
@@ -206,7 +206,7 @@ def test_a_false_fill_neither_blocks_nor_delays_the_right_one(net: Net) -> None:
     assert bring_all(net) == ["Filled"]
 
 
-def test_an_order_for_an_unknown_place_is_left_to_its_escape(net: Net) -> None:
+def test_an_order_for_an_unknown_destination_can_only_escape(net: Net) -> None:
     opened(net, wanted(net, destination_chain=5))
     opened(net, wanted(net, destination_settler=word(net.worlds[1].at["Escrow"])), nonce=1)
     net.day()
@@ -218,7 +218,7 @@ def test_an_order_for_an_unknown_place_is_left_to_its_escape(net: Net) -> None:
     assert net.held(0, "alice") == PURSE - 100
 
 
-def test_an_order_that_gives_a_strangers_token_is_left_to_its_escape(net: Net) -> None:
+def test_an_order_with_an_unlisted_input_token_can_only_escape(net: Net) -> None:
     here = net.worlds[0]
     token = here.deploy("DevToken", "Other", "OTH", 6, alias="Other")
     here.call("Other", "mint", here.actor("alice"), 100)
@@ -232,7 +232,7 @@ def test_an_order_that_gives_a_strangers_token_is_left_to_its_escape(net: Net) -
     assert bring_all(net) == ["Unfilled"]  # of the other one
 
 
-def test_a_fill_for_a_payee_that_is_no_address_is_neither_paid_nor_refunded(net: Net) -> None:
+def test_a_fill_with_an_invalid_payee_is_neither_paid_nor_refunded(net: Net) -> None:
     resolved = opened(net, wanted(net))
     data = resolved.fill_instructions[0].origin_data
     net.send(1, "Intents", "fill", resolved.order_id, data, b"\xff" * 32, sender="bob")
@@ -261,7 +261,7 @@ def test_an_attestation_is_for_one_order_one_payee_and_one_side(net: Net) -> Non
         net.bring(made)
 
 
-def test_many_orders_are_answered_over_some_views(net: Net) -> None:
+def test_many_orders_are_attested_over_several_views(net: Net) -> None:
     count = MAX_PER_VIEW + 3
     for nonce in range(count):
         opened(net, wanted(net, input_amount=1), nonce=nonce)
@@ -272,7 +272,7 @@ def test_many_orders_are_answered_over_some_views(net: Net) -> None:
     assert len({decision.key for decision in net.decided}) == count
 
 
-def test_answers_that_nobody_can_bring_keep_no_other_out(
+def test_unsubmitted_attestations_do_not_starve_others(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(cast(dict[str, int], IN_FLIGHT), "Unfilled", 1)

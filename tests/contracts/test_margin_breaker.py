@@ -1,4 +1,4 @@
-"""`Breaker.vy`: certified grades, curses, pauses with their grace, and limits on flows."""
+"""`Breaker.vy`: certified levels, curses, pauses with their grace period, and rate limits."""
 
 import random
 from typing import Any
@@ -36,7 +36,7 @@ def breaker(world: World) -> World:
 
 
 def change(world: World, **fields: Any) -> Receipt:
-    """Seal a change and bring it."""
+    """Seal a change and submit it."""
     base = {
         "scope": HERE,
         "action": Action.WITHDRAW,
@@ -140,7 +140,7 @@ def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: World)
 def test_a_curse_is_lifted_by_governance_only(breaker: World) -> None:
     change(breaker, action=Action.REDUCE, level=BreakerLevel.CURSED, until=1)
     breaker.mine(100)
-    assert level(breaker, Action.REDUCE) == BreakerLevel.CURSED  # and it has no end of its own
+    assert level(breaker, Action.REDUCE) == BreakerLevel.CURSED  # a curse does not expire
     with breaker.reverts("breaker: cursed"):
         change(breaker, action=Action.REDUCE, level=BreakerLevel.CLOSED, nonce=2)
     with breaker.reverts("breaker: not the governor"):
@@ -215,7 +215,9 @@ def test_lanes_are_separate_and_closed_until_set(breaker: World) -> None:
         breaker.call("Breaker", "consume", LANE, True, 1, sender="guard")
 
 
-def test_the_outflow_trips_as_in_the_model_and_stays_shut_for_its_window(breaker: World) -> None:
+def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_window(
+    breaker: World,
+) -> None:
     limits = Parameters.devnet().breakers
     start, draw = 10**12, random.Random(3)
     setting = (limits.outflow_window_s, limits.outflow_retained_ppm, limits.outflow_begin)
@@ -286,25 +288,25 @@ def test_a_limit_is_tightened_at_once_and_loosened_by_an_announced_step(breaker:
         govern(breaker, "set_lane", *larger)  # an announcement is used once
 
 
-@pytest.mark.parametrize("wish", [(991, 10), (900, 12)])
-def test_a_large_step_of_a_lane_is_refused(breaker: World, wish: tuple[int, int]) -> None:
+@pytest.mark.parametrize("limits_wanted", [(991, 10), (900, 12)])
+def test_a_large_step_of_a_lane_is_refused(breaker: World, limits_wanted: tuple[int, int]) -> None:
     govern(breaker, "set_lane", LANE, False, 900, 10)
-    announce(breaker, "lane_change", LANE, False, *wish)
+    announce(breaker, "lane_change", LANE, False, *limits_wanted)
     breaker.mine(1, DELAY)
     with breaker.reverts("breaker: large step"):
-        govern(breaker, "set_lane", LANE, False, *wish)
+        govern(breaker, "set_lane", LANE, False, *limits_wanted)
 
 
 def test_an_announcement_expires(breaker: World) -> None:
     govern(breaker, "set_lane", LANE, False, 900, 10)
-    wish = (LANE, False, 901, 10)
-    announce(breaker, "lane_change", *wish)
+    limits_wanted = (LANE, False, 901, 10)
+    announce(breaker, "lane_change", *limits_wanted)
     breaker.mine(1, DELAY + EXPIRY + 1)
     with breaker.reverts("steps: expired"):
-        govern(breaker, "set_lane", *wish)
-    announce(breaker, "lane_change", *wish)
+        govern(breaker, "set_lane", *limits_wanted)
+    announce(breaker, "lane_change", *limits_wanted)
     breaker.mine(1, DELAY + EXPIRY)
-    govern(breaker, "set_lane", *wish)
+    govern(breaker, "set_lane", *limits_wanted)
 
 
 def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: World) -> None:
@@ -315,12 +317,12 @@ def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: World) -> None:
     assert before[6] > 0  # tripped
     govern(breaker, "set_outflow", USDC, 700, 800_000, 90, 10**9)
     (after,) = breaker.call("Breaker", "outflows", USDC).values
-    assert after == (700, 800_000, 90, *before[3:])  # what is said to be there is not believed
+    assert after == (700, 800_000, 90, *before[3:])  # the new balance argument is ignored
     assert breaker.call("Breaker", "outflow", USDC, 1, sender="guard").value is False
 
 
 @pytest.mark.parametrize(
-    ("wish", "small"),
+    ("limits_wanted", "small"),
     [
         ((540, 700_000, 100), True),
         ((539, 700_000, 100), False),
@@ -331,19 +333,19 @@ def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: World) -> None:
     ],
 )
 def test_an_outflow_limit_is_loosened_by_an_announced_step(
-    breaker: World, wish: tuple[int, int, int], small: bool
+    breaker: World, limits_wanted: tuple[int, int, int], small: bool
 ) -> None:
     govern(breaker, "set_outflow", USDC, 600, 700_000, 100, 1_000)
     if small:
         with breaker.reverts("steps: not announced"):
-            govern(breaker, "set_outflow", USDC, *wish, 0)
-    announce(breaker, "outflow_change", USDC, *wish)
+            govern(breaker, "set_outflow", USDC, *limits_wanted, 0)
+    announce(breaker, "outflow_change", USDC, *limits_wanted)
     breaker.mine(1, DELAY)
     if small:
-        govern(breaker, "set_outflow", USDC, *wish, 0)
+        govern(breaker, "set_outflow", USDC, *limits_wanted, 0)
         return
     with breaker.reverts("breaker: large step"):
-        govern(breaker, "set_outflow", USDC, *wish, 0)
+        govern(breaker, "set_outflow", USDC, *limits_wanted, 0)
 
 
 def test_a_guard_is_freed_of_its_limits_only_after_the_delay(breaker: World) -> None:
@@ -356,13 +358,13 @@ def test_a_guard_is_freed_of_its_limits_only_after_the_delay(breaker: World) -> 
     govern(breaker, "set_guard", guard, True)  # there is no limit yet
 
 
-def test_a_new_guard_cannot_report_what_never_came_in_without_delay(breaker: World) -> None:
+def test_a_new_guard_cannot_report_inflows_before_the_delay(breaker: World) -> None:
     govern(breaker, "set_outflow", USDC, 600, 700_000, 100, 1_000)
     accomplice = breaker.actor("accomplice")
     with breaker.reverts("steps: not announced"):
         govern(breaker, "set_guard", accomplice, True)
     govern(breaker, "set_guard", breaker.actor("guard"), True)  # it is one already
-    breaker.call("Breaker", "count", USDC, True, 10**9, sender="accomplice")  # heard by nobody
+    breaker.call("Breaker", "count", USDC, True, 10**9, sender="accomplice")  # ignored
     (state,) = breaker.call("Breaker", "outflows", USDC).values
     assert state[5] == 1_000
     announce(breaker, "guard_change", accomplice, True)

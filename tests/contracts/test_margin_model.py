@@ -1,4 +1,4 @@
-"""The EVM computes the same margin to the bit: over 2,000 accounts, extremes and sign changes."""
+"""The EVM computes exactly the same margins, over 2,000 accounts with extremes and sign changes."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -50,7 +50,7 @@ def calldata(selector: bytes, legs: list[tuple[int, ...]], fixed: bytes) -> byte
 
 
 def cases(accounts: int) -> Iterator[tuple[str, bytes, set[tuple[int, ...]]]]:
-    """Return a name, a call's bytes, and what the engines say: one value if they agree."""
+    """Yield a name, the calldata, and the set of engine results (one item if they agree)."""
     ids = vyper.compile_code(SOURCE.read_text(), output_formats=["method_identifiers"])
     (text,) = ids["method_identifiers"].values()
     selector = bytes.fromhex(text[2:].zfill(8))

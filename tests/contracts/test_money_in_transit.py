@@ -8,12 +8,12 @@ from keeper.contracts import leaves
 from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import queued_leaves
 from tests.contracts.test_clear_contracts import fund
-from tests.contracts.test_clear_exit import Home
+from tests.contracts.test_clear_exit import ExitNet
 from tests.support.contracts import E8, USD, account_id, close, set_price, trade
 
 
 def network(rule_set):
-    net = Home()
+    net = ExitNet()
     net.setting = replace(net.setting, rule_set=rule_set)
     return net
 

@@ -1,4 +1,4 @@
-"""A committee hands over: called by bonds, sealed by the old key, activated by real contracts."""
+"""Committee rotation: selection by bond, approval by the old committee, and on-chain activation."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -48,8 +48,8 @@ def bond(keeper: bytes, amount: int = 100, status: int = 1) -> list[IndexedLog]:
     ]
 
 
-class Hall(Net):
-    """Two chains, bonds on the first; the next key is one whose seals the test can make too."""
+class RotationNet(Net):
+    """Two chains with bonds on the first. The test can also make seals with the next key."""
 
     def bonds(self, logs: list[IndexedLog]) -> None:
         self.tables[0] = self.tables[0].apply(logs)
@@ -73,8 +73,8 @@ class Hall(Net):
         contracts = dict(chains[0].contracts) | {"Breaker": BREAKER}
         chains[0] = replace(chains[0], contracts=tuple(sorted(contracts.items())))
         self.spec = replace(self.spec, chains=tuple(chains))
-        said = encode(("uint64", "bytes"), (self.now, governance.announcement(rule_set, due)))
-        self.tables[0] = self.tables[0].apply([IndexedLog(BREAKER, (governance.PROPOSED,), said)])
+        data = encode(("uint64", "bytes"), (self.now, governance.announcement(rule_set, due)))
+        self.tables[0] = self.tables[0].apply([IndexedLog(BREAKER, (governance.PROPOSED,), data)])
         self.settle_down()
 
     @property
@@ -110,8 +110,8 @@ class Hall(Net):
         self.view()
         assert is_closed(self.epoch, self.snapshot.book)
 
-    def believes(self, at: int) -> bool:
-        """Return whether a chain takes the seal of the newest view."""
+    def accepts_seal(self, at: int) -> bool:
+        """Return whether a chain accepts the seal of the newest view."""
         made = make_seal(self.worlds[0].group, self.epoch, self.number, self.snapshot.root)
         return bool(self.worlds[at].call("Committee", "verify_seal", *made).value)
 
@@ -124,9 +124,9 @@ def deployed() -> list[World]:
     return [small_world(FIRST + at) for at in range(2)]
 
 
-def hall_of(worlds: list[World]) -> Hall:
+def network_of(worlds: list[World]) -> RotationNet:
     """Return a network whose four members are bonded."""
-    net = Hall(worlds, (FlowRule(), CommitteeRule()))
+    net = RotationNet(worlds, (FlowRule(), CommitteeRule()))
     chains = list(net.spec.chains)
     chains[0] = replace(
         chains[0], contracts=tuple(sorted((*chains[0].contracts, ("Bonds", BONDS))))
@@ -139,157 +139,161 @@ def hall_of(worlds: list[World]) -> Hall:
 
 
 @pytest.fixture
-def hall(deployed: list[World]) -> Iterator[Hall]:
+def network(deployed: list[World]) -> Iterator[RotationNet]:
     with rolled_back(deployed):
-        yield hall_of(deployed)
+        yield network_of(deployed)
 
 
-def test_bonds_as_they_are_call_nobody(hall: Hall) -> None:
-    hall.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
-    hall.settle_down()
-    assert hall.rotation.called == ()
+def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
+    network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
+    network.settle_down()
+    assert network.rotation.called == ()
 
 
-def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(hall: Hall) -> None:
-    hall.bonds(bond(NEWCOMER))
-    hall.settle_down()
-    assert hall.rotation.called == (), "an epoch lasts a while"
-    hall.until_called()
-    assert hall.rotation.called == tuple(
-        Member(keeper, peer_of(keeper)) for keeper in sorted((*hall.members, NEWCOMER))
+def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(network: RotationNet) -> None:
+    network.bonds(bond(NEWCOMER))
+    network.settle_down()
+    assert network.rotation.called == (), "an epoch lasts a while"
+    network.until_called()
+    assert network.rotation.called == tuple(
+        Member(keeper, peer_of(keeper)) for keeper in sorted((*network.members, NEWCOMER))
     )
-    assert hall.changes() == [], "no key is named yet"
-    hall.hand_over()
-    tables = {c.id: t for c, t in zip(hall.spec.chains, hall.tables, strict=True)}
-    epoch = registered_as(hall.spec, tables, EPOCH + 1)
+    assert network.changes() == [], "no key is named yet"
+    network.hand_over()
+    tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
+    epoch = registered_as(network.spec, tables, EPOCH + 1)
     assert epoch is not None
-    assert epoch.members == tuple(sorted((*hall.members, NEWCOMER)))
-    assert (epoch.group_key, epoch.config) == (hall.key, hall.next_committee().config)
-    for at, chain in enumerate(hall.spec.chains):
-        assert hall.worlds[at].call("Committee", "current").value == EPOCH + 1
-        end = last_moment(chain, hall.tables[at], EPOCH)
+    assert epoch.members == tuple(sorted((*network.members, NEWCOMER)))
+    assert (epoch.group_key, epoch.config) == (network.key, network.next_committee().config)
+    for at, chain in enumerate(network.spec.chains):
+        assert network.worlds[at].call("Committee", "current").value == EPOCH + 1
+        end = last_moment(chain, network.tables[at], EPOCH)
         assert end is not None
-        assert end > hall.worlds[at].now
+        assert end > network.worlds[at].now
 
 
-def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(hall: Hall) -> None:
-    hall.bonds(bond(NEWCOMER))
-    hall.until_called()
-    hall.named = NextKey(hall.next_committee().config, hall.key)
-    hall.settle_down(1)
-    for decision in hall.changes():
-        hall.bring(decision)
+def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
+    network: RotationNet,
+) -> None:
+    network.bonds(bond(NEWCOMER))
+    network.until_called()
+    network.named = NextKey(network.next_committee().config, network.key)
+    network.settle_down(1)
+    for decision in network.changes():
+        network.bring(decision)
     with pytest.raises(Reverted, match="timelocked"):
-        hall.activate(0)
-    hall.wait()
-    others = [hexed(member) for member in hall.members]
+        network.activate(0)
+    network.wait()
+    others = [hexed(member) for member in network.members]
     with pytest.raises(Reverted, match="other members"):
-        hall.send(0, "Committee", "activate", others, sender="anyone")
-    hall.activate(0)
-    hall.mine(LAG + 1)
-    hall.view()
-    assert not hall.rotation.closed, "one chain is not all"
-    hall.activate(1)
-    hall.mine(LAG + 1)
-    hall.view()
-    assert hall.rotation.closed
+        network.send(0, "Committee", "activate", others, sender="anyone")
+    network.activate(0)
+    network.mine(LAG + 1)
+    network.view()
+    assert not network.rotation.closed, "one chain is not all"
+    network.activate(1)
+    network.mine(LAG + 1)
+    network.view()
+    assert network.rotation.closed
 
 
 @pytest.mark.parametrize("grace", [Delays().grace, 100], ids=["now", "as in 0.1.0"])
-def test_a_chain_that_stands_still_takes_no_working_seal_from_the_others(grace: int) -> None:
+def test_a_halted_chain_does_not_invalidate_seals_on_the_others(grace: int) -> None:
     """One chain halts in the middle of a change; the others go on for days with the old key."""
-    hall = hall_of([small_world(FIRST + at, grace) for at in range(2)])
-    hall.bonds(bond(NEWCOMER))
-    hall.until_called()
-    hall.named = NextKey(hall.next_committee().config, hall.key)
-    hall.settle_down(1)
-    for decision in hall.changes():
-        hall.bring(decision)
-    hall.wait()
-    hall.activate(0)
-    hall.halted = frozenset({1})
+    network = network_of([small_world(FIRST + at, grace) for at in range(2)])
+    network.bonds(bond(NEWCOMER))
+    network.until_called()
+    network.named = NextKey(network.next_committee().config, network.key)
+    network.settle_down(1)
+    for decision in network.changes():
+        network.bring(decision)
+    network.wait()
+    network.activate(0)
+    network.halted = frozenset({1})
     for _ in range(6):
-        hall.day()
-        hall.view()
-        assert not hall.rotation.closed, "the next epoch begins when every chain has it"
-        assert hall.believes(0) is (grace > 100)
-    hall.halted = frozenset()
-    hall.activate(1)
-    hall.mine(LAG + 1)
-    hall.view()
-    assert hall.rotation.closed
-    assert hall.believes(1)
+        network.day()
+        network.view()
+        assert not network.rotation.closed, "the next epoch begins when every chain has it"
+        assert network.accepts_seal(0) is (grace > 100)
+    network.halted = frozenset()
+    network.activate(1)
+    network.mine(LAG + 1)
+    network.view()
+    assert network.rotation.closed
+    assert network.accepts_seal(1)
 
 
-def test_after_the_last_snapshot_nothing_is_decided(hall: Hall) -> None:
-    hall.bonds(bond(NEWCOMER))
-    hall.until_called()
-    hall.hand_over()
-    last = hall.snapshot
-    hall.bonds(bond(NEWCOMER, 1_000))
-    hall.settle_down(1)
-    assert hall.snapshot.book == last.book
-    assert hall.snapshot.decisions == ()
-    assert hall.snapshot.header.cut == last.header.cut
-    assert hall.snapshot.header.previous == last.header.hash()
-    assert hall.snapshot.header.view == last.header.view + 1
+def test_after_the_last_snapshot_nothing_is_decided(network: RotationNet) -> None:
+    network.bonds(bond(NEWCOMER))
+    network.until_called()
+    network.hand_over()
+    last = network.snapshot
+    network.bonds(bond(NEWCOMER, 1_000))
+    network.settle_down(1)
+    assert network.snapshot.book == last.book
+    assert network.snapshot.decisions == ()
+    assert network.snapshot.header.cut == last.header.cut
+    assert network.snapshot.header.previous == last.header.hash()
+    assert network.snapshot.header.view == last.header.view + 1
 
 
-def test_the_next_epoch_goes_on_from_the_last_snapshot(hall: Hall) -> None:
-    hall.bonds(bond(NEWCOMER))
-    hall.until_called()
-    hall.hand_over()
-    ends = [last_moment(c, t, EPOCH) for c, t in zip(hall.spec.chains, hall.tables, strict=True)]
+def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -> None:
+    network.bonds(bond(NEWCOMER))
+    network.until_called()
+    network.hand_over()
+    ends = [
+        last_moment(c, t, EPOCH) for c, t in zip(network.spec.chains, network.tables, strict=True)
+    ]
     flying = Decision(
-        "FlowOutcome", hall.spec.chains[1].id, b"\1" * 20, b"key", b"\7" * 32, (), expiry=0
+        "FlowOutcome", network.spec.chains[1].id, b"\1" * 20, b"key", b"\7" * 32, (), expiry=0
     )
     late = replace(flying, leaf=b"\x08" * 32, expiry=2**40)
-    soon = replace(flying, leaf=b"\x09" * 32, expiry=hall.worlds[1].now + 1)
-    book = replace(hall.snapshot.book, outstanding=(flying, late, soon))
-    hall.snapshot = replace(hall.snapshot, book=book)
-    before = hall.snapshot.header.view
-    hall.epoch, hall.named = EPOCH + 1, None
-    hall.members = (*hall.members, NEWCOMER)
-    hall.view()
-    assert hall.snapshot.header.epoch == EPOCH + 1
-    assert hall.snapshot.header.view == before + 1
-    assert not hall.rotation.closed
-    assert hall.rotation == Rotation(EPOCH + 1, hall.tick)
-    kept = {one.leaf: one.expiry for one in hall.outstanding()}
+    soon = replace(flying, leaf=b"\x09" * 32, expiry=network.worlds[1].now + 1)
+    book = replace(network.snapshot.book, outstanding=(flying, late, soon))
+    network.snapshot = replace(network.snapshot, book=book)
+    before = network.snapshot.header.view
+    network.epoch, network.named = EPOCH + 1, None
+    network.members = (*network.members, NEWCOMER)
+    network.view()
+    assert network.snapshot.header.epoch == EPOCH + 1
+    assert network.snapshot.header.view == before + 1
+    assert not network.rotation.closed
+    assert network.rotation == Rotation(EPOCH + 1, network.tick)
+    kept = {one.leaf: one.expiry for one in network.outstanding()}
     assert kept[flying.leaf] == kept[late.leaf] == ends[1], "a seal ends with its key"
     assert kept[soon.leaf] == soon.expiry
 
 
-def test_a_key_that_only_liars_name_is_not_taken(hall: Hall) -> None:
-    hall.bonds(bond(NEWCOMER))
-    hall.until_called()
-    members, config = hall.members, hall.next_committee().config
-    hall.members, everyone = members[:1], members  # f of them speak
-    hall.named = NextKey(config, hall.key)
-    hall.settle_down(1)
-    assert hall.rotation.group_key == 0
-    hall.members = everyone[:2]
-    hall.settle_down(1)
-    assert hall.rotation.group_key == hall.key, "f + 1 contain an honest one"
-    hall.members = everyone
-    hall.named = NextKey(bytes(32), hall.key + 1)
-    hall.settle_down(1)
-    assert hall.rotation.group_key == hall.key
+def test_a_key_reported_by_only_f_members_is_not_accepted(network: RotationNet) -> None:
+    network.bonds(bond(NEWCOMER))
+    network.until_called()
+    members, config = network.members, network.next_committee().config
+    network.members, everyone = members[:1], members  # only f members report it
+    network.named = NextKey(config, network.key)
+    network.settle_down(1)
+    assert network.rotation.group_key == 0
+    network.members = everyone[:2]
+    network.settle_down(1)
+    assert network.rotation.group_key == network.key, "f + 1 contain an honest one"
+    network.members = everyone
+    network.named = NextKey(bytes(32), network.key + 1)
+    network.settle_down(1)
+    assert network.rotation.group_key == network.key
 
 
-def test_a_called_keeper_that_is_missing_is_barred(hall: Hall) -> None:
-    hall.bonds(bond(NEWCOMER))
-    hall.until_called()
-    hall.named = NextKey(hall.next_committee().config, 0, (NEWCOMER,))
-    hall.settle_down(1)
-    assert hall.rotation.called
-    hall.tick += ROTATION.ceremony_ticks
-    hall.settle_down(1)
-    assert hall.rotation.called == ()
-    assert [keeper for keeper, _ in hall.rotation.barred] == [NEWCOMER]
-    hall.tick += ROTATION.settle_ticks
-    hall.settle_down()
-    assert hall.rotation.called == (), "not called again for a while"
+def test_a_selected_keeper_that_misses_key_generation_is_barred(network: RotationNet) -> None:
+    network.bonds(bond(NEWCOMER))
+    network.until_called()
+    network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
+    network.settle_down(1)
+    assert network.rotation.called
+    network.tick += ROTATION.ceremony_ticks
+    network.settle_down(1)
+    assert network.rotation.called == ()
+    assert [keeper for keeper, _ in network.rotation.barred] == [NEWCOMER]
+    network.tick += ROTATION.settle_ticks
+    network.settle_down()
+    assert network.rotation.called == (), "not called again for a while"
 
 
 @pytest.mark.parametrize(
@@ -297,7 +301,7 @@ def test_a_called_keeper_that_is_missing_is_barred(hall: Hall) -> None:
     [(1, "de", "de"), (2, "de", "e"), (2, "d", "d"), (2, "ce", "ce")],
 )
 def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent, barred) -> None:
-    """Members a to d sit, c does not vote, and e is the newcomer."""
+    """a to d are members, c does not vote, and e is the newcomer."""
     named = NextKey(b"config", 0, tuple(name.encode() for name in absent))
     body = SimpleNamespace(next_key=named)
     observed = [SimpleNamespace(address=name, body=body) for name in (b"a", b"b", b"d")]
@@ -308,64 +312,71 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent
     assert b"".join(found).decode() == barred
 
 
-def test_announced_rules_begin_with_an_epoch_of_those_whose_release_has_them(hall: Hall) -> None:
-    hall.announce(2, due=hall.now)
-    notice = governance.NOTICE * hall.parameters.breakers.step_delay_s
-    news = governance.decode(hall.snapshot.book.rules[governance.STATE])
+def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
+    network: RotationNet,
+) -> None:
+    network.announce(2, due=network.now)
+    notice = governance.NOTICE * network.parameters.breakers.step_delay_s
+    news = governance.decode(network.snapshot.book.rules[governance.STATE])
     assert (news.rule_set, news.adopted, news.why) == (2, b"", "")
-    assert notice - 10 < news.due - hall.now <= notice, "no earlier than operators can follow"
-    hall.releases = dict.fromkeys(hall.members, 2)
-    hall.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
-    hall.settle_down()
-    assert hall.rotation.called == (), "not before its date"
-    hall.tick += 2 * notice
-    hall.settle_down(1)
-    hall.tick += ROTATION.settle_ticks
-    hall.settle_down(1)
-    assert [member.address for member in hall.rotation.called] == list(hall.members)
-    assert rule_set_of(hall.spec, hall.next_committee()) == 2
-    hall.hand_over()
-    tables = {c.id: t for c, t in zip(hall.spec.chains, hall.tables, strict=True)}
-    epoch = registered_as(hall.spec, tables, EPOCH + 1)
+    assert notice - 10 < news.due - network.now <= notice, "no earlier than operators can follow"
+    network.releases = dict.fromkeys(network.members, 2)
+    network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
+    network.settle_down()
+    assert network.rotation.called == (), "not before its date"
+    network.tick += 2 * notice
+    network.settle_down(1)
+    network.tick += ROTATION.settle_ticks
+    network.settle_down(1)
+    assert [member.address for member in network.rotation.called] == list(network.members)
+    assert rule_set_of(network.spec, network.next_committee()) == 2
+    network.hand_over()
+    tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
+    epoch = registered_as(network.spec, tables, EPOCH + 1)
     assert epoch is not None
-    assert registered_committee(hall.spec, epoch, hall.rotation.called) == hall.next_committee()
-    old = committee_of(hall.spec, EPOCH + 1, hall.rotation.called, 1)
+    assert (
+        registered_committee(network.spec, epoch, network.rotation.called)
+        == network.next_committee()
+    )
+    old = committee_of(network.spec, EPOCH + 1, network.rotation.called, 1)
     assert old.config != epoch.config, "who votes by other rules votes for another committee"
-    hall.epoch, hall.rule_set, hall.named = EPOCH + 1, 2, None
-    hall.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
-    hall.settle_down()
-    assert hall.rotation.called == (), "they are in force now"
+    network.epoch, network.rule_set, network.named = EPOCH + 1, 2, None
+    network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
+    network.settle_down()
+    assert network.rotation.called == (), "they are in force now"
 
 
-def test_a_keeper_without_the_rules_loses_its_seat_or_the_date_moves(hall: Hall) -> None:
-    hall.announce(2, due=hall.now)
-    hall.tick += 2 * governance.NOTICE * hall.parameters.breakers.step_delay_s
-    old, *others = hall.members
-    hall.releases = dict.fromkeys(others, 2)
-    hall.settle_down()
-    hall.tick += ROTATION.settle_ticks
-    hall.settle_down()
-    assert hall.rotation.called == (), "three are no committee of four: the rules stay"
-    hall.bonds(bond(NEWCOMER))
-    hall.settle_down()
-    hall.tick += ROTATION.settle_ticks
-    hall.settle_down(1)
-    assert [member.address for member in hall.rotation.called] == sorted((*others, NEWCOMER))
-    assert rule_set_of(hall.spec, hall.next_committee()) == 2
-    hall.releases[old] = 2  # it was upgraded in time
-    hall.tick += ROTATION.ceremony_ticks
-    hall.named = NextKey(hall.next_committee().config, 0, (NEWCOMER,))
-    hall.settle_down()
-    hall.tick += ROTATION.settle_ticks
-    hall.settle_down(1)
-    assert [member.address for member in hall.rotation.called] == list(hall.members)
+def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
+    network: RotationNet,
+) -> None:
+    network.announce(2, due=network.now)
+    network.tick += 2 * governance.NOTICE * network.parameters.breakers.step_delay_s
+    old, *others = network.members
+    network.releases = dict.fromkeys(others, 2)
+    network.settle_down()
+    network.tick += ROTATION.settle_ticks
+    network.settle_down()
+    assert network.rotation.called == (), "three are no committee of four: the rules stay"
+    network.bonds(bond(NEWCOMER))
+    network.settle_down()
+    network.tick += ROTATION.settle_ticks
+    network.settle_down(1)
+    assert [member.address for member in network.rotation.called] == sorted((*others, NEWCOMER))
+    assert rule_set_of(network.spec, network.next_committee()) == 2
+    network.releases[old] = 2  # it was upgraded in time
+    network.tick += ROTATION.ceremony_ticks
+    network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
+    network.settle_down()
+    network.tick += ROTATION.settle_ticks
+    network.settle_down(1)
+    assert [member.address for member in network.rotation.called] == list(network.members)
 
 
-def test_rules_that_skip_one_are_never_due(hall: Hall) -> None:
-    hall.announce(3, due=hall.now)
-    hall.tick += 2 * governance.NOTICE * hall.parameters.breakers.step_delay_s
-    hall.releases = dict.fromkeys(hall.members, 3)
-    hall.settle_down()
-    hall.tick += ROTATION.settle_ticks
-    hall.settle_down()
-    assert hall.rotation.called == ()
+def test_a_rule_set_that_skips_a_version_never_activates(network: RotationNet) -> None:
+    network.announce(3, due=network.now)
+    network.tick += 2 * governance.NOTICE * network.parameters.breakers.step_delay_s
+    network.releases = dict.fromkeys(network.members, 3)
+    network.settle_down()
+    network.tick += ROTATION.settle_ticks
+    network.settle_down()
+    assert network.rotation.called == ()

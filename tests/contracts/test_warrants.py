@@ -1,4 +1,4 @@
-"""A carrier shows each chain what it believes: a seal, or the votes that made a view final."""
+"""The relayer authorizes a decision with a seal, or with the view's finality votes if required."""
 
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
@@ -40,7 +40,7 @@ VIEW = 5
 
 @dataclass
 class Chain:
-    """Sends at once, and indexes what contracts say."""
+    """A chain that executes transactions immediately and indexes their logs."""
 
     world: World
     table: Any = FOLDING
@@ -53,8 +53,8 @@ class Chain:
         )
         assert not done.is_error, bytes(done.output)
         self.table = self.table.apply(
-            IndexedLog(bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(said))
-            for at, topics, said in done.get_log_entries()
+            IndexedLog(bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(payload))
+            for at, topics, payload in done.get_log_entries()
         )
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
@@ -72,7 +72,7 @@ def decided(world: World, kind: LeafKind, name: str, *fields: Any) -> Decision:
     return Decision(kind.name, ChainId(world.chain), world.at[name], leaf, leaf, fields)
 
 
-async def test_votes_stand_for_seals_once_a_chain_takes_none(world: World) -> None:
+async def test_votes_replace_seals_once_the_key_is_revoked(world: World) -> None:
     names = ("Committee", "Snapshots", "Vault")
     spec = ChainSpec(ChainId(world.chain), tuple((name, world.at[name]) for name in names))
     network = NetworkSpec(NETWORK, 0, 500, spec.id, (spec,), generation=SECONDS)
@@ -94,21 +94,21 @@ async def test_votes_stand_for_seals_once_a_chain_takes_none(world: World) -> No
     vote = vote_digest(EPOCH, keccak(b"config"), int(Kind.FINALIZE), VIEW, digest)
     signed = tuple(b"".join(compact(World.key(f"operator {i}"), vote)) for i in range(3))
     chain: Any = Chain(world)
-    warrants = Authorizations(network, archive, log, {spec.id: chain}, chain)
-    assert warrants.of(revocation) is None, "nobody has voted for that view yet"
+    authorizations = Authorizations(network, archive, log, {spec.id: chain}, chain)
+    assert authorizations.of(revocation) is None, "nobody has voted for that view yet"
     log.write((block, Certificate(EPOCH, Kind.FINALIZE, VIEW, digest, 0b111, signed)))
 
-    assert warrants.of(transfer) is None, "a seal is enough, but there is none yet"
+    assert authorizations.of(transfer) is None, "a seal is enough, but there is none yet"
     archive.add_seal(VIEW, make_seal(world.group, EPOCH, VIEW, root)[3:], 1)
-    sealed = warrants.of(transfer)
+    sealed = authorizations.of(transfer)
     assert sealed is not None
     assert sealed.votes is None
 
     for decision in (revocation, transfer):
-        view = warrants.of(decision)
+        view = authorizations.of(decision)
         assert view is not None
         assert view.votes is not None, "the first one ended all seals"
-        await warrants.prepare(decision, view, 9)
+        await authorizations.prepare(decision, view, 9)
         call = call_of(network, decision, view)
         chain.do(call.to, call.data)
     assert chain.sent == ["keep a root by votes"]

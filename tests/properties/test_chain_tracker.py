@@ -1,4 +1,4 @@
-"""Whatever a chain does, the tracker's events are one linear story that ends at its head."""
+"""Under any reorg, the tracker's events form one linear history that ends at the chain head."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -18,7 +18,7 @@ def header(number: int, parent: bytes, salt: int) -> Header:
 
 
 class World:
-    """A chain that grows, forks and rolls back, and answers by hash."""
+    """A model chain that grows, forks and rolls back. It keeps every header by hash."""
 
     def __init__(self) -> None:
         self.chain = [header(0, bytes(32), 0)]
@@ -52,7 +52,7 @@ def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int
     world.step(0, WINDOW)
     for index in range(WINDOW + 1):
         drive(tracker, world, world.chain[index])
-    story = [each.ref.hash for each in world.chain]
+    history = [each.ref.hash for each in world.chain]
     finals: list[int] = []
     for back, grow in moves:
         head = world.step(back, grow)
@@ -67,13 +67,13 @@ def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int
         for event in events:
             if isinstance(event, Retract):
                 assert retracting, "every Retract comes before the first Advance"
-                assert story.pop() == event.ref.hash
+                assert history.pop() == event.ref.hash
             elif isinstance(event, Advance):
                 retracting = False
-                assert event.header.parent == story[-1]
-                story.append(event.ref.hash)
+                assert event.header.parent == history[-1]
+                history.append(event.ref.hash)
         assert tracker.head == head
-        assert story[-1] == head.ref.hash
+        assert history[-1] == head.ref.hash
         final = tracker.at_depth(depth)
         assert final is not None
         settled = tracker.finalize(final)
@@ -83,7 +83,7 @@ def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int
             return
 
 
-def test_a_fork_below_the_window_is_lost() -> None:
+def test_a_reorg_deeper_than_the_window_resets_the_tracker() -> None:
     world, tracker = World(), Tracker(WINDOW)
     for _ in range(3 * WINDOW):
         drive(tracker, world, world.step(0, 1))
@@ -96,9 +96,9 @@ def test_a_final_block_that_contradicts_the_window_is_a_deep_reorg() -> None:
     world, tracker = World(), Tracker(WINDOW)
     for _ in range(8):
         drive(tracker, world, world.step(0, 1))
-    alien = header(4, b"\x01" * 32, 9)
-    assert tracker.finalize(alien) == (DeepReorg(alien.ref, tracked=True),)
-    assert tracker.finalize(alien) == (), "it is said once"
+    conflicting = header(4, b"\x01" * 32, 9)
+    assert tracker.finalize(conflicting) == (DeepReorg(conflicting.ref, tracked=True),)
+    assert tracker.finalize(conflicting) == (), "it is reported only once"
     assert tracker.finalize(header(99, bytes(32), 9)) == ()
     assert tracker.finalize(world.chain[5]) == (Finalized(world.chain[5].ref),)
     assert tracker.finalize(world.chain[4]) == ()

@@ -1,11 +1,10 @@
-"""Laws of clearing under any order: decisions arrive late, twice, never, after they expired, or in
-blocks that are taken back.
+"""Clearing invariants hold when decisions are late, duplicated, lost, expired or reorged out.
 
-A run is a few hundred moves of owners, messengers and chains, drawn from a seed. With prices that
-stand still nothing an owner does may leave an account below its initial requirement, whatever
-credits and releases are in flight. With prices that move, sums stay exact and no sealed decision
-ever finds its tokens gone. Negative controls show that the laws notice a rule that forgets what is
-in flight.
+A run is a seeded sequence of random actions by account owners, relayers and chains. With constant
+prices, no owner action may leave an account below its initial margin, whatever credits and releases
+are in flight. With moving prices, the totals stay exact and every sealed decision is still funded
+when it executes. Negative controls show that the checks catch a rule that ignores decisions in
+flight.
 """
 
 from collections import Counter
@@ -44,11 +43,11 @@ TRADERS = tuple(trader(number) for number in range(1, 4))
 LENDER = TRADERS[0]
 HARMLESS = ("decision used", "decision expired", "no such request", "a newer request is open")
 ROUNDING = 100
-"""µUSD: one a trade is rounded against the account, and a run has fewer trades than this."""
+"""Tolerance in µUSD. Each trade rounds 1 µUSD against the account; a run has fewer trades."""
 
 
 def attempt(call: Callable[[], None]) -> str:
-    """Return why the contract refuses, or nothing."""
+    """Return the contract's revert reason, or "" if the call succeeds."""
     try:
         call()
     except Refused as refused:
@@ -57,7 +56,7 @@ def attempt(call: Callable[[], None]) -> str:
 
 
 class Run:
-    """One drawn history; `step` makes one move, `check` holds after every move."""
+    """One random history. `step` takes one action, and `check` must pass after every action."""
 
     def __init__(self, seed: int, still: bool, world: World | None = None) -> None:
         self.random, self.still = Random(seed), still
@@ -123,7 +122,7 @@ class Run:
                 self.world.view()
 
     def open(self, who: bytes, place: ChainId) -> None:
-        """Take all, or half, of what the credit in force allows."""
+        """Open a position that uses all or half of the current credit."""
         market, part = self.random.choice([ETH, BTC]), self.random.choice([1, 2])
         held, _ = self.world.chains[place].positions.get((who, market), (0, 0))
         sign = (1 if held > 0 else -1) if held else self.random.choice([1, -1])
@@ -138,7 +137,7 @@ class Run:
             size = size * 2 // 3 if "above" in refusal else 0
 
     def lend(self, place: ChainId) -> None:
-        """Lend to a house, or take back what one lent; a trader does it, too."""
+        """Deposit into a house pool or withdraw from it, with an account that also trades."""
         held = self.world.balance(LENDER, A)
         amount = (
             held * self.random.choice([20, 50, 100]) // 100 if self.random.random() < 0.6 else 0
@@ -165,7 +164,7 @@ class Run:
             self.world.deposit(INSURANCE, A, self.random.randint(1, 200) * USD)
 
     def reorganise(self) -> None:
-        """Bring decisions into blocks that are taken back before they are final, perhaps again."""
+        """Submit decisions in blocks that are then reorged out, and sometimes submit them again."""
         before = self.counts.copy()
         with self.world.abandoned():
             self.bring_fresh()
@@ -219,13 +218,13 @@ def run(seed: int, still: bool, steps: int) -> Counter[str]:
 
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(seed=st.integers(0, 2**32))
-def test_nobody_comes_below_the_requirement_by_what_is_in_flight(seed: int) -> None:
+def test_decisions_in_flight_never_leave_an_account_below_initial_margin(seed: int) -> None:
     run(seed, still=True, steps=60)
 
 
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(seed=st.integers(0, 2**32))
-def test_sums_are_exact_and_no_decision_finds_its_tokens_gone(seed: int) -> None:
+def test_totals_are_exact_and_every_decision_is_funded(seed: int) -> None:
     run(seed, still=False, steps=60)
 
 
@@ -246,20 +245,22 @@ def _finds_a_fault(still: bool) -> bool:
     return False
 
 
-def test_control_forgetting_credits_in_flight_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_ignoring_credits_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (credit, release):
         monkeypatch.setattr(module, "living_limits", lambda context, decisions: {})
     assert _finds_a_fault(still=True)
 
 
-def test_control_a_limit_at_face_value_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_counting_a_credit_limit_at_face_value_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(
         outstanding, "worst_requirement", lambda engine, legs, limits: sum(limits.values())
     )
     assert _finds_a_fault(still=True)
 
 
-def test_control_forgetting_releases_in_flight_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_ignoring_releases_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(credit, "legs_after_releases", lambda network, who, legs, flying: legs)
     one, who = Run(1, still=True), TRADERS[0]
     held = one.world.balance(who, A)
@@ -274,7 +275,7 @@ def test_control_forgetting_releases_in_flight_is_noticed(monkeypatch: pytest.Mo
         one.check()
 
 
-def test_control_paying_a_result_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_settling_realised_pnl_twice_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "taken_tokens", lambda context, decisions: {})
     monkeypatch.setattr(LossLedger, "in_flight", lambda self: {})
     assert _finds_a_fault(still=False)

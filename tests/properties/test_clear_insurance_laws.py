@@ -1,9 +1,9 @@
-"""Insurance under any history: it makes up for a loss over all venues, and leaves nobody a gain.
+"""The insurance fund covers only an account's net loss over all venues, and never funds a gain.
 
-Gamblers hedge one venue with the other, take out what the hedge does not need, and meet jumps of a
-third. Houses run dry and are filled again; payments come late or never. A judge who knows what
-every venue holds looks at each payment that insurance is asked for. `scripts/bench clearing` draws
-many more evenings.
+Traders hedge one venue with the other, withdraw their spare collateral, and then face price jumps
+of about a third. House accounts run empty and are refilled. Payments arrive late or never. A
+checker that sees every venue's true state inspects each insurance payment. `scripts/bench clearing`
+runs many more seeds.
 """
 
 from collections import Counter
@@ -26,7 +26,7 @@ HOUSES = tuple(house_account(NETWORK, chain) for chain in (A, B))
 
 
 class Table:
-    """One drawn evening; `counts` says what happened in it."""
+    """One random trading session. `counts` records what happened in it."""
 
     def __init__(self, seed: int) -> None:
         self.random, self.world = Random(seed), World()
@@ -40,7 +40,7 @@ class Table:
         self.world.view()
 
     def play(self) -> None:
-        """Let everybody open at both venues, prices jump, and all close in some order."""
+        """Open positions at both venues, make the price jump, and close them in random order."""
         for who in GAMBLERS:
             held = self.world.balance(who, A) + self.world.balance(who, B)
             for chain in (A, B):
@@ -51,7 +51,9 @@ class Table:
             for chain in (A, B):
                 self.open(who, chain, side if self.random.random() < 0.3 else -side)
                 side = -side
-        for _ in range(self.random.choice([0, 121])):  # credits end, and a hedge needs little
+        for _ in range(
+            self.random.choice([0, 121])
+        ):  # credits expire, so a hedge needs little margin
             for model in self.world.chains.values():
                 model.mine()
         for who in GAMBLERS:
@@ -86,7 +88,7 @@ class Table:
             self.counts["opened"] += not refusal
 
     def views(self, count: int) -> None:
-        """Decide views; bring most decisions at once, some later, some never."""
+        """Finalize views. Submit most decisions at once, some later, and some never."""
         for _ in range(count):
             for decision in self.world.view().decisions:
                 if decision.kind in ("Award", "Penalty", "Attestation"):
@@ -106,7 +108,7 @@ class Table:
         assert refusal in ("", *HARMLESS), refusal
 
     def judge(self) -> None:
-        """Look at what insurance was asked for in this view."""
+        """Check every insurance payment that was decided in this view."""
         asked = {d.leaf for d in self.world.snapshot.decisions if d.fields[0] == INSURANCE}
         ledger = decode(self.world.snapshot.book.rules["transfer"])
         chains = self.world.chains.values()
@@ -116,7 +118,7 @@ class Table:
                 cleared = (*ledger.settled.items(), *ledger.in_flight().items())
                 left = sum(model.realised.get(who, 0) for model in chains)
                 left -= sum(amount for (_, _, account), amount in cleared if account == who)
-                assert left <= ROUNDING, "insurance pays for who will have something"
+                assert left <= ROUNDING, "insurance pays for an account with a net gain"
                 assert not any(model.positions.get((who, ETH), (0, 0))[0] for model in chains)
                 self.counts["insured"] += 1
 
@@ -128,15 +130,15 @@ def evening(seed: int, rounds: int = 2) -> Counter[str]:
     return table.counts
 
 
-def test_insurance_leaves_nobody_a_gain() -> None:
+def test_insurance_never_funds_a_gain() -> None:
     total: Counter[str] = Counter()
     for seed in range(6):
         total += evening(seed)
     assert min(total["opened"], total["insured"]) >= 5, total
 
 
-def test_control_insuring_each_venue_by_itself_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_insuring_each_venue_separately_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clearing, "_take_over", lambda *_: 0)
     monkeypatch.setattr(write_off, "incoming", lambda *_: 0)
-    with pytest.raises(AssertionError, match="will have something"):
+    with pytest.raises(AssertionError, match="with a net gain"):
         evening(seed=0, rounds=20)

@@ -1,8 +1,9 @@
-"""Laws of the competition under lazy, greedy and lying bidders.
+"""Auction invariants hold with bidders that are inactive, greedy or dishonest.
 
-Σ locks of open awards + penalties on their way ≤ bond        one open award per subject
-a task is executed at most once                               a price never above the winner's bid
-two derivations of one view are the same bytes
+- Bond locked by open awards plus pending penalties never exceeds the bond.
+- A subject has at most one open award, and a task is executed at most once.
+- The price never exceeds the winner's bid.
+- Deriving the same view twice gives the same bytes.
 """
 
 from collections import Counter
@@ -37,7 +38,7 @@ SUBJECTS = {Target(B, account, VENUE, ETH).subject for account in TRADERS}
 
 
 class Run:
-    """One drawn history of a crash with four bidders."""
+    """One random price crash with four bidders."""
 
     def __init__(self, seed: int) -> None:
         self.random, self.world = Random(seed), World()
@@ -61,7 +62,7 @@ class Run:
         if random.random() < 0.25:
             world.prices[ETH] = random.randint(1_700, 2_300) * E8
         elif world.competition.awards and random.random() < 0.3:
-            world.prices[ETH] = 2_000 * E8  # everybody is well again, with awards under way
+            world.prices[ETH] = 2_000 * E8  # all accounts recover while awards are open
         for keeper in KEEPERS:
             if world.competition.collecting and random.random() < 0.6:
                 self.commit(keeper)
@@ -106,7 +107,7 @@ class Run:
         self.counts[kind] += 1
 
     def same_twice(self) -> None:
-        """Derive the next view twice without taking it."""
+        """Derive the next view twice without committing it, and compare the roots."""
         world, number = self.world, self.world.number + 1
         results = [
             derive(
@@ -138,7 +139,7 @@ class Run:
             assert award.price <= self.prices[award.ranks[0], award.task.target.subject]
             assert award.price >= award.task.reserve
         for keeper, locked in locks.items():
-            # penalties may take a bond below what it had locked; an award never does
+            # A penalty may reduce a bond below its locked amount. An award never may.
             fined = any(
                 decision.kind == "Penalty" and fields(decision)[1] == keeper
                 for decision in self.world.sealed
@@ -161,11 +162,11 @@ def run(seed: int, steps: int = 40) -> Counter[str]:
 
 @settings(max_examples=6, deadline=None, derandomize=True)
 @given(seed=st.integers(0, 2**32))
-def test_laws_hold_whatever_bidders_do(seed: int) -> None:
+def test_auction_invariants_hold_whatever_bidders_do(seed: int) -> None:
     run(seed)
 
 
-def test_the_runs_exercise_every_end_of_a_task() -> None:
+def test_the_runs_exercise_every_task_outcome() -> None:
     total: Counter[str] = Counter()
     for seed in range(8):
         total += run(seed)

@@ -1,9 +1,9 @@
-"""Exhaustive check of the production voting rules over two views.
+"""Exhaustive model check of the production voting rules over two views.
 
-Four members, one of which has signed everything. Two rival blocks in view 1 (a, b); in view 2 a
-child of each (x on a, y on b) and a block that skips view 1 by nullification (g). Every order of
-votes that `may_sign` and the certificates allow is visited. Honest members are interchangeable, so
-a state is a multiset of what each has signed.
+There are four members. One is Byzantine and has signed everything. View 1 has two conflicting
+blocks (a, b). View 2 has a child of each (x on a, y on b) and a block that skips a nullified view 1
+(g). The search visits every vote order that `may_sign` and the certificates allow. Honest members
+are interchangeable, so a state is a multiset of their signed votes.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -16,7 +16,7 @@ from p2p.types import NO_DIGEST, Kind
 
 BLOCKS = {1: (b"a", b"b"), 2: (b"x", b"y", b"g")}
 PARENT = {b"x": b"a", b"y": b"b"}
-HONEST, LIARS = 3, 1
+HONEST, BYZANTINE = 3, 1
 
 Signed = tuple[tuple[tuple[Kind, bytes], ...], ...]
 """What one member signed in views 1 and 2."""
@@ -25,7 +25,7 @@ MaySign = Callable[[Mapping[Kind, bytes], Kind, bytes], bool]
 
 
 def count(state: State, view: int, kind: Kind, digest: bytes) -> int:
-    return LIARS + sum((kind, digest) in member[view - 1] for member in state)
+    return BYZANTINE + sum((kind, digest) in member[view - 1] for member in state)
 
 
 def certified(state: State, q: int, kind: Kind, view: int) -> set[bytes]:
@@ -101,8 +101,10 @@ def test_nullify_and_finalize_together_are_unsafe() -> None:
 @pytest.mark.parametrize("kind_a", list(Kind))
 @pytest.mark.parametrize("kind_b", list(Kind))
 @pytest.mark.parametrize("same", [True, False])
-def test_what_one_may_not_sign_is_what_is_slashed(kind_a: Kind, kind_b: Kind, same: bool) -> None:
-    """An honest member can never be shown a conflicting pair of its own."""
+def test_votes_that_may_sign_allows_are_never_slashable(
+    kind_a: Kind, kind_b: Kind, same: bool
+) -> None:
+    """No two votes of an honest member form equivocation evidence."""
     a = NO_DIGEST if kind_a is Kind.NULLIFY else b"a"
     b = NO_DIGEST if kind_b is Kind.NULLIFY else (b"a" if same else b"b")
     if may_sign({kind_a: a}, kind_b, b):
@@ -110,7 +112,7 @@ def test_what_one_may_not_sign_is_what_is_slashed(kind_a: Kind, kind_b: Kind, sa
     assert in_conflict(kind_a, a, kind_b, b) == in_conflict(kind_b, b, kind_a, a)
 
 
-def test_two_quorums_share_an_honest_member_and_honest_members_are_one() -> None:
+def test_two_quorums_share_an_honest_member_and_the_honest_members_form_a_quorum() -> None:
     for members in range(1, 257):
         faults = (members - 1) // 3
         assert 2 * quorum(members) - members >= faults + 1

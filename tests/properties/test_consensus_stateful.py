@@ -1,4 +1,4 @@
-"""Hypothesis drives four production cores: deliver, drop, duplicate, reorder, tick, crash, lie."""
+"""Stateful test of four consensus cores under message faults, crashes and a Byzantine member."""
 
 from dataclasses import replace
 
@@ -12,12 +12,12 @@ from p2p.wire import decode, digest_of, encode
 from tests.support.consensus_cluster import Cluster, Keeper, Weather
 
 SIZE, LIAR = 4, 3
-_HELD = 400
-"""Messages in flight; the oldest is lost when there are more."""
+_MAX_IN_FLIGHT = 400
+"""Maximum number of messages in flight. Beyond it, the oldest is dropped."""
 
 
-class Wires(Cluster):
-    """A network that delivers nothing by itself."""
+class ManualNetwork(Cluster):
+    """A network that delivers a message only when the test tells it to."""
 
     def __init__(self) -> None:
         self.flying: list[tuple[int, int, Message]] = []
@@ -25,16 +25,16 @@ class Wires(Cluster):
 
     def carry(self, source: int, member: int, message: Message) -> None:
         self.flying.append((source, member, message))
-        if len(self.flying) > _HELD:
+        if len(self.flying) > _MAX_IN_FLIGHT:
             del self.flying[0]
 
 
 class Storm(RuleBasedStateMachine):
-    """Whatever happens: one chain, nobody honest framed, views never fall."""
+    """Checks that there is one chain, no honest member is accused, and final views only rise."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.cluster = Wires()
+        self.cluster = ManualNetwork()
         self.cluster.run(0.05)
         self.views = [0] * SIZE
 
@@ -69,7 +69,7 @@ class Storm(RuleBasedStateMachine):
     @precondition(lambda self: self.cluster.flying)
     @rule(data=st.data(), kind=st.sampled_from(list(Kind)), to=st.integers(0, SIZE - 2))
     def lie(self, data: st.DataObject, kind: Kind, to: int) -> None:
-        """The liar signs anything about a view and a digest that it has seen."""
+        """Make the Byzantine member sign any vote for a view and digest that it has seen."""
         _, _, seen = data.draw(st.sampled_from(self.cluster.flying))
         match seen:
             case Proposal():
@@ -92,13 +92,13 @@ class Storm(RuleBasedStateMachine):
         assert self.cluster.is_safe()
 
     @invariant()
-    def nobody_honest_is_framed(self) -> None:
+    def no_honest_member_is_accused(self) -> None:
         assert self.cluster.auditor.guilty <= {LIAR}
         for keeper in self.cluster.honest:
             assert {one.culprit for one in keeper.evidence} <= {LIAR}
 
     @invariant()
-    def final_views_never_fall(self) -> None:
+    def final_views_never_decrease(self) -> None:
         for keeper in self.cluster.honest:
             final = keeper.core.final.view
             assert final >= self.views[keeper.index]

@@ -1,4 +1,4 @@
-"""Migrations: a route becomes payments that conserve every wei, and lanes are as they are now."""
+"""Collateral migration: a route's payments conserve every wei and respect current lane state."""
 
 from dataclasses import replace
 
@@ -36,7 +36,7 @@ ENDS = ((1, 3), (1, 2), (2, 3))
 
 
 def offers(fees: list[int]) -> list[MakerOffer]:
-    """Return makers on every direct way and every way over the second chain."""
+    """Return maker offers for the direct lane and for both lanes through the second chain."""
     return [
         MakerOffer(bytes([30 + at]) * 20, ChainId(start), ChainId(end), USDC, fee, 10_000, 20_000)
         for at, fee in enumerate(fees)
@@ -74,7 +74,7 @@ def test_payments_conserve_every_wei(
     assert sum(leg.amount for leg in arrived) == found.delivered
     assert all(leg.vault == bytes([13]) * 20 for leg in arrived)
     assert all(leg.vault == NOWHERE for leg in legs if leg not in arrived)
-    # no maker pays more at a place than it holds there, and each keeps at least its fee
+    # No maker pays more on a chain than it holds there, and each keeps at least its fee.
     for offer, now in conditions.items():
         paying = [leg for leg in legs if (leg.payer, leg.chain) == (offer.maker, offer.destination)]
         pays = sum(leg.amount for leg in paying)
@@ -91,14 +91,16 @@ def test_payments_conserve_every_wei(
 
 
 @given(st.integers(0, 10**15), st.integers(0, 10**15), st.integers(0, 3 * PPM))
-def test_what_is_needed_is_enough_and_no_more(equity: int, requirement: int, floor: int) -> None:
+def test_the_shortfall_is_the_smallest_amount_that_restores_health(
+    equity: int, requirement: int, floor: int
+) -> None:
     short = need(equity, requirement, floor)
     assert (equity + short) * PPM >= requirement * floor
     assert short == 0 or (equity + short - 1) * PPM < requirement * floor
 
 
 @given(st.integers(0, 10**15), st.integers(1, 10**12), st.integers(0, 18), st.integers(0, 900_000))
-def test_units_count_for_at_least_what_is_needed(
+def test_token_units_are_the_fewest_that_cover_the_shortfall(
     micro_usd: int, price: int, decimals: int, haircut: int
 ) -> None:
     amount = units_of(micro_usd, price, decimals, haircut)
@@ -119,7 +121,7 @@ def best(conditions: dict[MakerOffer, Condition], wanted: int = 10**6) -> list[b
     return [hop.edge.way.bridge for hop in found.hops if isinstance(hop.edge.way, Lane)]
 
 
-def test_a_lane_without_room_or_with_a_curse_is_left_for_the_next() -> None:
+def test_a_full_or_halted_lane_is_skipped() -> None:
     near, over, on, far = offers([300, 200, 200, 900])
     far = replace(far, maker=b"\x77" * 20)
     now = dict.fromkeys((near, over, on, far), Condition(10**9, 0, 10**9))
@@ -129,12 +131,12 @@ def test_a_lane_without_room_or_with_a_curse_is_left_for_the_next() -> None:
     stopped = Condition(10**9, 0, 10**9, stopped=True)
     assert best(now | {near: stopped}) == [over.maker, on.maker]
     assert best(now | {near: stopped, on: stopped}) == [far.maker]
-    # what governance lets one lane carry binds too
+    # The governance cap on a lane also applies.
     assert set(best(now | {near: Condition(10**9, 0, 10**5)})) == {near.maker, over.maker, on.maker}
 
 
-def test_a_unit_lost_to_rounding_is_no_lane_that_is_full() -> None:
-    """Where two ways share a transfer, rounding may leave a unit unsent, and more goes through."""
+def test_a_unit_lost_to_rounding_does_not_count_as_a_full_lane() -> None:
+    """When a transfer is split over two paths, rounding may leave a unit unsent. Send more."""
     now = {offer: Condition(5 * 10**8, 0, 10**9, 10_000) for offer in offers([1, 1, 1])}
     graph = graph_of(NETWORK, now)
     room = sum(lane.room for lane in graph.lanes if lane.origin == HERE.chain)
@@ -149,7 +151,7 @@ def test_a_unit_lost_to_rounding_is_no_lane_that_is_full() -> None:
     assert 0 <= found.delivered - 6 * 10**8 < 8
 
 
-def test_what_was_seen_of_a_lane_moves_its_time_and_never_lowers_its_fee() -> None:
+def test_observed_deliveries_change_a_lanes_latency_but_never_lower_its_fee() -> None:
     (offer,) = offers([500])[:1] or ()
     slow = tuple(SeenDelivery(100, 90_000) for _ in range(10))
     lane = lane_of(NETWORK, offer, Condition(5, 0, 10, deliveries=slow))
@@ -157,7 +159,7 @@ def test_what_was_seen_of_a_lane_moves_its_time_and_never_lowers_its_fee() -> No
     assert (lane.security, lane.verifier) == (BridgeClass.BONDED, NETWORK.id)
 
 
-def test_a_route_that_swaps_cannot_be_paid() -> None:
+def test_a_route_with_a_swap_cannot_become_a_flow() -> None:
     lanes = (lane_of(NETWORK, offers([1])[0], Condition(10**9, 0, 10**9)),)
     pool = Swap(CHAINS[2], b"\x01" * 20, (USDC, WETH), (10**12, 10**21), 3_000)
     found = quote(Graph((pool,), lanes), RouteRequest(HERE, Place(CHAINS[2], WETH), 10**6))
@@ -165,7 +167,7 @@ def test_a_route_that_swaps_cannot_be_paid() -> None:
         legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
 
 
-def test_offers_are_read_back_and_impossible_ones_refused() -> None:
+def test_offers_round_trip_and_invalid_ones_are_refused() -> None:
     made = offers([300, 200, 200])
     rows = plain_offers(made)
     assert read_offers(rows, "offers.json") == tuple(made)

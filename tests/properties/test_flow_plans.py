@@ -1,4 +1,4 @@
-"""Plans as files: an honest one passes where the same lanes are seen, a changed one never does."""
+"""Plan files: a valid plan passes the check against the same lanes, and an altered one fails."""
 
 import json
 from collections.abc import Callable
@@ -29,15 +29,15 @@ from tests.properties.test_flow_migration import ACCOUNT, HERE, NETWORK, OWNER, 
 
 DEPOSIT_PPM = 10_000
 EXAMPLES = 40
-"""Each solves some routes, which is what takes long."""
+"""Kept low because each example solves several routes, which is slow."""
 WANTED = 6 * 10**8
-"""More than one lane may take, and less than all of them do."""
+"""More than one lane's capacity, and less than the total capacity."""
 fees = st.lists(st.integers(1, 20_000), min_size=3, max_size=8)
 rooms = st.lists(st.integers(5 * 10**8, 10**10), min_size=8, max_size=8)
 
 
 def made(fees: list[int], rooms: list[int]) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
-    """Return lanes, the best plan over them, and the legs that carry it out."""
+    """Return a graph of lanes, the best plan over it, and the legs that execute the plan."""
     now = {
         offer: Condition(room, 0, 10**12, DEPOSIT_PPM)
         for offer, room in zip(offers(fees), rooms, strict=False)
@@ -57,12 +57,12 @@ def checked(
 
 @settings(max_examples=EXAMPLES)
 @given(fees, rooms, st.randoms(use_true_random=False))
-def test_an_honest_plan_passes(fees: list[int], rooms: list[int], chance: Any) -> None:
+def test_an_honest_plan_passes(fees: list[int], rooms: list[int], rng: Any) -> None:
     graph, plan, legs = made(fees, rooms)
     again = read_planned(json.loads(json.dumps(plain_planned(plan))), "plan.json")
     assert again == plan
     other = [replace(leg, deposit=0) for leg in legs]
-    chance.shuffle(other)
+    rng.shuffle(other)
     assert checked(graph, again, tuple(other)) == Checked((), ())
     more = replace(legs[0], amount=legs[0].amount + 1)
     assert checked(graph, again, (*legs, more, legs[0])).beyond == (more, legs[0])
@@ -112,7 +112,7 @@ def test_a_changed_plan_never_passes(fees: list[int], rooms: list[int], by: int)
 
 @settings(max_examples=EXAMPLES)
 @given(fees, rooms, st.integers(0, 7))
-def test_a_flow_without_one_payment_never_passes(
+def test_a_flow_that_lacks_a_payment_never_passes(
     fees: list[int], rooms: list[int], which: int
 ) -> None:
     graph, plan, legs = made(fees, rooms)
@@ -126,36 +126,36 @@ def test_a_flow_without_one_payment_never_passes(
 
 @settings(max_examples=EXAMPLES)
 @given(fees, rooms)
-def test_a_plan_that_shuts_out_a_better_lane_never_passes(
-    fees: list[int], rooms: list[int]
-) -> None:
-    """Whatever it leaves out, a maker that is dropped, or a deadline: the bound shows it."""
+def test_a_plan_that_excludes_a_better_lane_never_passes(fees: list[int], rooms: list[int]) -> None:
+    """The check catches a lane that is excluded by omitting its maker or by a tight deadline."""
     graph, plan, _ = made(fees, rooms)
     used = {step.ends[0] for step in plan.plan.steps}
     fewer = Graph(lanes=tuple(one for one in graph.lanes if one.bridge not in used))
     found = delivering(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))
     assume(found is not None)
     assert found is not None
-    dearer = PlannedFlow(plan_of(fewer, found), OWNER, ACCOUNT, DEPOSIT_PPM)
+    costlier = PlannedFlow(plan_of(fewer, found), OWNER, ACCOUNT, DEPOSIT_PPM)
     legs = legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
-    assert checked(fewer, dearer, legs).faults == ()
+    assert checked(fewer, costlier, legs).faults == ()
     assume((found.sent - plan.plan.sent) * 500 > plan.plan.sent)
-    assert checked(graph, dearer, legs).faults
-    hasty = within(
+    assert checked(graph, costlier, legs).faults
+    too_tight = within(
         plan, lambda plan, _: replace(plan, request=replace(plan.request, deadline_ms=19_999))
     )
-    assert any("shuts out" in fault for fault in checked(graph, hasty, legs).faults)
+    assert any("shuts out" in fault for fault in checked(graph, too_tight, legs).faults)
 
 
 def test_a_maker_with_two_lanes_to_one_place_cannot_pay_twice() -> None:
     direct, first, second = offers([300, 200, 200])
-    second = replace(second, maker=direct.maker)  # over the second chain it is the same maker
+    second = replace(second, maker=direct.maker)  # the same maker also serves the indirect path
     room = {direct: 5 * 10**8, first: 10**10, second: 5 * 10**8}
     graph = graph_of(NETWORK, {one: Condition(has, 0, 10**12) for one, has in room.items()})
     for wanted, faults in ((4 * 10**8, 0), (6 * 10**8, 1)):
         found = delivering(graph, RouteRequest(HERE, THERE, wanted))
         assert found is not None
-        assert check_quote(graph, found.request, found, PPM) is None  # each lane has the room
+        assert (
+            check_quote(graph, found.request, found, PPM) is None
+        )  # each lane alone has enough capacity
         plan = PlannedFlow(plan_of(graph, found), OWNER, ACCOUNT, 0)
         legs = legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
         assert len(overdrawn(graph, plan.plan)) == faults
@@ -217,7 +217,7 @@ def request(**fields: Any) -> dict[str, Any]:
         route(certificate=SEALED | {"prices": {f"{n}:USDC": "1" for n in range(9_999)}}),
     ],
 )
-def test_what_is_no_plan_is_refused(change: dict[str, Any]) -> None:
+def test_a_malformed_plan_is_refused(change: dict[str, Any]) -> None:
     assert plain_planned(read_planned(GOOD, "plan.json")) == GOOD  # the control
     with pytest.raises(ConfigError, match="cannot read the plan"):
         read_planned(GOOD | change, "plan.json")

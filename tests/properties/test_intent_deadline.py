@@ -1,4 +1,4 @@
-"""The margin deadline: never later than the floor allows, and only an order that serves counts."""
+"""The margin deadline respects the health floor, and only an order that meets the need counts."""
 
 from dataclasses import replace
 
@@ -28,7 +28,7 @@ def test_health_holds_until_the_deadline_and_may_fail_in_the_next_step(
 
 
 @given(money, money, rising, st.integers(min_value=0, max_value=3 * PPM), money)
-def test_more_equity_or_a_lower_floor_never_shortens_it(
+def test_more_equity_or_a_lower_floor_never_shortens_the_deadline(
     equity: int, requirement: int, losses: list[tuple[int, int]], floor: int, more: int
 ) -> None:
     left = seconds_left(equity, requirement, losses, floor)
@@ -56,7 +56,7 @@ def test_the_order_delivers_into_the_account_in_time() -> None:
 
 
 @pytest.mark.parametrize(("amount", "given_", "seconds"), [(500, 1, 0), (0, 1, 5), (500, 0, 5)])
-def test_an_order_without_time_or_substance_is_refused(
+def test_an_order_with_zero_time_or_amount_is_refused(
     amount: int, given_: int, seconds: int
 ) -> None:
     with pytest.raises(ValueError, match=r"time|something"):

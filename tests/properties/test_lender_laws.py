@@ -1,9 +1,9 @@
-"""Lenders under any history: who knows more than the keepers wins nothing by it.
+"""A liquidity provider cannot profit from information that is not yet final.
 
-Blocks of the venue's chain are final half a minute late. In that time a trader opens and closes, so
-a lender who follows the chain knows what the house has won or lost before keepers may. One asks at
-once; another lent the same, and asks when all is final. Nothing happens in between, so what the
-second gets is what the house was truly worth.
+The venue's chain finalizes blocks after 30 seconds. A trader opens and closes a position within
+that time, so a provider who watches the chain head knows the house's PnL before the keepers do. The
+informed provider acts at once. A second provider deposited the same amount and withdraws after
+finality. Nothing else happens in between, so the second provider receives the true share value.
 """
 
 from random import Random
@@ -29,16 +29,16 @@ from tests.support.clearing_model import (
     trader,
 )
 
-TRADER, KNOWS, WAITS = trader(1), trader(2), trader(3)
+TRADER, INFORMED, UNINFORMED = trader(1), trader(2), trader(3)
 LENT, ALL = 10_000 * USD, 10**6
 LATE = 60
-"""Blocks, two a second."""
-FEW = 9
-"""µUSD that rounding may take from who leaves."""
+"""Finality delay in blocks, at two blocks per second."""
+ROUNDING = 9
+"""µUSD that a withdrawing provider may lose to rounding."""
 
 
 class Late(ModelChain):
-    """A chain whose blocks are final some time after they are made."""
+    """A chain that finalizes a block `LATE` blocks after producing it."""
 
     def head(self) -> SeenHead:
         number = max(min(self.heads), self.number - LATE)
@@ -59,14 +59,14 @@ def own(world: World, account: bytes) -> int:
 
 
 def begun(seed: int) -> tuple[World, int]:
-    """Let two lend, and a trader win or lose; return the world and what the house won unseen."""
+    """Let two providers deposit and a trader trade. Return the world and the unfinalized PnL."""
     world, random = World(), Random(seed)
     late = Late(B)
     late.mine()
     world.chains[B] = late
     world.deposit(HOUSE, A, random.randint(0, 20_000) * USD)
     world.deposit(TRADER, A, 20_000 * USD)
-    for who in (KNOWS, WAITS):
+    for who in (INFORMED, UNINFORMED):
         world.deposit(who, A, 2 * LENT)
         world.wish(who, lend=LENT)
     live(world, LATE + 20)
@@ -82,31 +82,33 @@ def begun(seed: int) -> tuple[World, int]:
 
 
 def gained(seed: int) -> int:
-    """Return what the one who knows has more than the one who waits, µUSD."""
+    """Return the informed provider's advantage over the other provider, in µUSD."""
     world, won = begun(seed)
-    if won < 0:  # out, before the loss is seen
-        world.wish(KNOWS, part=ALL)
+    if won < 0:  # withdraw before the loss is final
+        world.wish(INFORMED, part=ALL)
         live(world, 2 * LATE + 40)
-    else:  # more, before the gain is
-        world.wish(KNOWS, lend=LENT)
+    else:  # deposit more before the gain is final
+        world.wish(INFORMED, lend=LENT)
         live(world, 2 * LATE + 40)
-        world.wish(KNOWS, part=ALL)
-    world.wish(WAITS, part=ALL)
+        world.wish(INFORMED, part=ALL)
+    world.wish(UNINFORMED, part=ALL)
     live(world, 4 * LATE + 40)
-    assert sum(own(world, who) for who in (KNOWS, WAITS, TRADER, HOUSE)) == sum(
+    assert sum(own(world, who) for who in (INFORMED, UNINFORMED, TRADER, HOUSE)) == sum(
         world.moved.values()
     )
-    assert own(world, WAITS) > LENT, "everybody is out"
-    return own(world, KNOWS) - own(world, WAITS)
+    assert own(world, UNINFORMED) > LENT, "both providers have withdrawn"
+    return own(world, INFORMED) - own(world, UNINFORMED)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_who_knows_what_is_not_final_yet_wins_nothing(seed: int) -> None:
-    assert gained(seed) <= FEW
+def test_knowing_unfinalized_pnl_gives_no_profit(seed: int) -> None:
+    assert gained(seed) <= ROUNDING
 
 
-def test_control_answering_at_once_pays_who_knows(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keepers who take a wish from a block that is not final answer at what they knew before."""
+def test_control_serving_requests_before_finality_rewards_the_informed_provider(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Keepers that serve a request from an unfinalized block use a stale share price."""
     chains, head = list[Late](), Late.head
 
     def noted(chain: Late) -> SeenHead:

@@ -1,4 +1,4 @@
-"""Laws: rounding, additivity, monotonicity, sizes that reach their target, exact ADL."""
+"""Margin properties: rounding, additivity, monotonicity, liquidation sizing and exact ADL."""
 
 import random
 from collections import defaultdict
@@ -31,7 +31,7 @@ def margin(legs: list[Leg], seed: int = 1) -> AccountMargin:
 
 
 def exact(legs: list[Leg], seed: int) -> tuple[Fraction, Fraction, Fraction]:
-    """Return equity, IMR and MMR without any rounding but that of the rates."""
+    """Return equity, IMR and MMR as exact fractions. Only the rates are rounded."""
     engine = Engine(support.marks(seed))
     equity = imr = mmr = Fraction(0)
     cost = engine.parameters.leg_cost
@@ -64,7 +64,7 @@ def test_rounding_never_favours_the_account(seed: int) -> None:
     assert found.initial_equity <= found.equity
     assert found.imr >= imr
     assert found.mmr >= mmr
-    assert equity - found.equity < 3 * len(legs) + 1  # and it is only rounding
+    assert equity - found.equity < 3 * len(legs) + 1  # the difference is only rounding
 
 
 @given(seeds)
@@ -99,7 +99,7 @@ def test_more_collateral_never_lowers_health(seed: int, more: int) -> None:
 
 
 @given(seeds)
-def test_an_older_state_never_raises_health_of_the_initial_margin(seed: int) -> None:
+def test_older_state_never_raises_equity_or_lowers_maintenance_margin(seed: int) -> None:
     legs = support.account_legs(random.Random(seed), extreme=0.0)
     marks = support.marks(seed)
     older = {chain: age + 700 for chain, age in support.AGES.items()}
@@ -151,7 +151,7 @@ def test_the_bonus_grows_with_the_violation(first: int, second: int, requirement
 
 
 @given(amounts, st.dictionaries(st.binary(min_size=1, max_size=3), st.integers(-(10**12), 10**12)))
-def test_adl_takes_exactly_what_is_missing_and_never_more_than_a_profit(
+def test_adl_takes_exactly_the_deficit_and_never_more_than_a_profit(
     amount: int, profits: dict[bytes, int]
 ) -> None:
     shares = pro_rata(amount, profits)

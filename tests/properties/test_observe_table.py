@@ -1,4 +1,4 @@
-"""A table is what a plain dictionary of the last event per key would say, at every version."""
+"""Every version of an event table matches a plain dictionary of the last event per key."""
 
 from dataclasses import replace
 
@@ -56,7 +56,7 @@ def test_every_version_reads_as_a_dictionary_would(blocks: list[list[IndexedLog]
 
 
 @given(st.lists(st.sets(st.integers(0, 2_000), max_size=400), max_size=5))
-def test_pieces_stay_small_and_in_order(changes: list[set[int]]) -> None:
+def test_chunks_stay_small_and_sorted(changes: list[set[int]]) -> None:
     rows, model = Rows(), dict[tuple[bytes, ...], bytes]()
     for turn, numbers in enumerate(changes):
         new = {(n.to_bytes(32, "big"),): bytes([turn]) for n in numbers}
@@ -65,7 +65,7 @@ def test_pieces_stay_small_and_in_order(changes: list[set[int]]) -> None:
         assert all(0 < len(piece) <= 2 * PIECE for piece in rows.pieces)
 
 
-def test_a_change_copies_the_pieces_it_falls_into() -> None:
+def test_an_update_copies_only_the_chunks_it_touches() -> None:
     rows = Rows().updated({(n.to_bytes(32, "big"),): b"" for n in range(100 * PIECE)})
     after = rows.updated({((7 * PIECE).to_bytes(32, "big"),): b"new"})
     shared = {id(piece) for piece in rows.pieces} & {id(piece) for piece in after.pieces}
@@ -79,7 +79,7 @@ lives = st.builds(IndexedLog, st.sampled_from(ADDRESSES), begun | ended, st.bina
 
 
 def in_order(blocks: list[list[IndexedLog]]) -> list[list[IndexedLog]]:
-    """Return the logs with their blocks, without those that contracts never say again or later."""
+    """Assign block numbers, and drop logs that contracts never emit: repeated or late ones."""
     over, told = set[tuple[bytes, ...]](), set[bytes]()
     found: list[list[IndexedLog]] = []
     for number, block in enumerate(blocks):
@@ -96,11 +96,13 @@ def in_order(blocks: list[list[IndexedLog]]) -> list[list[IndexedLog]]:
 
 
 @given(st.lists(st.lists(lives, max_size=30), max_size=8).map(in_order))
-def test_a_table_that_folds_reads_alike_until_it_forgets(blocks: list[list[IndexedLog]]) -> None:
-    plain, folding, forgetful = EMPTY, FOLDING, FOLDING
+def test_a_folding_table_matches_a_plain_one_except_for_pruned_rows(
+    blocks: list[list[IndexedLog]],
+) -> None:
+    plain, folding, pruned = EMPTY, FOLDING, FOLDING
     for number, block in enumerate(blocks):
         plain, folding = plain.apply(block), folding.apply(block)
-        forgetful = forgetful.apply(block).forget(number - 1)
+        pruned = pruned.apply(block).forget(number - 1)
         old = {
             (log.address, event, log.topics[1])
             for one in blocks[:number]
@@ -114,13 +116,13 @@ def test_a_table_that_folds_reads_alike_until_it_forgets(blocks: list[list[Index
                 assert list(folding.records(address, topic)) == read
                 assert all(folding.get(address, topic, *row) == data for row, data in read)
                 left = [row for row in read if (address, topic, row[0][0]) not in old]
-                assert list(forgetful.records(address, topic)) == left
-        assert forgetful.root == folding.root
+                assert list(pruned.records(address, topic)) == left
+        assert pruned.root == folding.root
     assert FOLDING.apply(log for block in blocks for log in block).root == folding.root
 
 
 @given(st.lists(st.lists(lives, max_size=30), max_size=6).map(in_order), st.sets(st.integers(0, 5)))
-def test_what_is_kept_on_disk_makes_the_same_table(
+def test_the_stored_index_rebuilds_the_same_table(
     blocks: list[list[IndexedLog]], folded: set[int]
 ) -> None:
     spec = ChainSpec(ChainId(7), (("Vault", ADDRESSES[0]),), folds=True)

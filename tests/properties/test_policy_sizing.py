@@ -1,4 +1,4 @@
-"""The child's arithmetic equals the margin room's, and packed legs equal the floor's."""
+"""The policy API's sizing and leg packing match the node's own implementations."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,14 +19,16 @@ RATE = st.integers(1, 300_000)
 def repay_to_target(
     debt: int, collateral: int, threshold_ppm: int, bonus: int, target_ppm: int
 ) -> int | None:
-    """Return the least repayment that reaches the target, or None if toxic: a second opinion.
+    """Return the smallest repayment that reaches the target, or None if repaying cannot help.
+
+    This is an independent reference implementation.
 
     Args:
-        debt: µUSD at the mark.
-        collateral: µUSD at the mark.
-        threshold_ppm: LT, the collateral's weight.
-        bonus: ppm.
-        target_ppm: h.
+        debt: µUSD at the mark price.
+        collateral: µUSD at the mark price.
+        threshold_ppm: The collateral's liquidation threshold (LT).
+        bonus: The liquidation bonus in ppm.
+        target_ppm: The target health factor.
     """
     factor = threshold_ppm * (PPM + bonus)  # k in 10^-12
     if collateral * threshold_ppm * PPM <= factor * debt:  # health ≤ k: repaying does not help
@@ -62,7 +64,7 @@ POINTS = st.lists(
 
 
 @given(POINTS, st.integers(0, 200_000))
-def test_the_largest_sale_within_a_limit_is_within_it(
+def test_the_largest_sale_respects_the_price_impact_limit(
     points: list[tuple[int, int]], limit: int
 ) -> None:
     size = sizing.largest_within(points, limit)
@@ -93,7 +95,7 @@ LEGS = st.builds(
 
 
 @given(st.lists(LEGS, max_size=5, unique_by=lambda leg: leg.key))
-def test_packed_legs_are_the_ones_that_are_hashed(legs: list[FloorLeg]) -> None:
+def test_packed_legs_match_the_legs_hash(legs: list[FloorLeg]) -> None:
     ours = api.pack_legs(
         [
             api.Leg(one.chain, one.venue, one.market, one.kind, one.size, one.quote, one.funding)
@@ -107,11 +109,11 @@ def test_packed_legs_are_the_ones_that_are_hashed(legs: list[FloorLeg]) -> None:
     ]
 
 
-def test_step_names_are_the_floors() -> None:
+def test_step_names_match_the_nodes_step_kinds() -> None:
     assert set(api.StepName.__args__) == {kind.value for kind in StepKind}  # type: ignore[attr-defined]  # Literal's arguments
 
 
 @given(st.integers(-(2**127), 2**127 - 1))
-def test_wide_integers_cross_the_wire(value: int) -> None:
+def test_wide_integers_round_trip(value: int) -> None:
     act = api.Act(b"t", 1, api.Wide(value), 1, "why")
     assert api.decoder(api.Decision)(api.encoder().encode(act)) == act

@@ -1,4 +1,4 @@
-"""Whoever bonds, leaves or is jailed: the next committee is one that agreement can bear."""
+"""Committee rotation keeps consensus safe, whoever bonds, leaves or is jailed."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -42,14 +42,14 @@ def context(
     seats: int = ROTATION.seats,
     rule_set: int = 1,
 ) -> Context:
-    """Return a view in which these bonds (amount, status) are final.
+    """Return a rule context in which these bonds (amount, status) are final.
 
     Args:
-        old: the present members.
-        bonded: their bonds, and those of others.
-        said: keepers that registered the peer id of another.
-        seats: most members of a committee.
-        rule_set: the rule set in force.
+        old: The current members.
+        bonded: The bonds of members and of other keepers.
+        said: Maps a keeper to the keeper whose peer id it registered.
+        seats: The maximum committee size.
+        rule_set: The active rule set.
     """
     logs = []
     for keeper, (amount, status) in bonded.items():
@@ -71,7 +71,7 @@ def context(
 
 
 @given(st.sets(keepers, min_size=4, max_size=31), stakes, st.frozensets(keepers, max_size=5))
-def test_a_quorum_stays_and_newcomers_are_no_more_than_liars_may_be(
+def test_a_quorum_stays_and_at_most_f_members_are_new(
     old: set[bytes], bonded: dict[bytes, tuple[int, int]], barred: frozenset[bytes]
 ) -> None:
     members = tuple(sorted(old))
@@ -89,7 +89,7 @@ def test_a_quorum_stays_and_newcomers_are_no_more_than_liars_may_be(
     assert len(seats - old) <= faults(len(seats))
 
 
-def test_more_newcomers_than_can_be_borne_join_one_after_the_other() -> None:
+def test_many_new_keepers_join_over_several_epochs() -> None:
     old = tuple(bytes([one]) * 20 for one in range(1, 5))
     bonded = {bytes([one]) * 20: (100, 1) for one in range(1, 9)}
     sizes = []
@@ -99,13 +99,13 @@ def test_more_newcomers_than_can_be_borne_join_one_after_the_other() -> None:
     assert sizes == [5, 7, 8], "f grows with n"
 
 
-def test_fewer_seats_are_reached_epoch_by_epoch() -> None:
+def test_a_committee_shrinks_over_several_epochs() -> None:
     bonded = {bytes([one]) * 20: (one, 1) for one in range(1, 14)}
     old, sizes = tuple(sorted(bonded)), []
     while chosen := next_members(context(old, bonded, seats=2), frozenset()):
         old = tuple(member.address for member in chosen)
         sizes.append(len(old))
-    assert sizes == [9, 6, 4], "a quorum stays, and the network's committee_size is the least"
+    assert sizes == [9, 6, 4], "a quorum stays, and the network's committee_size is the minimum"
     assert old == tuple(bytes([one]) * 20 for one in range(10, 14)), "the largest bonds"
 
 
@@ -118,7 +118,7 @@ def test_a_tombstoned_member_loses_its_seat_once_another_can_take_it() -> None:
     assert {member.address for member in chosen} == {*old, b"\x09" * 20} - {old[2]}
 
 
-def test_a_keeper_that_registers_the_peer_id_of_another_gets_no_seat_beside_it() -> None:
+def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
     old = tuple(bytes([one]) * 20 for one in range(1, 5))
     thief, honest = b"\x08" * 20, b"\x09" * 20
     bonded = dict.fromkeys(old, (100, 1)) | {thief: (900, 1)}
@@ -126,13 +126,13 @@ def test_a_keeper_that_registers_the_peer_id_of_another_gets_no_seat_beside_it()
     bonded[honest] = (100, 1)
     view = context(old, bonded, {thief: honest})
     (seated,) = {member.address for member in next_members(view, frozenset())}.difference(old)
-    assert seated == thief, "it cannot keep its word, and is barred"
+    assert seated == thief, "it is chosen first, fails the ceremony, and is barred"
     (seated,) = {member.address for member in next_members(view, frozenset({thief}))} - {*old}
     assert seated == honest
 
 
 def decided(view: Any, tick: int, before: Rotation) -> Rotation:
-    """Return the state after a view of epoch 2 in this tick."""
+    """Return the rotation state after a view of epoch 2 at this tick."""
     vars(view).update(epoch=2, tick=tick, observed=(), outstanding=(), forgery=Forgery())
     vars(view).update(governed=b"", rule_set=1, now_ms=0)
     after = decode(CommitteeRule().derive(view, before.encode())[0])
@@ -140,7 +140,7 @@ def decided(view: Any, tick: int, before: Rotation) -> Rotation:
     return after
 
 
-def test_who_kept_a_ceremony_from_its_end_is_not_called_by_the_next_committee_either() -> None:
+def test_a_keeper_that_stalled_a_key_ceremony_stays_barred_in_the_next_epoch() -> None:
     old, missing = tuple(bytes([one]) * 20 for one in range(1, 5)), b"\x09" * 20
     view = context(old, dict.fromkeys((*old, missing), (100, 1)))
     state = Rotation(1, 0, barred=((missing, 700),), closed=True)
@@ -149,7 +149,7 @@ def test_who_kept_a_ceremony_from_its_end_is_not_called_by_the_next_committee_ei
         assert (state.epoch, bool(state.called)) == (2, called)
 
 
-def test_who_names_the_peers_of_others_in_turn_keeps_nobody_from_being_seated() -> None:
+def test_registering_other_keepers_peer_ids_in_turn_cannot_block_rotation() -> None:
     old, thief, honest = tuple(bytes([one]) * 20 for one in range(1, 5)), b"\x08" * 20, b"\x09" * 20
     bonds = dict.fromkeys((*old, honest), (100, 1)) | {thief: (900, 1)}
     state, tick = Rotation(2, 0), ROTATION.epoch_ticks
@@ -162,7 +162,7 @@ def test_who_names_the_peers_of_others_in_turn_keeps_nobody_from_being_seated() 
 
 
 @pytest.mark.parametrize("outbid", [False, True])
-def test_who_changes_its_bond_in_every_view_keeps_nobody_from_being_seated(outbid: bool) -> None:
+def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> None:
     old, rivals = tuple(bytes([one]) * 20 for one in range(1, 5)), (b"\x08" * 20, b"\x09" * 20)
     bonds = dict.fromkeys(old, (100, 1))
     state, tick = Rotation(2, 0), ROTATION.epoch_ticks
@@ -171,14 +171,14 @@ def test_who_changes_its_bond_in_every_view_keeps_nobody_from_being_seated(outbi
         if outbid:
             now = {rivals[tick % 2]: (101, 1), rivals[1 - tick % 2]: (99, 1)}
             view = context(old, bonds | now)
-        else:  # another peer id each time
+        else:  # a different peer id in each view
             view = context(old, bonds | {rivals[0]: (100, 1)}, {rivals[0]: bytes([tick]) * 20})
         state = decided(view, tick, state)
         assert tick <= ROTATION.epoch_ticks + ROTATION.settle_ticks + 1
     assert len(state.called) == 5
 
 
-def test_the_first_committee_has_every_peer_once() -> None:
+def test_the_first_committee_has_no_duplicate_peer_id() -> None:
     first = [bytes([one]) * 20 for one in range(1, 6)]
     view = context((), dict.fromkeys(first, (100, 1)), {first[1]: first[0]})
     members = candidates(SPEC, view.tables)
@@ -201,5 +201,5 @@ def test_the_first_committee_has_every_peer_once() -> None:
         closed=st.booleans(),
     )
 )
-def test_a_state_survives_its_bytes(state: Rotation) -> None:
+def test_rotation_state_round_trips(state: Rotation) -> None:
     assert decode(state.encode()) == state

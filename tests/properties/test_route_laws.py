@@ -1,4 +1,4 @@
-"""Laws: no cap, limit or deadline is exceeded, worse lanes do not win, sums stay whole."""
+"""Routing respects caps, limits and deadlines, prefers better lanes, and conserves amounts."""
 
 from dataclasses import replace
 
@@ -46,20 +46,20 @@ def lanes(draw: st.DrawFn) -> tuple[Lane, ...]:
 
 @settings(max_examples=60, deadline=None)
 @given(lanes(), st.sampled_from([0, 40_000, 90_000]), st.integers(0, AMOUNT))
-def test_a_quote_keeps_caps_limits_and_deadline(
+def test_a_quote_respects_caps_limits_and_deadline(
     offered: tuple[Lane, ...], deadline: int, limit: int
 ) -> None:
     request = RouteRequest(START, END, AMOUNT, deadline, ((b"\x01" * 32, limit),))
     found = quote(Graph((), offered), request)
-    behind = 0
+    exposure = 0
     for hop in found.hops:
         way = hop.edge.way
         assert isinstance(way, Lane)
         assert not way.cursed
         assert hop.amount <= way.room
         assert hop.least_out <= gives(hop.edge, hop.amount)
-        behind += hop.amount if way.verifier == b"\x01" * 32 else 0
-    assert behind <= limit
+        exposure += hop.amount if way.verifier == b"\x01" * 32 else 0
+    assert exposure <= limit
     assert found.sent <= AMOUNT
     if deadline:
         assert found.latency_ms <= deadline
@@ -89,9 +89,9 @@ def test_a_worse_lane_is_taken_only_when_the_better_is_full(
     assert worse.delivered <= found.delivered + AMOUNT // 10**6
 
 
-def test_a_way_that_cannot_be_is_left_out_and_stops_nothing() -> None:
+def test_invalid_lanes_and_pools_are_skipped_without_failing_the_quote() -> None:
     good = lane(1)
-    odd = (
+    invalid = (
         lane(2, fee_ppm=10**6),
         lane(3, fee_ppm=-1),
         lane(4, fee_fixed=-5),
@@ -104,13 +104,13 @@ def test_a_way_that_cannot_be_is_left_out_and_stops_nothing() -> None:
         replace(small_graph().swaps[0], venue=b"\x22" * 20, weights=(0, 1)),
         replace(small_graph().swaps[0], venue=b"\x23" * 20, reserves=(0, 1)),
     )
-    graph, request = Graph(swaps, (good, *odd)), RouteRequest(START, END, 10**9)
+    graph, request = Graph(swaps, (good, *invalid)), RouteRequest(START, END, 10**9)
     found = quote(graph, request)
     assert [hop.edge.way for hop in found.hops] == [good]
-    assert len(found.left_out) == len(swaps) + len(odd) - 1
+    assert len(found.left_out) == len(swaps) + len(invalid) - 1
     assert check_quote(graph, request, found, 10**6) is None
     task = Rebalancing(((HOME, 10**9),), ((AWAY, 10**8),))
-    moved = rebalance((good, *odd), task)
+    moved = rebalance((good, *invalid), task)
     assert [move.path for move in moved.moves] == [(good,)]
 
 
@@ -121,7 +121,7 @@ def test_a_tampered_quote_is_refused() -> None:
     assert check_quote(graph, request, found, 10_000) is None
     assert found.certificate.gap_ppb <= 10_000
     hop = found.hops[0]
-    dearer = replace(graph, lanes=tuple(replace(one, fee_ppm=9000) for one in graph.lanes))
+    costlier = replace(graph, lanes=tuple(replace(one, fee_ppm=9000) for one in graph.lanes))
     forged = [
         replace(found, delivered=found.delivered + 1),
         replace(found, hops=found.hops[1:]),
@@ -140,12 +140,12 @@ def test_a_tampered_quote_is_refused() -> None:
     ]
     for one in forged:
         assert check_quote(graph, request, one, 10**9) is not None
-    assert check_quote(dearer, request, found, 10**9) is not None
+    assert check_quote(costlier, request, found, 10**9) is not None
 
 
 @settings(max_examples=30, deadline=None)
 @given(lanes(), st.sampled_from([0, 40_000, 120_000]), st.integers(10**9, AMOUNT))
-def test_rebalancing_keeps_caps_limits_and_deadline(
+def test_rebalancing_respects_caps_limits_and_deadline(
     offered: tuple[Lane, ...], deadline: int, limit: int
 ) -> None:
     cases = scenarios(hazards_of(offered))
@@ -182,7 +182,7 @@ def test_rebalancing_keeps_caps_limits_and_deadline(
 @given(
     st.lists(st.tuples(st.integers(1, 4), st.integers(1, 4), st.integers(0, 10**12)), max_size=12)
 )
-def test_netting_leaves_no_chain_with_a_difference(rows: list[tuple[int, int, int]]) -> None:
+def test_netted_amounts_balance_on_every_chain(rows: list[tuple[int, int, int]]) -> None:
     intents = [WantedMove(ChainId(a), ChainId(b), amount) for a, b, amount in rows]
     netted = net(intents)
     sums: dict[int, int] = {}
@@ -193,12 +193,12 @@ def test_netting_leaves_no_chain_with_a_difference(rows: list[tuple[int, int, in
     assert not any(sums.values())
 
 
-def test_a_cycle_is_netted_whole() -> None:
+def test_a_cycle_is_netted_up_to_its_smallest_amount() -> None:
     rows = ((1, 2, 10), (2, 3, 8), (3, 1, 9))
     assert net([WantedMove(ChainId(a), ChainId(b), amount) for a, b, amount in rows]) == (8, 8, 8)
 
 
-def test_an_order_is_placed_once() -> None:
+def test_inventory_in_flight_is_not_ordered_again() -> None:
     demand = Demand().after(5_000, 1_000_000, 1_000_000)
     rule = levels(demand, 600_000, 10, 100)
     assert order(Stock(rule.low - 1), rule) == rule.high - rule.low + 1
@@ -207,7 +207,7 @@ def test_an_order_is_placed_once() -> None:
     assert spare(Stock(5, in_flight=100), Levels(10, 20)) == 5
 
 
-def test_a_jam_and_a_curse_change_the_lane() -> None:
+def test_congestion_and_a_halt_update_the_lane() -> None:
     one = lane(1)
     late = LaneHistory(
         tuple(SeenDelivery(700, 90_000) for _ in range(20)), queue=10**9, cleared_per_s=10**8

@@ -1,4 +1,4 @@
-"""A worse lane never makes a plan better or goes first, and a plan leaves nothing on its way."""
+"""A worse lane never improves a plan or is preferred, and a plan strands no funds."""
 
 from dataclasses import replace
 
@@ -14,13 +14,13 @@ from tests.support.route_markets import AWAY, END, HOME, START, USDC, WETH, lane
 
 AMOUNT = 10**11
 OTHER = ChainId(7)
-CRUMB = AMOUNT // 10**6
-"""A plan within this of the best is as good: the optimiser's gap, and whole units."""
+TOLERANCE = AMOUNT // 10**6
+"""Tolerance for the optimiser's gap and for rounding to whole units."""
 
 
 @st.composite
 def networks(draw: st.DrawFn) -> tuple[Lane, ...]:
-    """Lanes from home to away and over a third chain, without fixed fees."""
+    """Draw direct lanes and lanes through a third chain, without fixed fees."""
     pairs = [(HOME, AWAY), (HOME, AWAY), (HOME, OTHER), (OTHER, AWAY)]
     return tuple(
         lane(
@@ -38,7 +38,7 @@ def networks(draw: st.DrawFn) -> tuple[Lane, ...]:
 
 
 def worse(one: Lane, how: int) -> Lane:
-    """Return the lane made worse in one way."""
+    """Return the lane with one property made worse."""
     return (
         replace(one, fee_ppm=one.fee_ppm + 700),
         replace(one, capacity=one.capacity // 3),
@@ -60,31 +60,31 @@ def test_a_lane_made_worse_never_makes_a_plan_better(
     at = which % len(lanes)
     before = asked(lanes, deadline_ms)
     after = asked((*lanes[:at], worse(lanes[at], how), *lanes[at + 1 :]), deadline_ms)
-    assert after.delivered <= before.delivered + CRUMB
-    assert after.certificate.bound <= before.certificate.bound + CRUMB
+    assert after.delivered <= before.delivered + TOLERANCE
+    assert after.certificate.bound <= before.certificate.bound + TOLERANCE
 
 
 @settings(max_examples=100, deadline=None)
 @given(networks(), st.sampled_from([10**9, AMOUNT, 100 * AMOUNT]))
-def test_a_plan_brings_what_its_bound_says_and_leaves_nothing_on_its_way(
+def test_a_plan_reaches_its_bound_and_strands_no_funds(
     lanes: tuple[Lane, ...], amount: int
 ) -> None:
     graph, request = Graph((), lanes), RouteRequest(START, END, amount)
     found = quote(graph, request)
-    assert found.delivered >= found.certificate.bound - max(amount // 10**6, CRUMB // 10)
-    came: dict[Place, int] = {}
+    assert found.delivered >= found.certificate.bound - max(amount // 10**6, TOLERANCE // 10)
+    net_inflow: dict[Place, int] = {}
     for hop in found.hops:
         origin, end = hop.edge.origin, hop.edge.destination
-        came[origin] = came.get(origin, 0) - hop.amount
-        came[end] = came.get(end, 0) + hop.least_out
-    rest = {place: left for place, left in came.items() if place not in (START, END)}
+        net_inflow[origin] = net_inflow.get(origin, 0) - hop.amount
+        net_inflow[end] = net_inflow.get(end, 0) + hop.least_out
+    rest = {place: left for place, left in net_inflow.items() if place not in (START, END)}
     assert all(0 <= left <= amount // DUST_RATIO for left in rest.values())
     assert check_quote(graph, request, found, 10**9) is None
 
 
 @settings(max_examples=80, deadline=None)
 @given(networks())
-def test_of_two_parallel_lanes_the_dominated_one_goes_last(lanes: tuple[Lane, ...]) -> None:
+def test_a_dominated_parallel_lane_is_used_last(lanes: tuple[Lane, ...]) -> None:
     found = asked(lanes, 0)
     carried = {hop.edge.way: hop.amount for hop in found.hops}
     for one in lanes:
@@ -92,28 +92,31 @@ def test_of_two_parallel_lanes_the_dominated_one_goes_last(lanes: tuple[Lane, ..
             parallel = (one.origin, one.destination) == (other.origin, other.destination)
             better = (one.fee_ppm, one.p95_ms), (other.fee_ppm, other.p95_ms)
             if parallel and better[0] < better[1] and one.p95_ms <= other.p95_ms:
-                assert carried.get(other, 0) <= CRUMB or carried.get(one, 0) >= one.room - CRUMB
+                assert (
+                    carried.get(other, 0) <= TOLERANCE
+                    or carried.get(one, 0) >= one.room - TOLERANCE
+                )
 
 
 def funnel() -> tuple[Lane, Lane, Lane, Lane]:
-    """Two lanes to a third chain, a cheap one and a dear one, that lead into a narrow one."""
+    """Return a cheap and a costly lane that feed a narrow lane, and one direct lane."""
     cheap = lane(1, destination=OTHER, fee_ppm=100, capacity=15 * 10**8)
-    dear = lane(2, destination=OTHER, fee_ppm=900, capacity=4 * 10**9)
+    costly = lane(2, destination=OTHER, fee_ppm=900, capacity=4 * 10**9)
     narrow = lane(3, origin=OTHER, fee_ppm=100, capacity=2 * 10**9)
-    return cheap, dear, narrow, lane(4, fee_ppm=300, capacity=10**9)
+    return cheap, costly, narrow, lane(4, fee_ppm=300, capacity=10**9)
 
 
-def test_no_more_is_sent_than_can_go_on() -> None:
-    cheap, dear, narrow, direct = funnel()
+def test_no_more_is_sent_than_the_next_hop_can_carry() -> None:
+    cheap, costly, narrow, direct = funnel()
     for amount in (4 * 10**9, 10**11, 10**13):
         found = asked_for(amount)
         carried = {hop.edge.way: hop.amount for hop in found.hops}
         assert carried[narrow] == narrow.capacity
         assert (carried[cheap], carried[direct]) == (cheap.capacity, direct.capacity)
         rest = narrow.capacity - gives(edges_of(cheap)[0], cheap.capacity)
-        (edge,) = edges_of(dear)
-        assert gives(edge, carried[dear]) == rest > gives(edge, carried[dear] - 1)
-        assert found.sent == sum(carried[one] for one in (cheap, dear, direct))
+        (edge,) = edges_of(costly)
+        assert gives(edge, carried[costly]) == rest > gives(edge, carried[costly] - 1)
+        assert found.sent == sum(carried[one] for one in (cheap, costly, direct))
         assert found.certificate.gap_ppb < 1000
 
 
@@ -121,18 +124,18 @@ def asked_for(amount: int) -> Quote:
     return quote(Graph((), funnel()), RouteRequest(START, END, amount))
 
 
-def test_a_peer_refuses_a_plan_that_leaves_funds_on_its_way() -> None:
+def test_the_check_rejects_a_plan_that_strands_funds() -> None:
     graph, request = Graph((), funnel()), RouteRequest(START, END, 10**11)
     found = asked_for(10**11)
     assert check_quote(graph, request, found, 1000) is None
-    _, dear, _, _ = funnel()
+    _, costly, _, _ = funnel()
     hops = tuple(
-        replace(hop, amount=dear.capacity, least_out=gives(hop.edge, dear.capacity))
-        if hop.edge.way == dear
+        replace(hop, amount=costly.capacity, least_out=gives(hop.edge, costly.capacity))
+        if hop.edge.way == costly
         else hop
         for hop in found.hops
     )
-    more = dear.capacity - next(hop.amount for hop in found.hops if hop.edge.way == dear)
+    more = costly.capacity - next(hop.amount for hop in found.hops if hop.edge.way == costly)
     wasteful = replace(found, hops=hops, sent=found.sent + more)
     fault = check_quote(graph, request, wasteful, 1000)
     assert fault is not None
@@ -140,8 +143,8 @@ def test_a_peer_refuses_a_plan_that_leaves_funds_on_its_way() -> None:
     assert fault.endswith(f"on chain {OTHER}")
 
 
-def test_what_one_unit_more_brings_may_stay() -> None:
-    """A dollar's millionth buys 5·10¹¹ units of ether: no plan fits a narrow lane exactly."""
+def test_the_output_of_one_input_unit_may_be_left_over() -> None:
+    """One µUSD buys 5·10¹¹ wei, so no plan can fill a narrow lane exactly."""
     pool = Swap(HOME, b"\x31" * 20, (USDC, WETH), (10**12, 5 * 10**23), 3000)
     narrow = replace(lane(1, fee_ppm=0, capacity=3 * 10**17 + 12_345), asset=WETH)
     graph, end = Graph((pool,), (narrow,)), Place(AWAY, WETH)
@@ -158,7 +161,7 @@ def test_what_one_unit_more_brings_may_stay() -> None:
     assert fault.startswith("the plan leaves")
 
 
-def test_a_way_that_only_strands_carries_nothing() -> None:
+def test_a_path_that_only_strands_funds_is_not_used() -> None:
     cheap, _, narrow, _ = funnel()
     flows = dict.fromkeys([*edges_of(cheap), *edges_of(replace(narrow, fee_fixed=3 * 10**9))], 1.0)
     found = amounts(flows, (START, END), 10**11, ())

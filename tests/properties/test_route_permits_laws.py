@@ -1,4 +1,4 @@
-"""Whatever a policy asks for: no cap, no exposure limit and no deadline is ever exceeded."""
+"""No policy request can exceed a cap, an exposure limit or a deadline."""
 
 import random
 from dataclasses import replace
@@ -33,35 +33,35 @@ PLACES = ((HOME, USDC), (AWAY, USDC))
 Act = tuple[int, int, int, int, int, int, int, int]
 
 
-def drawn_limits(chance: random.Random) -> RoutingLimits:
+def drawn_limits(rng: random.Random) -> RoutingLimits:
     return RoutingLimits(
-        transfer_usd=chance.randint(300, 3_000),
-        window_usd=chance.randint(1_000, 9_000),
-        window_s=chance.randint(1, 600),
-        exposure_usd=chance.randint(1_000, 6_000),
-        transfers=chance.randint(1, 5),
-        deadline_s=chance.choice([30, 50, 90, 90, 90, 90]),
-        cost_ppm=chance.choice([1, 100, 10_000]),
-        coin_wei=chance.choice([0, 3, 3, 3]),
+        transfer_usd=rng.randint(300, 3_000),
+        window_usd=rng.randint(1_000, 9_000),
+        window_s=rng.randint(1, 600),
+        exposure_usd=rng.randint(1_000, 6_000),
+        transfers=rng.randint(1, 5),
+        deadline_s=rng.choice([30, 50, 90, 90, 90, 90]),
+        cost_ppm=rng.choice([1, 100, 10_000]),
+        coin_wei=rng.choice([0, 3, 3, 3]),
     )
 
 
-def drawn_act(chance: random.Random) -> Act:
-    """Return what a policy may ask for: half of it within most limits."""
+def drawn_act(rng: random.Random) -> Act:
+    """Return a random policy request. About half of them are within most limits."""
     return (
-        chance.randint(0, 3),
-        chance.randint(0, 1),
-        chance.choice([chance.randint(1, 900) * 10**6] * 4 + [chance.randint(-5, 5)]),
-        chance.randint(1, 1_001_000),
-        chance.choice([90_000] * 3 + [30_000, 1_000]),
-        chance.choice([0, 0, 100, 4_000]),
-        chance.choice([10**11 + at for at in range(5)] + [500 * 10**6, 0]),
-        chance.randint(0, 3),
+        rng.randint(0, 3),
+        rng.randint(0, 1),
+        rng.choice([rng.randint(1, 900) * 10**6] * 4 + [rng.randint(-5, 5)]),
+        rng.randint(1, 1_001_000),
+        rng.choice([90_000] * 3 + [30_000, 1_000]),
+        rng.choice([0, 0, 100, 4_000]),
+        rng.choice([10**11 + at for at in range(5)] + [500 * 10**6, 0]),
+        rng.randint(0, 3),
     )
 
 
 class World:
-    """Balances, shipments and a clock; the policy asks for anything, in any order."""
+    """A model of balances, shipments and a clock that checks arbitrary policy requests."""
 
     def __init__(self, kept: RoutingLimits) -> None:
         self.limits, self.now = kept, 10**6
@@ -95,7 +95,7 @@ class World:
             assert lane.p95_ms <= min(ttl_ms, self.limits.deadline_s * 1000)
             assert 0 < one.amount <= min(room, self.balances[one.origin])
             assert max(least, 1) <= one.brings <= one.amount
-            assert coin is not None, "what it costs is known"
+            assert coin is not None, "the native fee is known"
             cost = one.amount - one.brings + coin
             assert cost * 10**6 <= one.amount * self.limits.cost_ppm
             assert sum(send.value for send in found.sends) <= self.limits.coin_wei
@@ -106,7 +106,7 @@ class World:
         self.now += 10_000 * after
 
     def end(self, how: int) -> None:
-        """Let the oldest that is open come to an end, or not."""
+        """Advance the oldest open shipment to the state that `how` selects; 0 leaves it as is."""
         place = next((at for at, one in enumerate(self.known) if one.open), None)
         if place is None or how == 0:
             return
@@ -123,14 +123,14 @@ class World:
         )
 
     def checked(self) -> None:
-        """Count everything again, from what was sent."""
-        limits, going = self.limits, [one for one in self.known if one.open]
+        """Recompute every limit from the list of sent shipments."""
+        limits, in_flight = self.limits, [one for one in self.known if one.open]
         dollars = [(at, -(-3 * one.amount // 1)) for at, one in self.sent]  # µUSD at 3 USD each
         assert all(value <= limits.transfer_usd * USD for _, value in dollars)
-        assert len(going) <= limits.transfers
+        assert len(in_flight) <= limits.transfers
         for bridge in BRIDGES:
-            behind = sum(3 * one.amount for one in going if one.verifier == bridge.verifier)
-            assert behind <= limits.exposure_usd * USD
+            exposure = sum(3 * one.amount for one in in_flight if one.verifier == bridge.verifier)
+            assert exposure <= limits.exposure_usd * USD
         dropped = {one.id for one in self.known if one.state is ShipmentState.DROPPED}
         for now, _ in self.sent:
             window = sum(
@@ -143,11 +143,11 @@ class World:
 
 @settings(max_examples=200, deadline=None)
 @given(st.integers(0, 2**64))
-def test_no_cap_no_exposure_and_no_deadline_is_exceeded(seed: int) -> None:
-    chance = random.Random(seed)
-    world = World(drawn_limits(chance))
+def test_no_cap_exposure_limit_or_deadline_is_exceeded(seed: int) -> None:
+    rng = random.Random(seed)
+    world = World(drawn_limits(rng))
     for _ in range(25):
-        world.ask(drawn_act(chance))
+        world.ask(drawn_act(rng))
     event(f"{min(len(world.known), 9)} permitted")
 
 
@@ -163,7 +163,7 @@ def _act(amount: int = 900 * 10**6, after: int = 0) -> Act:
     ],
     ids=["window", "exposure"],
 )
-def test_the_laws_bite(
+def test_control_a_disabled_limit_is_caught(
     name: str, broken: object, kept: RoutingLimits, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sound = World(kept)
@@ -177,7 +177,7 @@ def test_the_laws_bite(
         world.ask(_act())
 
 
-def test_what_the_world_needs_is_permitted() -> None:
+def test_valid_requests_are_permitted() -> None:
     world = World(RoutingLimits())
     world.ask(_act(after=2))
     world.ask(_act())

@@ -1,4 +1,4 @@
-"""A rebalancing is as cheap as trying every set of lanes, and the same however it is asked."""
+"""Rebalancing matches a brute-force search in cost, and is deterministic."""
 
 from dataclasses import replace
 from itertools import combinations
@@ -23,7 +23,7 @@ OTHER, LAST = ChainId(7), ChainId(8)
 
 @st.composite
 def parallel(draw: st.DrawFn) -> tuple[Lane, ...]:
-    """Lanes from home to away with costs of the order in which they really differ."""
+    """Draw parallel lanes whose costs differ by realistic amounts."""
     return tuple(
         lane(
             number,
@@ -37,7 +37,7 @@ def parallel(draw: st.DrawFn) -> tuple[Lane, ...]:
 
 
 def cheapest(offered: tuple[Lane, ...], need: int) -> float | None:
-    """Return the least cost over every set of lanes, each filled in the order of its rate."""
+    """Return the lowest cost over all subsets of lanes, filling each subset cheapest first."""
     best: float | None = None
     for many in range(1, len(offered) + 1):
         for chosen in combinations(offered, many):
@@ -62,12 +62,12 @@ def test_no_set_of_lanes_is_cheaper(offered: tuple[Lane, ...], share: int) -> No
     if best is None:
         assert found.status == "infeasible"
         return
-    if found.status == "infeasible":  # by less than what rounding and fees take
+    if found.status == "infeasible":  # allowed only by a margin of rounding and fees
         assert cheapest(offered, need + 100 * len(offered)) is None
         return
     assert found.status == "optimal"
     assert found.bound <= best * 1.000001 + 2
-    assert found.cost <= best * 1.001 + 1000  # fixed fees are worth a little more than they cost
+    assert found.cost <= best * 1.001 + 1000  # the model slightly overweights fixed fees
     assert found.cost >= best * 0.9999 - 1000
 
 
@@ -100,7 +100,7 @@ def test_the_plan_does_not_depend_on_the_order_or_on_the_clock() -> None:
     assert found != rebalance(ring(200)[0], task)
 
 
-def test_a_search_cut_short_says_so() -> None:
+def test_a_search_that_hits_the_node_limit_reports_it() -> None:
     ways, task = ring()
     assert rebalance(ways, task, nodes=0) == Rebalance((), 0, 0, "limit")
     cut, whole = rebalance(ways, task, nodes=1), rebalance(ways, task)
@@ -108,10 +108,10 @@ def test_a_search_cut_short_says_so() -> None:
     assert not cut.moves or cut.cost >= whole.bound
 
 
-def test_a_limit_on_the_tail_is_kept_where_it_binds() -> None:
+def test_a_binding_cvar_limit_is_respected() -> None:
     tight, task = ring()
     sure = BridgeClass.CANONICAL
-    ways = tuple(  # six cheap ones behind multisigs, and six dear ones that nobody can break
+    ways = tuple(  # six cheap multisig lanes and six costly canonical lanes
         replace(one, capacity=2 * AMOUNT, security=BridgeClass.MULTISIG)
         if place < 6
         else replace(one, capacity=2 * AMOUNT, security=sure, fee_ppm=700, verifier=b"c" * 32)
@@ -128,13 +128,13 @@ def test_a_limit_on_the_tail_is_kept_where_it_binds() -> None:
         assert cvar(exposure_of(found.moves), task.cases, task.alpha_ppm) <= limit
         assert found.bound <= found.cost
         costs.append(found.cost)
-    assert costs[-1] > costs[0], "the limit bound"
+    assert costs[-1] > costs[0], "the limit was binding"
     nothing = rebalance(ways, replace(task, cvar_limit=1))
     assert nothing == Rebalance((), 0, 0, "infeasible")
 
 
-def test_a_plan_called_optimal_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Unscaled, HiGHS proves a bound that a cheaper plan refutes: its tolerances are absolute."""
+def test_a_plan_reported_as_optimal_is_optimal(monkeypatch: pytest.MonkeyPatch) -> None:
+    """HiGHS uses absolute tolerances, so without scaling its bound exceeds a real plan's cost."""
     found = rebalance(*lanes(4, 4, seed=11))
     assert found.status == "optimal"
     monkeypatch.setattr(milp, "_SCALE", 1.0)

@@ -1,10 +1,10 @@
-"""Vaults hand over in the middle of any history: positions stay secured, and nobody loses a unit.
+"""Vault migration at any point of a history keeps positions collateralised and loses no funds.
 
-The histories are those of the clearing laws: deposits, credits, positions, withdrawals, transfers,
-decisions that come late, twice or in blocks that are taken back. On each chain another vault takes
-over at a moment that is drawn; from then on anybody moves balances, each at its own time, and both
-vaults take deposits and decisions. What the agreed state says that an account owns is compared
-after every step with what the vaults hold for it.
+The histories come from test_clear_conservation: deposits, credits, positions, withdrawals,
+transfers, and decisions that are late, duplicated or reorged out. On each chain a successor vault
+takes over at a random step. From then on anyone may migrate any balance at any time, and both
+vaults accept deposits and decisions. After every step, each account's collateral in the agreed
+state must equal its balance in the vaults.
 """
 
 from collections import Counter
@@ -44,7 +44,7 @@ NEXT = "Next vault"
 
 @dataclass
 class Chain(ModelChain):
-    """A chain with a second vault; `inside` makes it the one that the model's methods mean."""
+    """A chain with a successor vault. Within `inside`, the model's methods act on that vault."""
 
     began: bool = False
     within: bool = False
@@ -61,7 +61,7 @@ class Chain(ModelChain):
 
     @contextmanager
     def inside(self, successor: bool) -> Iterator[None]:
-        """Let the model's vault be the successor for a while."""
+        """Make the model act on the successor vault for the duration of the block."""
         if not successor:
             yield
             return
@@ -72,7 +72,7 @@ class Chain(ModelChain):
             self._swap()
 
     def move(self, account: bytes, token: bytes) -> None:
-        """Do what `Vault.move` does."""
+        """Model `Vault.move`."""
         amount = self.balances.get((account, token), 0)
         if not amount:
             raise Refused("nothing to move")
@@ -86,7 +86,7 @@ class Chain(ModelChain):
 
 
 class Handing(World):
-    """A world whose vaults hand over."""
+    """A world in which each vault migrates to a successor."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -100,7 +100,7 @@ class Handing(World):
             super().bring(decision)
 
     def owned(self, account: bytes, asset: bytes) -> int:
-        """Return what the vaults hold for an account."""
+        """Return an account's total balance in all vaults."""
         return sum(
             part.get((account, self.token(one.id, asset)), 0)
             for one in self.chains.values()
@@ -109,7 +109,7 @@ class Handing(World):
 
 
 class Run(laws.Run):
-    """A history in which every chain's vault hands over once."""
+    """A history in which every chain's vault migrates once."""
 
     def __init__(self, seed: int, still: bool) -> None:
         super().__init__(seed, still, Handing())
@@ -122,7 +122,7 @@ class Run(laws.Run):
         return self.world
 
     def step(self) -> None:
-        """Do what people do, in whichever vault of a chain they choose, and move some balances."""
+        """Take a random user action in either vault of a chain, and migrate some balances."""
         self.steps += 1
         for chain in self.handing.chains.values():
             if self.steps > self.moments[chain.id] and self.random.random() < 0.3:
@@ -141,7 +141,7 @@ class Run(laws.Run):
             self.world.request_withdraw(who, place, amount)
 
     def _bring(self, decision: Decision) -> None:
-        """Bring a decision, unless its tokens were moved away: then nobody can."""
+        """Submit a decision, unless its tokens were migrated, in which case it cannot execute."""
         if decision.kind in ("Release", "Transfer"):
             chain = self.handing.chains[decision.chain]
             source, *rest = fields(decision)
@@ -171,10 +171,12 @@ class Run(laws.Run):
                 if leg.kind is LegKind.COLLATERAL:
                     found[leg.market] += leg.size
             for asset in (USDC, WETH):
-                assert found[asset] == self.handing.owned(who, asset), "owned before, not after"
+                assert found[asset] == self.handing.owned(who, asset), (
+                    "state differs from the vaults"
+                )
 
     def finish(self) -> None:
-        """Move what is left: the old vaults are empty, and everybody owns what they owned."""
+        """Migrate the remaining balances. Check that old vaults are empty and totals unchanged."""
         before = {who: self.handing.owned(who, USDC) for who in EVERYBODY}
         for chain in self.handing.chains.values():
             for who, token in [key for key, amount in chain.balances.items() if amount]:
@@ -196,17 +198,17 @@ def run(seed: int, still: bool, steps: int = 60) -> Counter[str]:
 
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(seed=st.integers(0, 2**32))
-def test_nobody_loses_a_unit_whenever_vaults_hand_over(seed: int) -> None:
+def test_no_funds_are_lost_whenever_vaults_migrate(seed: int) -> None:
     run(seed, still=False)
 
 
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(seed=st.integers(0, 2**32))
-def test_positions_stay_secured_while_balances_move(seed: int) -> None:
+def test_positions_stay_collateralised_while_balances_migrate(seed: int) -> None:
     run(seed, still=True)
 
 
-def test_the_runs_exercise_what_matters() -> None:
+def test_the_runs_exercise_every_decision_and_migration() -> None:
     total: Counter[str] = Counter()
     for seed in range(10, 20):
         total += run(seed, still=False, steps=120)
@@ -224,7 +226,7 @@ def _finds_a_fault() -> bool:
 
 
 @pytest.mark.parametrize("fault", ["no successor", "no former", "twice"])
-def test_control_a_vault_that_is_missed_or_counted_twice_is_noticed(
+def test_control_a_vault_that_is_missed_or_counted_twice_is_caught(
     fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     right = vault.vaults

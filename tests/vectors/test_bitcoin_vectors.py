@@ -1,4 +1,4 @@
-"""BIP341's published vectors, and answers of the daemons' own tests of the difficulty."""
+"""BIP341's published vectors, and difficulty vectors from the Bitcoin and Litecoin test suites."""
 
 import json
 from dataclasses import replace
@@ -41,7 +41,7 @@ def test_taproot_outputs_and_addresses() -> None:
         assert locking_script(BITCOIN, case["expected"]["bip350Address"]) == locking
 
 
-def test_what_a_taproot_signature_covers() -> None:
+def test_taproot_sighashes() -> None:
     (case,) = vectors()["keyPathSpending"]
     transaction, *_ = read_transaction(Reader(bytes.fromhex(case["given"]["rawUnsignedTx"])))
     spent = [
@@ -58,7 +58,7 @@ def test_what_a_taproot_signature_covers() -> None:
     assert checked
     whole, *_ = read_transaction(Reader(bytes.fromhex(case["auxiliary"]["fullySignedTx"])))
     assert whole.encode().hex() == case["auxiliary"]["fullySignedTx"]
-    assert whole.txid != transaction.txid  # an input there opens an old script, which ids cover
+    assert whole.txid != transaction.txid  # one input is legacy, and the txid covers its script
 
 
 @pytest.mark.parametrize(
@@ -74,11 +74,13 @@ def test_what_a_taproot_signature_covers() -> None:
         (LITECOIN, 0x1B015318, 1463690315, 1464900315, 0x1B054C60),
     ],
 )
-def test_the_difficulty(network: Any, before: int, first_s: int, last_s: int, after: int) -> None:
+def test_difficulty_retargeting(
+    network: Any, before: int, first_s: int, last_s: int, after: int
+) -> None:
     assert retarget(network, before, last_s - first_s) == after
 
 
-def test_the_first_blocks() -> None:
+def test_genesis_block_hashes() -> None:
     shown = {name: network.genesis_id[::-1].hex() for name, network in NETWORKS.items()}
     assert shown == {
         "bitcoin": "000000000019d6689c085ae165831e934ff763ae46a2a6c172b3f1b60a8ce26f",

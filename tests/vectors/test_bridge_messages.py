@@ -1,4 +1,4 @@
-"""Message bytes of Hyperlane and CCIP: the layout of the contracts, and exactly one message."""
+"""Hyperlane and CCIP messages use the contracts' byte layout, and decoding is strict."""
 
 from dataclasses import fields, replace
 
@@ -49,7 +49,7 @@ def test_a_checkpoint_is_signed_over_domain_root_index_and_message() -> None:
     assert checkpoint_digest(31_501, WORD, keccak(b"root"), 6, HYPERLANE.id) != signed
 
 
-def test_a_ccip_message_has_the_codecs_least_size() -> None:
+def test_an_empty_ccip_message_has_the_codecs_base_size() -> None:
     empty = replace(CCIP, on_ramp=b"", off_ramp=b"", sender=b"", receiver=b"", data=b"")
     assert len(empty.encode()) == 79  # MessageV1Codec's base size
     assert len(CCIP.encode()) == 79 + 32 + 20 + 32 + 20 + 18
@@ -63,7 +63,7 @@ def test_extra_args_begin_with_the_tag_of_their_name() -> None:
     assert decode(("uint256", "bool"), ccip_extra_args(9, True)[4:]) == (9, True)
 
 
-def test_the_structs_of_a_sender_and_a_receiver() -> None:
+def test_ccip_sender_and_receiver_structs() -> None:
     token = b"\x07" * 20
     raw = encode_evm2any(WORD, b"data", [(token, 5)], bytes(20), ccip_extra_args(9))
     types = "(bytes,bytes,(address,uint256)[],address,bytes)"
@@ -81,13 +81,13 @@ small = st.binary(max_size=40)
 
 
 @given(st.integers(0, 2**32 - 1), st.binary(max_size=200))
-def test_a_hyperlane_message_reads_back(nonce: int, body: bytes) -> None:
+def test_a_hyperlane_message_round_trips(nonce: int, body: bytes) -> None:
     message = replace(HYPERLANE, nonce=nonce, body=body)
     assert decode_hyperlane(message.encode()) == message
 
 
 @given(st.integers(0, 2**64 - 1), small, small, small)
-def test_a_ccip_message_reads_back(number: int, data: bytes, blob: bytes, transfer: bytes) -> None:
+def test_a_ccip_message_round_trips(number: int, data: bytes, blob: bytes, transfer: bytes) -> None:
     message = replace(
         CCIP, number=number, data=data, destination_blob=blob, token_transfer=transfer
     )
@@ -96,14 +96,14 @@ def test_a_ccip_message_reads_back(number: int, data: bytes, blob: bytes, transf
 
 
 @given(st.integers(min_value=0, max_value=200))
-def test_a_message_that_is_cut_short_is_refused(size: int) -> None:
+def test_a_truncated_message_is_refused(size: int) -> None:
     with pytest.raises(ValueError, match=r"cut short|version"):
         decode_ccip(CCIP.encode()[:size])
     with pytest.raises(ValueError, match=r"cut short|version"):
         decode_hyperlane(HYPERLANE.encode()[: min(size, HYPERLANE_HEAD - 1)])
 
 
-def test_odd_messages_are_refused() -> None:
+def test_malformed_messages_are_refused() -> None:
     with pytest.raises(ValueError, match="after the message"):
         decode_ccip(CCIP.encode() + b"\0")
     for raw in (b"\x02" + CCIP.encode()[1:], b"\x04" + HYPERLANE.encode()[1:]):
@@ -131,12 +131,12 @@ def test_a_ccip_token_transfer_has_the_codecs_layout() -> None:
 
 
 @given(st.integers(0, 2**256 - 1), st.lists(small, min_size=5, max_size=5))
-def test_a_ccip_token_transfer_reads_back(amount: int, parts: list[bytes]) -> None:
+def test_a_ccip_token_transfer_round_trips(amount: int, parts: list[bytes]) -> None:
     tokens = CcipTokens(amount, *parts)
     assert decode_ccip_tokens(tokens.encode()) == tokens
 
 
-def test_a_ccip_token_transfer_is_read_only_if_it_is_exactly_one() -> None:
+def test_a_malformed_ccip_token_transfer_is_refused() -> None:
     raw = TOKENS.encode()
     for size in range(len(raw)):
         with pytest.raises(ValueError, match="cut short"):

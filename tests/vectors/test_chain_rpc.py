@@ -1,7 +1,7 @@
-"""The published JSON-RPC pairs: decoded or refused as they should be, and served as a chain.
+"""The published JSON-RPC request/response pairs are decoded or rejected correctly.
 
-The pairs were made on one chain that passes through every fork up to Osaka; its blocks are served
-as an endpoint would, and what the endpoint is asked beyond blocks is answered from the pairs.
+The pairs were recorded on one chain that passes through every fork up to Osaka. A fake endpoint
+serves that chain's blocks and answers all other requests from the pairs.
 """
 
 import json
@@ -31,12 +31,12 @@ HEAD = 54
 
 @cache
 def pairs() -> dict[str, tuple[Any, Any]]:
-    """Return name → (request, answer) of every pair."""
+    """Return (request, response) by the name of the pair."""
     found = {}
     for path in sorted(shared_path("vectors/jsonrpc").glob("*/*.io")):
         lines = [line for line in path.read_text().splitlines() if line[:2] in (">>", "<<")]
-        asked, told = (json.loads(line[3:]) for line in lines[:2])
-        found[f"{path.parent.name}/{path.stem}"] = asked, told
+        request, response = (json.loads(line[3:]) for line in lines[:2])
+        found[f"{path.parent.name}/{path.stem}"] = request, response
     return found
 
 
@@ -46,7 +46,7 @@ def result(name: str) -> Any:
 
 @cache
 def blocks() -> tuple[dict[str, Any], ...]:
-    """Return the chain's blocks as JSON-RPC shows them, made from their RLP."""
+    """Return the chain's blocks in JSON-RPC form, built from their RLP."""
     raw, at = shared_path("vectors/jsonrpc/chain.rlp").read_bytes(), 0
     made = [result("eth_getBlockByNumber/get-genesis")]
     while at < len(raw):
@@ -61,7 +61,7 @@ def blocks() -> tuple[dict[str, Any], ...]:
 
 
 class Replayed:
-    """An endpoint that has this chain and knows what the pairs tell."""
+    """An endpoint that serves this chain and replays the recorded responses."""
 
     name = "replayed"
 
@@ -87,29 +87,29 @@ class Replayed:
             return blocks()[number] if number <= HEAD else None
         if method == "eth_getBlockByHash":
             return next((one for one in blocks() if one["hash"] == params[0]), None)
-        for asked, told in pairs().values():
-            if asked["method"] == method and _same(method, asked["params"], params):
-                return outcome(self.name, told)
+        for request, response in pairs().values():
+            if request["method"] == method and _same(method, request["params"], params):
+                return outcome(self.name, response)
         return RpcError(self.name, -32601, f"nothing is known of {method} {params}")
 
 
-def _same(method: str, known: list[Any], asked: list[Any]) -> bool:
-    """Return whether a pair answers a question that is pinned to the newest block."""
+def _same(method: str, known: list[Any], request: list[Any]) -> bool:
+    """Return whether a recorded request matches one that is pinned to the newest block."""
     if method == "eth_getProof":
-        slots = [int(slot, 16) for slot in asked[1]]
-        return known[0] == asked[0] and [int(slot, 16) for slot in known[1]] == slots
+        slots = [int(slot, 16) for slot in request[1]]
+        return known[0] == request[0] and [int(slot, 16) for slot in known[1]] == slots
     if method == "eth_getLogs":
-        query = asked[0]
+        query = request[0]
         return all(query.get(key) == value for key, value in known[0].items() if key != "address")
-    return bool(known[:1] == asked[:1])
+    return bool(known[:1] == request[:1])
 
 
-def test_every_fork_has_headers_that_are_read() -> None:
-    """The pairs as they were answered, the chain's own bytes, and a real header of Amsterdam."""
-    for name, (_, told) in pairs().items():
-        if name.startswith("eth_getBlockBy") and told.get("result"):
-            header = codec.header(CHAIN, told["result"])
-            assert blocks()[header.ref.number]["hash"] == told["result"]["hash"]
+def test_headers_of_every_fork_are_decoded() -> None:
+    """Covers the recorded responses, the chain's RLP, and a real Amsterdam header."""
+    for name, (_, response) in pairs().items():
+        if name.startswith("eth_getBlockBy") and response.get("result"):
+            header = codec.header(CHAIN, response["result"])
+            assert blocks()[header.ref.number]["hash"] == response["result"]["hash"]
     for parent, child in zip(blocks(), blocks()[1:], strict=False):
         assert codec.header(CHAIN, child).parent == codec.header(CHAIN, parent).ref.hash
     amsterdam = json.loads(shared_path("cases/chains/sepolia.json").read_text())
@@ -144,7 +144,7 @@ REFUSED = {
 }
 
 
-def test_every_answer_is_read_or_refused() -> None:
+def test_every_response_is_decoded_or_refused() -> None:
     seen = set()
     for name in pairs():
         found, method = result(name), name.split("/")[0]
@@ -153,14 +153,16 @@ def test_every_answer_is_read_or_refused() -> None:
             assert reverted or found.refusal is REFUSED[name], name
             seen.add(name)
         elif method == "eth_getTransactionReceipt" and found and "root" in found:
-            with pytest.raises(ValueError, match="status"):  # before Byzantium nobody was told
+            with pytest.raises(ValueError, match="status"):  # pre-Byzantium receipts have no status
                 codec.receipt(CHAIN, found)
         elif method in READ:
             READ[method](found)
     assert seen >= REFUSED.keys()
 
 
-async def test_the_chain_is_followed_and_proven(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_chain_is_followed_and_its_state_proofs_verify(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     chain, events = EvmChain(CHAIN, [Replayed()]), list[ChainEvent]()
     final = trio.Event()
 
@@ -178,10 +180,13 @@ async def test_the_chain_is_followed_and_proven(autojump_clock: trio.testing.Moc
         head = await chain.head()
         assert (await chain.head(Level.FINAL)).ref.number == HEAD - 4
         assert len(await chain.ancestors(head.ref, 0)) == HEAD + 1
-        (asked, told) = pairs()["eth_getProof/get-account-proof-with-storage"]
-        address, slots = codec.data(asked["params"][0]), [int(s, 16) for s in asked["params"][1]]
+        (request, response) = pairs()["eth_getProof/get-account-proof-with-storage"]
+        address, slots = (
+            codec.data(request["params"][0]),
+            [int(s, 16) for s in request["params"][1]],
+        )
         proof = await chain.proof(address, slots, head)
-        shown = told["result"]
+        shown = response["result"]
         assert proof.balance == int(shown["balance"], 16)
         assert [value for _, value in proof.slots] == [
             int(one["value"], 16) for one in shown["storageProof"]

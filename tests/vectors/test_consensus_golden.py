@@ -1,6 +1,6 @@
-"""The bytes of every message, of every signed hash, and of what goes on chain are pinned.
+"""Golden bytes of every consensus message, signed hash and on-chain argument.
 
-A change here is a new wire version, made with `pytest --update` in its own commit.
+A change here is a new wire version. Make it with `pytest --update` in its own commit.
 """
 
 from collections.abc import Callable
@@ -122,7 +122,7 @@ def test_hashes(golden: Golden) -> None:
     golden("hash_block", digest_of(block))
 
 
-def test_a_vote_is_eip_712_as_wallets_know_it() -> None:
+def test_a_vote_matches_a_wallets_eip_712_signature() -> None:
     data = {
         "types": {
             "EIP712Domain": [
@@ -156,7 +156,7 @@ def test_a_vote_is_eip_712_as_wallets_know_it() -> None:
     assert 27 + (vs >> 255) == wallet.v
 
 
-def test_an_observation_is_eip_712_as_wallets_know_it() -> None:
+def test_an_observation_matches_a_wallets_eip_712_hash() -> None:
     seen = proposal().observations[0]
     fields = (("epoch", "uint32"), ("config", "bytes32"), ("tick", "uint64"))
     roots = (("headsRoot", "bytes32"), ("pricesRoot", "bytes32"), ("restRoot", "bytes32"))
@@ -194,7 +194,7 @@ def test_certificates_verify_with_real_signatures() -> None:
     assert not verify_certificate(COMMITTEE, Ecdsa(), replace(proof, bitmap=1 << 9 | 0b11))
 
 
-def test_evidence_is_what_the_bonds_contract_takes() -> None:
+def test_evidence_matches_the_arguments_of_the_bonds_contract() -> None:
     pair = Evidence(
         COMMITTEE.config, vote(Kind.NULLIFY, 2, NO_DIGEST), vote(Kind.FINALIZE, 2)
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""What a keeper of the first release recorded replays to the very same effects."""
+"""A flight record from the first release replays to identical effects."""
 
 import json
 import lzma
@@ -14,7 +14,7 @@ def test_a_record_of_the_first_release_replays(tmp_path: Path) -> None:
     packed = FORMAT_1 / "files/flight.bin.xz"
     record = tmp_path / "flight.bin"
     record.write_bytes(lzma.decompress(packed.read_bytes()))
-    said = CliRunner().invoke(app, ["replay", str(record), "--json"])
-    found = json.loads(said.stdout)
+    result = CliRunner().invoke(app, ["replay", str(record), "--json"])
+    found = json.loads(result.stdout)
     assert (found["identical"], found["difference"]) == (True, "")
     assert found["final_blocks"] == 12

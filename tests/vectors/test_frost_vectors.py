@@ -187,7 +187,7 @@ def test_bip340_signing_keys() -> None:
         secret = SECP256K1_GROUP.secret(bytes.fromhex(row["secret key"]))
         point = SECP256K1_GROUP.base_point(secret)
         assert point.raw[1:].hex().upper() == row["public key"]
-        # coincurve's own BIP340 signature opens under our verifier
+        # Our verifier accepts coincurve's BIP340 signature.
         aux, digest = bytes.fromhex(row["aux_rand"]), b"\x05" * 32
         signed = coincurve.PrivateKey(secret.reveal()).sign_schnorr(digest, aux)
         assert verify_signature(TR, point, digest, Signature.decode(TR, signed))

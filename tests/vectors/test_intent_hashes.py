@@ -1,4 +1,4 @@
-"""ERC-7683's structs hash as a wallet hashes them, from type strings written out here."""
+"""ERC-7683 struct hashes match a wallet's, using type strings that are written out here."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ A, B = b"\xaa" * 20, b"\xbb" * 20
 W = tuple(keccak(bytes([at])) for at in range(6))
 ORDER = Order(A, 100, W[0], 90, W[1], W[2], 31_502, W[3])
 TYPES: dict[str, str] = {
-    # as the ERC writes the structs
+    # as specified in the ERC
     "GaslessCrossChainOrder": (
         "address originSettler,address user,uint256 nonce,uint256 originChainId,"
         "uint32 openDeadline,uint32 fillDeadline,bytes32 orderDataType,bytes orderData"
@@ -49,7 +49,7 @@ def names(struct: str) -> list[str]:
 
 
 def wallet(struct: str, values: tuple[Any, ...], *inner: str) -> tuple[bytes, bytes]:
-    """Return (struct hash, digest) by a wallet's own encoder."""
+    """Return (struct hash, digest) computed by eth_account's encoder."""
     types = {
         name: [
             dict(zip(("type", "name"), field.split(" "), strict=True))
@@ -78,7 +78,7 @@ def hexed(raw: bytes) -> str:
         ("Order", order.ORDER),
     ],
 )
-def test_type_strings_are_those_of_the_standard(name: str, mine: str) -> None:
+def test_type_strings_match_the_standard(name: str, mine: str) -> None:
     assert mine == f"{name}({TYPES[name]})"
 
 
@@ -107,7 +107,7 @@ def test_the_other_structs_hash_as_a_wallet_hashes_them() -> None:
     assert resolved.struct_hash() == wallet("ResolvedCrossChainOrder", whole, *inner)[0]
 
 
-def test_the_abi_is_that_of_the_standard() -> None:
+def test_the_abi_matches_the_standard() -> None:
     signatures = {
         f"{e['name']}({','.join(abi_type(i) for i in e['inputs'])})"
         for e in artifact("Intents").abi
@@ -126,7 +126,7 @@ def test_the_abi_is_that_of_the_standard() -> None:
     assert type_hash(f"Open(bytes32,{RESOLVED})") == OPEN
 
 
-def test_order_data_reads_back_and_other_data_is_refused() -> None:
+def test_order_data_round_trips_and_other_data_is_refused() -> None:
     assert decode_order(ORDER.encode()) == ORDER
     with pytest.raises(ValueError, match="not an Order"):
         decode_order(ORDER.encode()[:-32])

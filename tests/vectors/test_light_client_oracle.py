@@ -1,4 +1,4 @@
-"""Our client and the official specification, given the same updates, good and bad, say the same."""
+"""Our light client and the executable specification agree on valid and invalid updates."""
 
 import json
 import random
@@ -16,13 +16,13 @@ from tests.support.light_client import SIZE, World
 from tests.support.shared import ROOT
 
 PACKAGES = ("eth-consensus-specs==1.7.0a13", "ckzg==2.1.8")
-"""The specification as its authors publish it; it imports ckzg without saying so."""
+"""The official specification package. It imports ckzg without declaring the dependency."""
 UPDATES = 40
 
 
 @pytest.fixture(scope="session")
 def oracle() -> Path:
-    """Return the Python of an environment with the specification: made once, 20 s, 80 MB."""
+    """Return the interpreter of a venv with the specification. Built once: 20 s, 80 MB."""
     target = ROOT / ".cache" / "consensus-specs"
     if not (target / "complete").exists():
         shutil.rmtree(target, ignore_errors=True)
@@ -36,7 +36,7 @@ def oracle() -> Path:
     return target / "bin" / "python"
 
 
-def _course(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
+def _spec_results(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
     done = subprocess.run(
         [str(oracle), str(ROOT / "tests" / "support" / "light_client_oracle.py")],
         input=json.dumps(job),
@@ -45,33 +45,33 @@ def _course(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
         timeout=120,
         check=True,
     )
-    course: list[list[Any]] = json.loads(done.stdout)
-    return course
+    results: list[list[Any]] = json.loads(done.stdout)
+    return results
 
 
-def _updates(world: World, chance: random.Random) -> list[tuple[bytes, int]]:
-    """Updates over three periods: few signers, strangers, flipped bits among them."""
+def _updates(world: World, rng: random.Random) -> list[tuple[bytes, int]]:
+    """Return updates over three periods, some with few or wrong signers or a flipped bit."""
     made = []
     for _ in range(UPDATES):
-        world.grow(chance.randrange(1, 9))
-        world.beacon.faults.participation = chance.choice((4, 40, 60, 70, 100))
-        world.beacon.faults.strangers = chance.random() < 0.1
+        world.grow(rng.randrange(1, 9))
+        world.beacon.faults.participation = rng.choice((4, 40, 60, 70, 100))
+        world.beacon.faults.strangers = rng.random() < 0.1
         raw = bytearray(world.update().encode())
-        if chance.random() < 0.25:
-            raw[chance.randrange(len(raw))] ^= 1 << chance.randrange(8)
+        if rng.random() < 0.25:
+            raw[rng.randrange(len(raw))] ^= 1 << rng.randrange(8)
         made.append((bytes(raw), world.now))
     return made
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_the_same_course_as_the_specification(oracle: Path, seed: int) -> None:
-    world, chance = World(), random.Random(seed)
+def test_every_update_has_the_same_result_as_in_the_specification(oracle: Path, seed: int) -> None:
+    world, rng = World(), random.Random(seed)
     world.grow(30)
     client, root = world.client(), world.final().root
     bootstrap = world.beacon.bootstrap(root)
     assert bootstrap is not None
-    updates = _updates(world, chance)
-    expected = _course(
+    updates = _updates(world, rng)
+    expected = _spec_results(
         oracle,
         {
             "version": world.beacon.spec.forks[0][1].hex(),

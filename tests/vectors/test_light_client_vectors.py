@@ -1,4 +1,4 @@
-"""The light-client vectors of the consensus specification, and answers of a mainnet node."""
+"""The consensus specification's light-client vectors, and responses from a mainnet node."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""docs/reference/wire-protocol.md shows the bytes that the code makes."""
+"""The example bytes in docs/reference/wire-protocol.md match what the code produces."""
 
 import re
 from pathlib import Path
@@ -20,6 +20,6 @@ def test_example_bytes_are_current(name: str) -> None:
     assert bytes.fromhex(found.group(1).replace("\n", "")) == examples()[name]
 
 
-def test_every_reason_with_points_is_listed() -> None:
+def test_every_reason_with_penalty_points_is_listed() -> None:
     text = DOCUMENT.read_text()
     assert not [reason for reason in POINTS if f"`{reason.value}`" not in text]

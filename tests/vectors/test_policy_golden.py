@@ -1,7 +1,7 @@
-"""A record made elsewhere replays here: same record, same policy, same decisions, byte for byte.
+"""A policy record from another machine replays to byte-identical decisions.
 
-The committed file is a node's record of a falling market. A change of it is a change of the record
-format or of the built-in policy's behaviour, made with `pytest --update` in its own commit.
+The committed file is a node's record of a falling market. It changes only when the record format or
+the built-in policy's behaviour changes. Update it with `pytest --update` in its own commit.
 """
 
 from collections.abc import Callable
@@ -20,14 +20,14 @@ from policies.sandbox.process import PolicySpec
 
 FILE = Path(__file__).with_name("golden") / "policy_record.hex"
 CONFIG = {"max_volume": 40_000_000_000, "window_ms": 4_000}
-"""A volume cap, so that the state that is carried from view to view matters."""
+"""Sets a volume cap, so that decisions depend on the state carried between views."""
 
 
 def fall(path: Path) -> bytes:
     """Return the record of the built-in policy in a falling market."""
     start = book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7)
     released = tuple(replace(task, max_size=Wide(2**100)) for task in start.tasks)
-    world = MarketSimulator(replace(start, tasks=released))  # as released records start
+    world = MarketSimulator(replace(start, tasks=released))  # matches released records
     policy, state = Liquidation(LiquidationConfig(**CONFIG)), b""
     with RecordWriter(path, {"keeper": "01" * 20}) as record:
         for n in range(1, 9):
@@ -40,7 +40,7 @@ def fall(path: Path) -> bytes:
     return path.read_bytes()
 
 
-def test_the_record_is_written_as_it_was(
+def test_the_record_matches_the_golden_file(
     golden: Callable[[str, bytes], None], tmp_path: Path
 ) -> None:
     golden("policy_record", fall(tmp_path / "a.fkrec"))
@@ -61,5 +61,5 @@ async def test_the_committed_record_replays_byte_for_byte(tmp_path: Path, hash_s
     found = await replay(PolicySpec("x", target, CONFIG, hash_seed=hash_seed), path)
     assert (found.views, found.different) == (8, ())
     other = await replay(PolicySpec("x", target, {**CONFIG, "target_ppm": 1_100_000}), path)
-    assert other.different, "another configuration decides otherwise"
+    assert other.different, "a different configuration gives different decisions"
     assert other.digest != found.digest

@@ -1,4 +1,4 @@
-"""The bytes of agreed state are pinned: its hash is in every header, and homes keep it."""
+"""Golden bytes of the agreed state. Every header contains its hash, and nodes store it on disk."""
 
 import lzma
 import sqlite3
@@ -115,7 +115,7 @@ HEAD = SnapshotHeader(
         ("payload", PAYLOAD.encode, PAYLOAD.decode, (HEAD, DECIDED, (b"one", b"two"))),
     ],
 )
-def test_a_state_has_its_bytes(golden: Golden, name: str, encode, decode, value) -> None:
+def test_a_state_matches_its_golden_bytes(golden: Golden, name: str, encode, decode, value) -> None:
     raw = encode(value)
     golden(f"state_{name}", raw)
     if decode is not None:
@@ -123,9 +123,7 @@ def test_a_state_has_its_bytes(golden: Golden, name: str, encode, decode, value)
 
 
 @pytest.mark.parametrize("home", ["home1", "home4"])
-def test_what_the_first_release_stored_opens_and_is_written_alike(
-    home: str, tmp_path: Path
-) -> None:
+def test_state_stored_by_the_first_release_round_trips(home: str, tmp_path: Path) -> None:
     packed = FORMAT_1 / f"{home}/keeper.db.xz"
     database = tmp_path / "keeper.db"
     database.write_bytes(lzma.decompress(packed.read_bytes()))

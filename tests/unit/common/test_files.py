@@ -1,4 +1,4 @@
-"""Files in common encodings are read, and malformed ones are rejected before the parser recurses."""
+"""Files in common encodings are read, and malformed ones are rejected before parsing."""
 
 import codecs
 import json

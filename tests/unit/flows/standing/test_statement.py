@@ -93,7 +93,7 @@ def _row(**changes: int) -> AccountStatement:
 
 
 @pytest.mark.parametrize(
-    ("changed", "says"),
+    ("changed", "message"),
     [
         (replace(FILE, statement=replace(CLAIM, equity_usd=200_000)), "none of the candidates"),
         (replace(FILE, statement=replace(CLAIM, equity_usd=500_000)), "as claimed"),
