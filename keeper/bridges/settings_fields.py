@@ -26,7 +26,7 @@ def address(text: str) -> bytes:
     """
     raw = bytes.fromhex(text.removeprefix("0x"))
     if len(raw) != 20 or not any(raw):
-        raise ValueError(f"{text!r} is no address")
+        raise ValueError(f"{text!r} is not an address")
     return raw
 
 

@@ -45,7 +45,9 @@ def read_any_address(text: object) -> bytes:
     try:
         raw = read_bytes(plain, 20)
     except ValueError:
-        raise ValueError(f"{str(text)[:80]!r} is no address: 0x and 40 hex digits") from None
+        raise ValueError(
+            f"{str(text)[:80]!r} is not an address: expected 0x and 40 hex digits"
+        ) from None
     prefixed = "0x" + plain[-40:]
     if is_checksum_formatted_address(prefixed) and not is_checksum_address(prefixed):
         raise ValueError(f"{plain} has a typo: its ERC-55 checksum is wrong")

@@ -1,11 +1,11 @@
-"""One frozen `Config` per node: `keeper.toml` and the environment, checked once at start.
+"""The node's `Config`: read from `keeper.toml` and the environment, validated once at start.
 
-    HOME/keeper.toml    this file           HOME/network.json     the network's descriptor
-    HOME/keys/          sealed keys         HOME/keeper.db        votes, sign lock, ledger
-                                                  HOME/guard.db         accounts under guard
+    HOME/keeper.toml    the settings        HOME/network.json     the network descriptor
+    HOME/keys/          encrypted keys      HOME/keeper.db        votes, sign lock, ledger
+                                            HOME/guard.db         guarded accounts
 
-Nothing else reads the environment. A relative path is relative to the home. What all keepers must
-share (committee, parameters) comes from the network, never from here.
+No other module reads the environment. A relative path is relative to the home directory. Values
+that all keepers must share (committee, parameters) come from the network, never from this file.
 """
 
 import os
@@ -38,18 +38,18 @@ from keeper.settings.sections import (
 )
 
 LIQUIDATION = "liquidation"
-"""The kind of policy that every node runs, and the name of the one it runs where none is named."""
+"""The policy kind that every node runs. It is also the name of that kind's default policy."""
 CREDENTIAL = "keeper-password"
-"""Name of the credential that a systemd unit loads for this keeper."""
+"""The name of the systemd credential that holds the keystore password."""
 
 
 def rungs_text(rungs: Mapping[str, Mapping[str, str]]) -> str:
-    """Return policies and how far they go, as people say it."""
+    """Return each policy and its mode as text for the operator."""
     return ", ".join(f"{rung['policy']} in {rung['mode']} mode" for rung in rungs.values())
 
 
 class EndpointSettings(dict[ChainId, tuple[str, ...]]):
-    """RPC endpoints per chain; asked for a chain that the file lacks, it says what to add there."""
+    """RPC endpoints by chain. A missing chain raises a `ConfigError` that says what to add."""
 
     def __init__(self, rows: Mapping[ChainId, tuple[str, ...]], file: Path) -> None:
         super().__init__(rows)
@@ -64,10 +64,10 @@ class EndpointSettings(dict[ChainId, tuple[str, ...]]):
 
 
 class Config(Section, frozen=True, kw_only=True):
-    """A node's settings: its home, and each section of `keeper.toml`."""
+    """A node's settings: its home directory and every section of `keeper.toml`."""
 
     home: Path
-    """The directory of keys and database; never in the file."""
+    """The directory that holds the keys and the database. It cannot be set in the file."""
     node: NodeSection
     p2p: P2p = P2p()
     http: Http
@@ -75,14 +75,14 @@ class Config(Section, frozen=True, kw_only=True):
     policies: Annotated[
         dict[str, str],
         msgspec.Meta(
-            description="Who decides what this node does, by kind: an installed policy, or "
+            description="The policy to run for each kind: the name of an installed policy, or "
             "path.py:Class."
         ),
     ] = msgspec.field(default_factory=dict)
     modes: Annotated[
         dict[str, str],
         msgspec.Meta(
-            description="How far each policy goes, by kind, where that is less than node.mode; "
+            description="The mode of each policy kind, if it is lower than node.mode; "
             "`keeper policy promote` writes it."
         ),
     ] = msgspec.field(default_factory=dict)
@@ -101,8 +101,8 @@ class Config(Section, frozen=True, kw_only=True):
     bridges: Annotated[
         dict[str, dict[str, Any]],
         msgspec.Meta(
-            description="[bridges.NAME]: bridges that this keeper uses, and whose messages it "
-            "carries; see docs/how-to/configure-bridges.md."
+            description="[bridges.NAME]: bridges that this keeper uses and whose messages it "
+            "relays; see docs/how-to/configure-bridges.md."
         ),
     ] = msgspec.field(default_factory=dict)
     exchanges: Annotated[
@@ -125,52 +125,52 @@ class Config(Section, frozen=True, kw_only=True):
         for kind, mode in self.modes.items():
             if mode not in MODES:
                 raise ValueError(f"modes.{kind}: {mode!r} is not one of {', '.join(MODES)}")
-        strange = set(self.light_client) - set(self.chains)
-        if strange:
-            raise ValueError(f"light_client.{min(strange)} is no chain with rpc")
+        unmatched = set(self.light_client) - set(self.chains)
+        if unmatched:
+            raise ValueError(f"light_client.{min(unmatched)} has no matching section in [chains]")
         if self.alone:
             return
         for row in self.chains.values():
             symbol(row.coin)
         if "urgent" in self.signer.accounts:
             raise ValueError(
-                "signer.accounts.urgent must go: in a network that account's key signs votes and "
-                "bids too, several times a second, so it is the one in keys/"
+                "remove signer.accounts.urgent: in a network that account's key signs votes and "
+                "bids too, several times a second, so it must be the local key in keys/"
             )
 
     @property
     def endpoints(self) -> EndpointSettings:
-        """RPC endpoints per chain, at least one each."""
+        """The RPC endpoints of each chain; every chain has at least one."""
         rows = {chain: row.rpc for chain, row in sorted(self.chains.items())}
         return EndpointSettings(rows, self.home / "keeper.toml")
 
     @property
     def relays(self) -> dict[ChainId, tuple[str, ...]]:
-        """Per chain where transactions are sent instead; mostly nothing."""
+        """The endpoints of each chain that receive transactions instead of `rpc`; often none."""
         return {chain: row.send for chain, row in self.chains.items()}
 
     @property
     def coins(self) -> dict[ChainId, bytes]:
-        """Per chain the market whose price is its native coin's."""
+        """The market that prices each chain's native coin."""
         return {chain: symbol(row.coin) for chain, row in self.chains.items()}
 
     def settings_of(self, kind: str) -> dict[str, Any]:
-        """Return the settings of the policy of a kind."""
+        """Return the settings of the policy of this kind."""
         return dict(self.policy.get(kind, {}))
 
     def mode_of(self, kind: str) -> str:
-        """Return how far the policy of a kind goes: by its own mode, never beyond the node's."""
+        """Return the mode of the policy of this kind, capped at the node's mode."""
         return min(self.modes.get(kind, self.node.mode), self.node.mode, key=MODES.index)
 
     @property
     def rungs(self) -> dict[str, dict[str, str]]:
-        """The policies of this node by kind: name and mode of each."""
+        """The name and mode of each of this node's policies, by kind."""
         named = {LIQUIDATION: LIQUIDATION, **self.policies}
         return {kind: {"policy": name, "mode": self.mode_of(kind)} for kind, name in named.items()}
 
     @property
     def modes_text(self) -> str:
-        """The node's mode, and those of policies that do not go as far, as people say it."""
+        """The node's mode and any lower policy modes, as text for the operator."""
         lower = [
             f", {kind} in {one['mode']} mode"
             for kind, one in self.rungs.items()
@@ -180,52 +180,52 @@ class Config(Section, frozen=True, kw_only=True):
 
     @property
     def alone(self) -> bool:
-        """Whether this keeper works without a network."""
+        """Whether this keeper runs standalone, without a network."""
         return not self.p2p.listen and not self.network_file.exists()
 
     @property
     def network_file(self) -> Path:
-        """The network's descriptor."""
+        """The path of the network descriptor."""
         return self.home / "network.json"
 
     @property
     def store_file(self) -> Path:
-        """The node's database."""
+        """The path of the node's database."""
         return self.home / "keeper.db"
 
     @property
     def keys(self) -> Path:
-        """The directory of sealed keys."""
+        """The directory of encrypted keys."""
         return self.home / "keys"
 
     @property
     def password_file(self) -> Path | None:
-        """The file whose first line opens the keys, or None."""
+        """The file whose first line is the keystore password, or None."""
         name = self.node.password_file
         return self.home / Path(name).expanduser() if name else None
 
     def password(self) -> str:
-        """Return the password that opens the keys; a person at a terminal is asked for it, once.
+        """Return the keystore password. If none is configured, prompt once at the terminal.
 
         Raises:
-            ConfigError: neither the file nor the environment has one, and nobody is there.
+            ConfigError: no password is configured and there is no terminal.
         """
         found = password_given(self.password_file)
         if found is None:
-            found = _asked(self.keys)
+            found = _prompt_password(self.keys)
         if found is None:
             raise ConfigError(
                 "no password to open the keys",
                 where=str(self.password_file or self.home / "keeper.toml"),
-                remedy="name an existing node.password_file, or set KEEPER_PASSWORD",
+                remedy="set node.password_file to an existing file, or set KEEPER_PASSWORD",
             )
         return found
 
 
 def password_given(path: Path | None) -> str | None:
-    """Return what opens the keys: of a file, of systemd's credential, of the environment, or None.
+    """Return the password from the file, the systemd credential or the environment, or None.
 
-    An editor or a shell may have added a line end: it is no part of any of them.
+    A trailing newline, which editors and shells often add, is removed.
     """
     if path is not None and path.exists():
         return read_password(path)
@@ -237,8 +237,8 @@ def password_given(path: Path | None) -> str | None:
 
 
 @cache
-def _asked(keys: Path) -> str | None:
-    """Return what whoever sits at the terminal says, or None where nobody does."""
+def _prompt_password(keys: Path) -> str | None:
+    """Prompt for the password. Return None if there is no terminal or its input has ended."""
     if sys.stdin is None or not sys.stdin.isatty():
         return None
     try:
@@ -248,21 +248,21 @@ def _asked(keys: Path) -> str | None:
 
 
 def load(home: Path) -> Config:
-    """Read and check `HOME/keeper.toml`.
+    """Read and validate `HOME/keeper.toml`.
 
     Raises:
-        ConfigError: the file is missing, is no TOML, has an unknown key or an impossible value.
+        ConfigError: the file is missing, is not TOML, or has an unknown key or an invalid value.
     """
     path = home / "keeper.toml"
     try:
         raw = toml_of(read_text(path))
     except FileNotFoundError as error:
         raise ConfigError(
-            "there is no keeper here", where=str(path), remedy="make one with `keeper init`"
+            "there is no keeper here", where=str(path), remedy="create one with `keeper init`"
         ) from error
     except (OSError, ValueError) as error:
         raise ConfigError(
-            f"cannot read the configuration: {error}", where=str(path), remedy="mend the file"
+            f"cannot read the configuration: {error}", where=str(path), remedy="fix the file"
         ) from error
     try:
         return read(home, raw)
@@ -275,10 +275,10 @@ def load(home: Path) -> Config:
 
 
 def read(home: Path, raw: dict[str, Any]) -> Config:
-    """Return the settings that a parsed file says.
+    """Return the `Config` for a parsed TOML file.
 
     Raises:
-        msgspec.ValidationError: a key is unknown or missing, or a value is impossible.
+        msgspec.ValidationError: a key is unknown or missing, or a value is invalid.
     """
     if "home" in raw:
         raise msgspec.ValidationError("Object contains unknown field `home`")
@@ -303,29 +303,31 @@ _ROWS: dict[str, Any] = {
     "bridges": dict[str, Any],
     "exchanges": dict[str, Any],
 }
-"""Sections that hold others; what is wrong in one of these is said with its name."""
+"""Sections with subsections. Each is validated separately so that errors can name it."""
 
 
 def _hook(kind: type, value: Any) -> Any:
-    """Make what a file can only write as text."""
+    """Parse hex types, which TOML can only hold as strings."""
     return kind.parse(value) if issubclass(kind, Hex) else value
 
 
 def plain(text: str) -> str:
-    """Return what is wrong in words of the file: its section, its key, what is expected."""
-    said, _, place = text.partition(" - at ")
+    """Rewrite a msgspec error in terms of the file: section, key and expected value."""
+    message, _, place = text.partition(" - at ")
     in_key = place.startswith("`key`")
     place = place.rpartition("`$")[2].strip("`").removeprefix(".")
-    quoted = re.search(r"`(.*?)`|'(.*?)'", said)
+    quoted = re.search(r"`(.*?)`|'(.*?)'", message)
     named = quoted and (quoted[1] or quoted[2])
-    if said.startswith("Object contains unknown field"):
+    if message.startswith("Object contains unknown field"):
         return f"unknown key {named!r} in [{place}]" if place else f"unknown section [{named}]"
-    if said.startswith("Object missing required field"):
+    if message.startswith("Object missing required field"):
         return f"{place + '.' if place else ''}{named} is missing"
     if in_key:
-        return f"a section of [{place}] is named by the number of a chain"
-    said = re.sub(r"Expected `(?:array|object)` of length >= (\S+)", r"at least \1 is needed", said)
-    said = re.sub(r"Expected `int` >= (\S+)", r"at least \1 is needed", said)
-    said = re.sub(r"Expected `int` <= (\S+)", r"at most \1 is possible", said)
-    said = said.replace("Expected", "expected").replace("`object`", "`table`")
-    return f"{place}: {said}" if place else said
+        return f"a section of [{place}] must be named by a numeric chain id"
+    message = re.sub(
+        r"Expected `(?:array|object)` of length >= (\S+)", r"at least \1 is needed", message
+    )
+    message = re.sub(r"Expected `int` >= (\S+)", r"at least \1 is needed", message)
+    message = re.sub(r"Expected `int` <= (\S+)", r"at most \1 is allowed", message)
+    message = message.replace("Expected", "expected").replace("`object`", "`table`")
+    return f"{place}: {message}" if place else message

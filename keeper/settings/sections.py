@@ -84,14 +84,14 @@ class NodeSection(Section, frozen=True):
     mode: Annotated[
         str,
         msgspec.Meta(
-            description="off (follow only), shadow (decide locally), dry (bid and simulate,"
+            description="off (follow only), shadow (decide locally), dry (bid and simulate, "
             "send nothing) or live."
         ),
     ]
     password_file: Annotated[
         str,
         msgspec.Meta(
-            description="A private file whose first line is the password of the keys. Without it,"
+            description="A private file whose first line is the password of the keys. Without it, "
             "the keeper uses $KEEPER_PASSWORD or prompts at the terminal."
         ),
     ] = ""
@@ -107,7 +107,7 @@ class P2p(Section, frozen=True):
     listen: Annotated[
         str,
         msgspec.Meta(
-            description="The multiaddress to listen on. On the internet, peers need a public"
+            description="The multiaddress to listen on. On the internet, peers need a public "
             "address. Leave it empty for a standalone keeper."
         ),
     ] = ""
@@ -134,7 +134,7 @@ class Http(Section, frozen=True):
     names: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Additional host names to accept, such as that of a reverse proxy."
+            description="Additional host names to accept, such as that of a reverse proxy. "
             "IP addresses and localhost are always accepted."
         ),
     ] = ()
@@ -147,7 +147,7 @@ class ChainSection(Section, frozen=True):
         tuple[str, ...],
         msgspec.Meta(
             min_length=1,
-            description="RPC endpoints, the preferred one first. With three different providers,"
+            description="RPC endpoints, the preferred one first. With three different providers, "
             "two can outvote a faulty one.",
         ),
     ]
@@ -157,7 +157,7 @@ class ChainSection(Section, frozen=True):
     send: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Private relays that receive transactions instead of rpc and keep them"
+            description="Private relays that receive transactions instead of rpc and keep them "
             "out of the public mempool until they are mined."
         ),
     ] = ()
@@ -253,7 +253,7 @@ class SignerSection(Section, frozen=True):
     url: Annotated[
         str,
         msgspec.Meta(
-            description="The URL of web3signer in eth1 mode. It may contain a password or a"
+            description="The URL of web3signer in eth1 mode. It may contain a password or a "
             "header: https://HOST#Authorization=Bearer KEY."
         ),
     ] = ""
@@ -304,7 +304,7 @@ class RoutingLimits(Section, frozen=True):
         int,
         msgspec.Meta(
             ge=1,
-            description="Maximum cost of a transfer in ppm of its value: bridge fee, native fee"
+            description="Maximum cost of a transfer in ppm of its value: bridge fee, native fee "
             "and gas.",
         ),
     ] = 3_000

@@ -333,7 +333,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         ([], "no health"),
         (["--amount", "100"], "no agreed price"),
         (["--amount", "100", "--account", "11"], "is not 32 bytes"),
-        (["--amount", "100", "--payer", "11"], "no address"),
+        (["--amount", "100", "--payer", "11"], "not an address"),
     ):
         result = CliRunner().invoke(app, [*words, *more, "--home", str(home.folder)])
         assert isinstance(result.exception, ConfigError), more
@@ -445,7 +445,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     net.prices[ETH_USD] = 2_200 * E8  # the long has a profit, and then a hedge
     net.trade(1, "alice", -4 * E8)
     home.view()
-    assert "no address" in refused("--owner", "0x11")
+    assert "not an address" in refused("--owner", "0x11")
     assert "has 0 positions" in refused("--market", "BTC-USD")
     made = home.run(*words, "--health", "3000000")
     assert made["health_ppm_before"] < 3_000_000 <= made["health_ppm_after"]

@@ -149,13 +149,13 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("withdraw", "--to", "0x12", "--admin-key", "{key}"), "no address"),
+        (("withdraw", "--to", "0x12", "--admin-key", "{key}"), "not an address"),
         (
             ("withdraw", "--to", "0x" + "00" * 20, "--admin-key", "{key}"),
             "zero address is not allowed",
         ),
-        (("claim", "--to", "nobody"), "no address"),
-        (("join", "--admin", "0x1", "--amount", "1"), "no address"),
+        (("claim", "--to", "nobody"), "not an address"),
+        (("join", "--admin", "0x1", "--amount", "1"), "not an address"),
         (("join", "--admin", "0x" + "11" * 20, "--amount", "NaN"), "no amount"),
         (("post", "--amount", "Infinity"), "no amount"),
         (("post", "--amount", "-1"), "no amount"),

@@ -101,7 +101,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             ((*add, "blue/0x12"), "'0x12' is no market of blue"),
             ((*add, "blue"), "a position is in one of the markets of blue"),
             ((*add, "blue/0x" + "ab" * 32), "is no market of Morpho Blue"),
-            (("add", "0x12", "--venue", "aave"), "is no address"),
+            (("add", "0x12", "--venue", "aave"), "is not an address"),
             (("add", other, "--venue", "aave"), "owes nothing at aave"),
             ((*add, "aave", "--floor", "1.4"), "already below the floor 1.400"),
             ((*add, "aave", "--floor", "1.3", "--target", "1.2"), "is not above the floor"),

@@ -133,7 +133,7 @@ def test_whoever_sits_at_a_terminal_is_asked_for_the_password_once(
     asked: list[str] = []
     monkeypatch.setattr(config, "getpass", lambda text: asked.append(text) or "open sesame")
     for there in (False, True):
-        config._asked.cache_clear()
+        config._prompt_password.cache_clear()
         monkeypatch.setattr(config.sys, "stdin", SimpleNamespace(isatty=lambda there=there: there))
         if there:
             assert [config.load(tmp_path).password() for _ in range(2)] == ["open sesame"] * 2
@@ -141,7 +141,7 @@ def test_whoever_sits_at_a_terminal_is_asked_for_the_password_once(
             with pytest.raises(ConfigError, match="no password to open the keys"):
                 config.load(tmp_path).password()
     assert asked == [f"Password for {tmp_path / 'keys'}: "]
-    config._asked.cache_clear()
+    config._prompt_password.cache_clear()
 
 
 def test_peers_can_be_told_apart_in_a_narrow_terminal(

@@ -23,7 +23,7 @@ def test_a_wrong_checksum_is_rejected(text):
 
 @pytest.mark.parametrize("text", ["", "0x", MIXED[:-1], MIXED + "0", "vitalik.eth", None, 7])
 def test_a_malformed_address_is_rejected(text):
-    with pytest.raises(ValueError, match="is no address"):
+    with pytest.raises(ValueError, match="is not an address"):
         read_address(text)
 
 

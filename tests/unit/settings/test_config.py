@@ -45,14 +45,14 @@ def test_commented_out_values_equal_the_defaults(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "says"),
+    ("old", "new", "message"),
     [
         ("port = 9640", "port = 96400", "http.port: at most 65535"),
         ("port = 9640", 'port = "9640"', "http.port: expected `int`, got `str`"),
         ("port = 9640", "", "http.port is missing"),
         ("port = 9640", "port = 1\ntypo = 1", r"unknown key 'typo' in \[http\]"),
         ('mode = "dry"', 'mode = "Live"', "'Live' is not one of off, shadow, dry, live"),
-        ("[chains.2]", "[chains.two]", "named by the number of a chain"),
+        ("[chains.2]", "[chains.two]", "named by a numeric chain id"),
         ('["/run/geth"]', "['/run/geth']\ncoin = ''", "'' is not a symbol"),
         ("[policies]", "[policy]\nleast = 1\n[policies]", "policy.least: expected `table`"),
         ("[policies]", "[[light_client]]\n[policies]", "light_client: expected `table`"),
@@ -87,7 +87,7 @@ accounts = { urgent = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed" }
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "says"),
+    ("old", "new", "message"),
     [
         ("[http]", '[p2p]\nlisten = "/ip4/127.0.0.1/tcp/4"\n[http]', "signs votes and bids too"),
         ("0x5aAeb", "0x5AAeb", "has a typo"),

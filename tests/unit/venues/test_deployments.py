@@ -57,7 +57,7 @@ def test_list_shows_kinds_and_places() -> None:
         (["aave_v3@arbitrum"], "no endpoint of chain 42161", "add \\[chains.42161\\]"),
         (
             ["aave_v3@base", "--set", "pool=0x12"],
-            "'0x12' is no address",
+            "'0x12' is not an address",
             "docs/how-to/add-a-venue.md",
         ),
         (["aave_v3@base", "--set", "pool"], "no KEY=VALUE", "coin=WETH"),

@@ -137,7 +137,7 @@ def test_the_section_is_read_and_a_wrong_one_says_what_is_wrong() -> None:
     assert (read.feeds, read.share_ppm) == ({symbol("WETH"): bytes.fromhex(FEED[2:])}, 900_000)
     for changes, why in (
         ({"feeds": {}}, "names no feeds"),
-        ({"feeds": {"WETH": "0x12"}}, "is no address"),
+        ({"feeds": {"WETH": "0x12"}}, "is not an address"),
         ({"share_ppm": 0}, "share of 0"),
         ({"share_ppm": "90%"}, "share of '90%'"),
         ({"feed": 1}, "unknown key 'feed'"),

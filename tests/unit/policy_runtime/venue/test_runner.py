@@ -255,7 +255,7 @@ def test_venues_are_read_from_the_configuration() -> None:
         ({"kind": "compound"}, "is none of aave_v3"),
         ({"sales": "WETH"}, 'neither "all" nor a list'),
         ({"sales": ["WETH USDC"]}, 'is not "SOLD BOUGHT FEE"'),
-        ({"pool": "0x12"}, "is no address"),
+        ({"pool": "0x12"}, "is not an address"),
         ({"poool": 1}, "unknown key 'poool'"),
         ({"oracle": None}, "oracle is missing"),
         ({"coin": "ETH"}, "coin 'ETH' is none of the tokens"),
