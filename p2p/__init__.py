@@ -1,5 +1,5 @@
-"""Agreement among keepers: it agrees on bytes that an application proposed and checked."""
+"""Networking, consensus and threshold signing for keepers, independent of the application."""
 
-from p2p.import_stubs import spare
+from p2p.import_stubs import install_stubs
 
-spare()
+install_stubs()

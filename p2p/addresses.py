@@ -1,9 +1,10 @@
-"""Where a peer can be dialled: records signed by the peer itself, so anyone may pass them on.
+"""Peer address records. Each is signed by its own peer, so any node can forward it.
 
     joining keeper ── my record ──► bootstrap keeper
                    ◄── records of every member it knows ──
 
-Newest counter wins. Only records of admitted peers are kept, so strangers cannot grow the book.
+The record with the highest counter wins. Only records of admitted peers are stored, so untrusted
+peers cannot grow the address book.
 """
 
 from collections.abc import Iterable
@@ -17,12 +18,12 @@ DOMAIN = b"flowkeeper-addresses-1"
 ADDRESSES_MAX = 8
 ADDRESS_CHARS = 128
 RECORDS_MAX = 128
-"""Records in one exchange: the largest committee and its candidates."""
+"""Maximum records in one exchange: enough for the largest committee and its candidates."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddressRecord:
-    """A peer's own word on where it listens. `counter` grows (nanoseconds of its clock)."""
+    """A peer's signed listening addresses. `counter` is its clock in nanoseconds, and increases."""
 
     peer: bytes
     counter: int
@@ -30,7 +31,7 @@ class AddressRecord:
     signature: bytes
 
     def packed(self) -> list[object]:
-        """Return the fields as they travel."""
+        """Return the fields in wire order."""
         return [self.peer, self.counter, list(self.addresses), self.signature]
 
 
@@ -47,12 +48,12 @@ def make_record(
 
 
 def pack_records(records: Iterable[AddressRecord]) -> bytes:
-    """Return the bytes of an exchange."""
+    """Encode records for an address exchange."""
     return bytes(msgpack.packb([record.packed() for record in records]))
 
 
 def unpack_records(frame: bytes) -> tuple[AddressRecord, ...]:
-    """Return the records of an exchange; signatures are checked by the book.
+    """Decode an address exchange. `AddressBook` checks the signatures.
 
     Raises:
         ValueError: the bytes are not an exchange.
@@ -61,7 +62,7 @@ def unpack_records(frame: bytes) -> tuple[AddressRecord, ...]:
         rows = msgpack.unpackb(
             frame, raw=False, strict_map_key=True, max_array_len=RECORDS_MAX, max_map_len=0
         )
-    except Exception as error:  # msgpack raises half a dozen kinds on junk
+    except Exception as error:  # msgpack raises many exception types on malformed input
         raise ValueError("not an address exchange") from error
     if not isinstance(rows, list):
         raise ValueError("not a list of records")
@@ -85,7 +86,7 @@ def _record(row: object) -> AddressRecord:
 
 
 class AddressBook:
-    """Addresses by peer: what the operator configured, then what peers signed."""
+    """Addresses by peer, from the operator's configuration and from signed records."""
 
     def __init__(self, known: Iterable[tuple[bytes, str]] = ()) -> None:
         self._known: dict[bytes, tuple[str, ...]] = {}
@@ -94,7 +95,7 @@ class AddressBook:
             self._known[peer] = (*self._known.get(peer, ()), address)
 
     def learn(self, record: AddressRecord) -> bool:
-        """Keep a record if it is newer and its own signature holds; returns whether it was new.
+        """Store a record if it is newer and correctly signed, and return whether it was stored.
 
         Raises:
             ValueError: the signature is not the peer's.
@@ -114,17 +115,17 @@ class AddressBook:
         return 0 if held is None else held.counter
 
     def keep_only(self, peers: frozenset[bytes]) -> None:
-        """Forget the records of everybody else."""
+        """Drop the records of all other peers."""
         self._records = {p: record for p, record in self._records.items() if p in peers}
 
     def addresses(self, peer: bytes) -> tuple[str, ...]:
-        """Return where to dial a peer: its own record first."""
+        """Return a peer's addresses, those from its signed record first."""
         record = self._records.get(peer)
         mine = record.addresses if record is not None else ()
         return mine + tuple(a for a in self._known.get(peer, ()) if a not in mine)
 
     def lives(self, host: str) -> bool:
-        """Return whether some peer we know says it lives at this host."""
+        """Return whether a known peer has an address on this host."""
         places = [*self._known.values(), *(record.addresses for record in self._records.values())]
         return any(address.split("/")[2:3] == [host] for place in places for address in place)
 

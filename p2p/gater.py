@@ -1,17 +1,19 @@
-"""Everything between a byte that arrived and the inbox, the same for every carrier.
+"""Admission control and rate limits for inbound traffic, shared by all transports.
 
-    admitted? ─────► not refused? ─────► size ─► token bucket ─► inbox ─► node ─► report(verdict)
-        │               │                  │           │                              │
-        └───────────────┴─── dropped, counted by peer and reason ─── score ──► cut off
+    admitted? ─► not banned? ─► size ─► token bucket ─► inbox ─► node ─► report(verdict)
+       │              │           │          │                                 │
+       └──────────────┴── dropped, counted by peer and reason ──► score ──► disconnect
 
-Cheapest check first. The gate knows no socket: the carrier asks it who may connect, tells it what
-arrived, and is told whom to cut off.
+The cheapest check runs first. The gate does no I/O: the transport asks it which peers may connect,
+passes it each message, and is called back to disconnect a peer.
 
-The committee needs its members, so they are judged by other rules than strangers:
-- Only what no honest member sends costs points. Asking, repeating, being late or fast does not.
-- A member over its rate is read more slowly (`wait`); nothing that it says is lost.
-- A refusal lasts a minute at most, and never holds for more than f members: as more cannot be
-  lying, the fault must be ours.
+Consensus needs the committee's members, so they are scored more leniently than other peers:
+
+- Only messages that no honest member sends cost points. Requests, duplicates, late messages and a
+  high rate do not.
+- A member that exceeds its rate limit is read more slowly (`wait`), so no message is lost.
+- A ban lasts at most a minute and applies to at most f members at once. No more than f can be
+  Byzantine, so more bans than that indicate a local fault.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -38,31 +40,32 @@ from p2p.scoring import (
 )
 
 SMOOTHING = 0.2
-"""Weight of a new round trip or lateness in the running mean."""
-LENGTHENING = 1.05
-"""The least round trip grows by so much a ping, until a ping is quicker: routes change."""
+"""Weight of a new round trip or vote delay in the moving average."""
+MIN_RTT_GROWTH = 1.05
+"""Factor by which the minimum round trip may grow per ping, so that it follows route changes."""
 
-LABELS_HELD = 1024
+LABEL_CACHE_SIZE = 1024
 FOLLOWER_FRAME_BYTES = 1024
-"""Of the consensus road: what a follower has begun to send must not wait in our memory."""
+"""Frame limit for followers on the consensus protocol, so that partial frames use little memory."""
 
 RATE = frozenset({Reason.RATE_LIMITED, Reason.RECONNECTING, Reason.REFUSED})
-"""Reasons that say how often a peer does something, not what it does."""
-HURRIED = 5.0
-"""Tokens that a frame of a member in a hurry takes: it is read at 100 frames a second, as many as
-an honest one sends in the largest committee. A core reads some 1,000, and has more to do."""
+"""Reasons that concern the rate of a peer's messages, not their content."""
+BURST_FRAME_COST = 5.0
+"""Token cost of a frame from a member that is sending a burst. It limits the member to 100 frames a
+second, the honest rate in the largest committee. One CPU core can process about 1,000.
+"""
 MEMBER_REFUSAL_S = 60.0
-"""Longest refusal of a member of the committee."""
-LEAST_WAIT_S = 0.001
-"""A shorter wait might end before a clock moves."""
-STILL_S = 2.0
-"""A gate that did nothing for so long stood still: four beats of the carrier."""
+"""Longest ban of a committee member."""
+MIN_WAIT_S = 0.001
+"""A shorter wait might end before the clock advances."""
+STALL_S = 2.0
+"""A gap of this length between `beat` calls (four intervals) means that the process stalled."""
 CATCH_UP_S = 10.0
-"""How long after that we work off what piled up; nobody pays for its rate until then."""
+"""Grace period after a stall, in which the backlog does not count against a peer's rate."""
 
 
 class ScoreStore(Protocol):
-    """Where scores survive a restart."""
+    """Persistent storage for peer scores."""
 
     def load(self) -> tuple[PeerScore, ...]:
         """Return the saved records."""
@@ -75,7 +78,7 @@ class ScoreStore(Protocol):
 
 @dataclass(slots=True)
 class PeerTraffic:
-    """What we count about one peer."""
+    """Rate limiters and traffic statistics of one peer."""
 
     frames: RateLimiter
     bytes: RateLimiter
@@ -83,7 +86,7 @@ class PeerTraffic:
     connects: RateLimiter
     connected: bool = False
     round_trip_s: float | None = None
-    least_round_trip_s: float | None = None
+    min_round_trip_s: float | None = None
     lateness_s: float | None = None
     queued: int = 0
     sent_bytes: int = 0
@@ -94,8 +97,8 @@ class PeerTraffic:
 class Gate:
     """Admission, limits, scores and counters of one node.
 
-    Invariants: nothing of a peer that is not admitted reaches the inbox; `cut(peer, reason)` is
-    called once per disconnection the carrier must make.
+    Invariants: no frame from a peer that is not admitted reaches the inbox. `cut(peer, reason)` is
+    called once for each disconnection that the transport must make.
     """
 
     def __init__(
@@ -113,27 +116,27 @@ class Gate:
             me: our own peer id; never admitted as a peer.
             limits: the bounds.
             metrics: where drops are counted.
-            clock: seconds that go on across restarts (unix time, steady within a process).
+            clock: unix time in seconds, monotonic within a process.
             cut: called when a peer must be disconnected now.
-            book: where scores survive restarts; None keeps them in memory.
+            book: persistent storage for scores; None keeps them in memory.
         """
         self.me, self.limits, self.clock = me, limits, clock
-        self._cut, self._book = cut, book
+        self._cut, self._store = cut, book
         self.scores = Scores(book.load() if book is not None else ())
         self.committee: frozenset[bytes] = frozenset()
         self.former: frozenset[bytes] = frozenset()
-        """Members of the committee before: they may not have heard that they are none now."""
+        """Members of the previous committee, which may not know yet that they were replaced."""
         self.bonded: frozenset[bytes] = frozenset()
         self.inbox = FairInbox(limits, self._inbox_dropped)
         self._traffic: dict[bytes, PeerTraffic] = {}
         self._beat_at: float | None = None
-        self._caught_up_at = 0.0
+        self._grace_ends_at = 0.0
         self._drops = metrics.counter(
             "keeper_p2p_dropped_total", "Messages dropped, by peer and reason.", ["peer", "reason"]
         )
         self._frames = metrics.counter(
             "keeper_p2p_frames_total",
-            "Frames that reached the inbox, by peer and road.",
+            "Frames that reached the inbox, by peer and protocol.",
             ["peer", "road"],
         )
         self._bytes = metrics.counter(
@@ -151,27 +154,27 @@ class Gate:
         self._late = metrics.gauge(
             "keeper_p2p_lateness_seconds", "Smoothed lateness of a peer's votes.", ["peer"]
         )
-        depth = metrics.gauge("keeper_p2p_inbox_frames", "Frames waiting to be judged.")
+        depth = metrics.gauge("keeper_p2p_inbox_frames", "Frames waiting to be processed.")
         depth.set_function(lambda: len(self.inbox))
-        # to find a counter by its labels takes longer than to count, and these count messages
-        self._frames_of = lru_cache(LABELS_HELD)(self._frames.labels)
-        self._bytes_of = lru_cache(LABELS_HELD)(self._bytes.labels)
+        # Cache the label lookups: they run for every message and cost more than the increment.
+        self._frames_of = lru_cache(LABEL_CACHE_SIZE)(self._frames.labels)
+        self._bytes_of = lru_cache(LABEL_CACHE_SIZE)(self._bytes.labels)
 
-    # who may connect
+    # admission
 
     def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> tuple[bytes, ...]:
-        """Set the sets and return the peers that lost their place."""
+        """Set the committee and the bonded keepers, and return the peers that were removed."""
         before = self.committee | self.bonded
         if committee - {self.me} != self.committee:
             self.former = self.committee - committee
         self.committee, self.bonded = committee - {self.me}, bonded - {self.me}
-        self._pardon()
+        self._limit_bans()
         gone = tuple(sorted(before - self.committee - self.bonded))
         self._forget_labels(gone)
         return gone
 
     def _forget_labels(self, peers: Iterable[bytes]) -> None:
-        """Drop what metrics count of keepers by name: a bond may be given another peer any day."""
+        """Remove these peers' metric labels. A bond can change its peer id, so they accumulate."""
         for peer in peers:
             named = {"peer": peer_id_text(peer)}
             for one in (self._drops, self._frames, self._bytes, self._rtt, self._late):
@@ -180,20 +183,20 @@ class Gate:
             self._bytes_of.cache_clear()
 
     def role(self, peer: bytes) -> Role:
-        """Return what a peer is to us now."""
+        """Return a peer's current role."""
         if peer in self.committee:
             return Role.COMMITTEE
         return Role.BONDED if peer in self.bonded else Role.FOLLOWER
 
     def cost(self, peer: bytes) -> float:
-        """Return how many tokens of its buckets one thing of this peer takes."""
+        """Return the token cost of one frame, byte or request from this peer."""
         return 1 / self.limits.follower_share if self.role(peer) is Role.FOLLOWER else 1.0
 
     def _frame_cost(self, peer: bytes, traffic: PeerTraffic) -> float:
-        """Return how many tokens a frame takes: more of a member that said a full queue at once."""
-        room = self.limits.frames_burst - self.limits.queue_frames
-        if peer in self.committee and traffic.frames.tokens < room:
-            return HURRIED
+        """Return the token cost of a frame; it rises once a member has sent a full queue."""
+        threshold = self.limits.frames_burst - self.limits.queue_frames
+        if peer in self.committee and traffic.frames.tokens < threshold:
+            return BURST_FRAME_COST
         return self.cost(peer)
 
     def admits(self, peer: bytes) -> Reason | None:
@@ -212,7 +215,7 @@ class Gate:
         return None
 
     def may_connect(self, peer: bytes) -> Reason | None:
-        """Count a peer's own handshake and return why it may not connect, or None if it may."""
+        """Count an inbound handshake and return why it is refused, or None if it is allowed."""
         reason = self.admits(peer)
         if reason is None and not self.traffic(peer).connects.take(self.clock()):
             reason = Reason.RECONNECTING
@@ -226,76 +229,77 @@ class Gate:
         self._denied.labels(reason.value).inc()
 
     def frame_limit(self, peer: bytes) -> int:
-        """Return how long a frame of the consensus road may be: a follower has pings to send."""
+        """Return a peer's maximum consensus frame size. Followers only need to send pings."""
         is_keeper = self.role(peer) is not Role.FOLLOWER or peer in self.former
         return self.limits.frame_bytes if is_keeper else FOLLOWER_FRAME_BYTES
 
     def not_a_member(self, peer: bytes) -> Verdict:
-        """Return what it says about somebody that it speaks where only keepers may."""
+        """Return the verdict for a non-member that sent a message reserved for keepers."""
         if peer in self.former:
             return Ignore(Reason.NOT_A_MEMBER)
         return Reject(Reason.NOT_A_MEMBER)
 
-    # what is judged mildly, and why
+    # exemptions from penalties
 
     def beat(self) -> None:
-        """Say that this process runs; a carrier says so twice a second."""
-        self._catches_up()
+        """Record that the process is running. The transport calls this twice a second."""
+        self._in_grace_period()
         self._beat_at = self.clock()
 
-    def _catches_up(self) -> bool:
-        """Return whether what arrives now may have piled up while this process stood still."""
+    def _in_grace_period(self) -> bool:
+        """Return whether inbound traffic may be a backlog from a stall of this process."""
         now = self.clock()
-        if self._beat_at is not None and now - self._beat_at > STILL_S:
-            self._beat_at, self._caught_up_at = now, now + CATCH_UP_S
-        return now < self._caught_up_at
+        if self._beat_at is not None and now - self._beat_at > STALL_S:
+            self._beat_at, self._grace_ends_at = now, now + CATCH_UP_S
+        return now < self._grace_ends_at
 
-    def _is_free(self, peer: bytes, verdict: Ignore | Reject) -> bool:
-        """Return whether a verdict costs its peer nothing."""
+    def _is_exempt(self, peer: bytes, verdict: Ignore | Reject) -> bool:
+        """Return whether a verdict is exempt from penalty points."""
         if peer in self.committee:
             return isinstance(verdict, Ignore) or verdict.reason in RATE
-        return verdict.reason is Reason.RATE_LIMITED and self._catches_up()
+        return verdict.reason is Reason.RATE_LIMITED and self._in_grace_period()
 
-    def _pardon(self) -> None:
-        """Let members back in that were refused too long, or together with too many others."""
+    def _limit_bans(self) -> None:
+        """Shorten the bans of members to the limit, and lift all but the latest f."""
         now = self.clock()
         refused = [
             (self.scores.refused_until(peer), peer)
             for peer in self.committee
             if self.scores.standing(peer, now) is PeerStanding.REFUSED
         ]
-        liars = max(1, faults(len(self.committee) + 1))
+        max_banned = max(1, faults(len(self.committee) + 1))
         for at, (_, peer) in enumerate(sorted(refused, reverse=True)):
-            self.scores.shorten(peer, now + MEMBER_REFUSAL_S if at < liars else now)
+            self.scores.shorten(peer, now + MEMBER_REFUSAL_S if at < max_banned else now)
 
     def wait(self, peer: bytes, size: int) -> float:
-        """Return for how many seconds not to read on: a member's rate is kept, not punished.
+        """Return how many seconds to pause reading, to throttle a member without a penalty.
 
-        Ask again after it: another stream of the member may have taken what this one waited for.
+        Call it again after the pause, because another of the member's streams may have used the
+        tokens.
         """
         if peer not in self.committee:
             return 0.0
         now, traffic = self.clock(), self.traffic(peer)
         frame = self._frame_cost(peer, traffic)
         pause = max(traffic.frames.wait(now, frame), traffic.bytes.wait(now, size))
-        return max(pause, LEAST_WAIT_S) if pause else 0.0
+        return max(pause, MIN_WAIT_S) if pause else 0.0
 
-    # what arrives
+    # inbound messages
 
-    def take(self, peer: bytes, road: str, frame: bytes, at: Instant, limit: int) -> bool:
-        """Put a frame into the inbox if it passes; `limit` is the road's size in bytes."""
-        if not self.may_speak(peer, len(frame), limit):
+    def take(self, peer: bytes, protocol: str, frame: bytes, at: Instant, limit: int) -> bool:
+        """Put a frame into the inbox if it passes the checks; `limit` is its maximum size."""
+        if not self.admit_message(peer, len(frame), limit):
             return False
-        self.enter(peer, road, frame, at)
+        self.enter(peer, protocol, frame, at)
         return True
 
-    def enter(self, peer: bytes, road: str, frame: bytes, at: Instant) -> None:
+    def enter(self, peer: bytes, protocol: str, frame: bytes, at: Instant) -> None:
         """Put a frame that passed into the inbox."""
-        self.inbox.put(Inbound(peer, road, frame, at))
-        self._frames_of(self._label(peer), road).inc()
+        self.inbox.put(Inbound(peer, protocol, frame, at))
+        self._frames_of(self._label(peer), protocol).inc()
 
-    def may_speak(self, peer: bytes, size: int, limit: int) -> bool:
-        """Check standing, size and rate of one message, and count it."""
+    def admit_message(self, peer: bytes, size: int, limit: int) -> bool:
+        """Check the peer's standing and the size and rate of one message, and count it."""
         now = self.clock()
         if self.scores.standing(peer, now) is PeerStanding.REFUSED:
             self._drops.labels(self._label(peer), Reason.REFUSED.value).inc()
@@ -313,15 +317,15 @@ class Gate:
         return True
 
     def flooded(self, peer: bytes, more: int) -> None:
-        """Count messages that were dropped unread behind one that was over the rate."""
+        """Count messages that were dropped unread after one that exceeded the rate limit."""
         if more:
             self.report(peer, Ignore(Reason.RATE_LIMITED), more)
 
     def is_muted(self, peer: bytes) -> bool:
-        """Return whether a peer is neither relayed nor answered for now."""
+        """Return whether a peer's messages are currently neither relayed nor answered."""
         return self.scores.standing(peer, self.clock()) is not PeerStanding.GOOD
 
-    def may_ask(self, peer: bytes) -> bool:
+    def admit_request(self, peer: bytes) -> bool:
         """Check standing and request rate, and count the request."""
         now = self.clock()
         if self.is_muted(peer):
@@ -333,11 +337,11 @@ class Gate:
         return True
 
     def report(self, peer: bytes, verdict: Verdict, times: int = 1) -> None:
-        """Count a verdict, so many times; cuts the peer off when its score says so."""
+        """Record a verdict `times` times, and disconnect the peer if it is banned as a result."""
         if isinstance(verdict, Accept):
             return
         self._drops.labels(self._label(peer), verdict.reason.value).inc(times)
-        if self._is_free(peer, verdict):
+        if self._is_exempt(peer, verdict):
             self.scores.count(peer, verdict.reason, times)
             return
         now = self.clock()
@@ -346,7 +350,7 @@ class Gate:
         if before is PeerStanding.REFUSED:
             return
         if peer in self.committee:
-            self._pardon()
+            self._limit_bans()
         if self.scores.standing(peer, now) is PeerStanding.REFUSED:
             self._cuts.labels(verdict.reason.value).inc()
             self.inbox.forget(peer)
@@ -354,12 +358,12 @@ class Gate:
             self._cut(peer, verdict.reason)
 
     def save(self) -> None:
-        """Write the scores to the book."""
-        if self._book is not None:
-            self._book.save(self.scores.records())
+        """Write the scores to the store."""
+        if self._store is not None:
+            self._store.save(self.scores.records())
 
     def overflowed(self, peer: bytes) -> None:
-        """Count a frame to a peer that its full queue lost; no fault of anybody."""
+        """Count an outbound frame that was dropped from a full queue, without a penalty."""
         self.report(peer, Ignore(Reason.QUEUE_FULL))
 
     def _inbox_dropped(self, peer: bytes) -> None:
@@ -368,10 +372,10 @@ class Gate:
     # counters
 
     def traffic(self, peer: bytes) -> PeerTraffic:
-        """Return the counters of a peer, making them if new; strangers gone are forgotten."""
+        """Return a peer's counters. Creating new ones may evict disconnected followers."""
         found = self._traffic.get(peer)
         if found is None:
-            self._forget_strangers()
+            self._evict_followers()
             limits = self.limits
             found = self._traffic[peer] = PeerTraffic(
                 RateLimiter(limits.frames_per_s, limits.frames_burst),
@@ -382,7 +386,7 @@ class Gate:
         return found
 
     def connected(self, peer: bytes, up: bool) -> None:
-        """Note that a peer has a live connection, or lost its last."""
+        """Record whether a peer has a live connection."""
         self.traffic(peer).connected = up
 
     def connections(self) -> Iterator[bytes]:
@@ -390,7 +394,7 @@ class Gate:
         return (peer for peer, traffic in self._traffic.items() if traffic.connected)
 
     def sent(self, peer: bytes, size: int) -> None:
-        """Count bytes that left for a peer."""
+        """Count bytes sent to a peer."""
         self.traffic(peer).sent_bytes += size
         self._bytes_of(self._label(peer), "sent").inc(size)
 
@@ -398,23 +402,25 @@ class Gate:
         """Note one measured round trip."""
         traffic = self.traffic(peer)
         traffic.round_trip_s = _smooth(traffic.round_trip_s, seconds)
-        least = traffic.least_round_trip_s
-        traffic.least_round_trip_s = seconds if least is None else min(seconds, LENGTHENING * least)
+        shortest = traffic.min_round_trip_s
+        traffic.min_round_trip_s = (
+            seconds if shortest is None else min(seconds, MIN_RTT_GROWTH * shortest)
+        )
         self._rtt.labels(self._label(peer)).set(traffic.round_trip_s)
 
     def distance(self, peer: bytes) -> float | None:
-        """Return how far a peer is, however busy it or we may be now."""
+        """Return the minimum recent round trip, which excludes delays caused by load."""
         found = self._traffic.get(peer)
-        return None if found is None else found.least_round_trip_s
+        return None if found is None else found.min_round_trip_s
 
     def late(self, peer: bytes, seconds: float) -> None:
-        """Note how late a vote of a peer came."""
+        """Record how late a peer's vote arrived."""
         traffic = self.traffic(peer)
         traffic.lateness_s = _smooth(traffic.lateness_s, seconds)
         self._late.labels(self._label(peer)).set(traffic.lateness_s)
 
     def _label(self, peer: bytes) -> str:
-        """Return a peer's name in metrics: strangers share one, for they can be without number."""
+        """Return a peer's metric label. Followers share one because their number is unbounded."""
         role = self.role(peer)
         return role.value if role is Role.FOLLOWER else peer_id_text(peer)
 
@@ -443,7 +449,7 @@ class Gate:
             )
         return tuple(rows)
 
-    def _forget_strangers(self) -> None:
+    def _evict_followers(self) -> None:
         if len(self._traffic) < 4 * self.limits.connections:
             return
         for peer in [

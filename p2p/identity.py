@@ -1,10 +1,10 @@
-"""A keeper's name on the wire: the libp2p peer id of its Ed25519 key.
+"""A keeper's network identity: the libp2p peer id of its Ed25519 key.
 
     seed (32 bytes) ─► Ed25519 public key ─► protobuf {type 1, key} ─► identity multihash = peer id
                                                                        00 24 08 01 12 20 ‖ key
 
-The public key is inside the id, so a signature by a peer is checked without asking anyone. The seed
-comes from the sealed key file; this module never stores it. Source: libp2p specs, peer-ids.
+The id contains the public key, so verifying a peer's signature needs no lookup. The seed comes from
+the encrypted key file, and this module never stores it. Source: libp2p specs, peer-ids.
 """
 
 from functools import lru_cache
@@ -40,12 +40,12 @@ def public_key_of(peer: bytes) -> bytes:
 
 @lru_cache(maxsize=1024)
 def peer_id_text(peer: bytes) -> str:
-    """Return the base58 text people know a peer by (`12D3KooW…`)."""
+    """Return the base58 form of a peer id (`12D3KooW…`)."""
     return base58.b58encode(peer).decode("ascii")
 
 
 def peer_id_from_text(text: str) -> bytes:
-    """Return the id of its base58 text.
+    """Parse a base58 peer id.
 
     Raises:
         ValueError: the text is not base58, or not an Ed25519 peer id.

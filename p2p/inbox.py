@@ -1,10 +1,10 @@
-"""What arrived and waits to be judged: one bounded queue per peer, taken in turn.
+"""Inbound frames that wait to be processed: one bounded queue per peer, served round-robin.
 
     peer a ▮▮▮▮▮▮▮▮ (full: oldest dropped, counted)
     peer b ▮                                          ──► a, b, c, a, c, a, a …
     peer c ▮▮
 
-A flood from one peer fills only its own queue and delays others by at most one frame a turn.
+A flood from one peer fills only its own queue and delays others by at most one frame per round.
 """
 
 from collections import deque
@@ -31,7 +31,7 @@ class FairInbox:
         self._waiting = trio.lowlevel.ParkingLot()
 
     def put(self, item: Inbound) -> None:
-        """Add a frame; drops the sender's oldest while it holds too much."""
+        """Add a frame, and drop the sender's oldest frames while its queue is over a limit."""
         queue = self._queues.setdefault(item.peer, deque())
         held = self._bytes.get(item.peer, 0) + len(item.frame)
         if not queue:
@@ -68,7 +68,7 @@ class FairInbox:
         return item
 
     def forget(self, peer: bytes) -> None:
-        """Drop what a peer that was cut off left behind."""
+        """Drop the queued frames of a disconnected peer."""
         if self._queues.pop(peer, None) is not None:
             del self._bytes[peer]
             self._turns.remove(peer)

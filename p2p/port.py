@@ -1,12 +1,13 @@
-"""What a node needs of a network, whoever carries it: real libp2p or a simulation.
+"""The network interface that a node uses.
 
-    consensus road   direct streams, full mesh of the committee      send, broadcast
-    gossip road      topics, paced, relayed to followers             publish
-    request road     one question, one answer, caller's deadline     request, serve
-    everything that arrives and passed size, rate and admission ──►  inbox ──► report(verdict)
+    consensus   direct streams, full mesh of the committee       send, broadcast
+    gossip      rate-limited topics, relayed to followers        publish
+    requests    one request, one response, caller's deadline     request, serve
 
-Two implementations from the first day, under one test suite: `p2p.transport.host.Libp2pNetwork` and
-`p2p.simulated.SimulatedNetwork`. A peer is the 38 bytes of its Ed25519 peer id (p2p.identity).
+    frames that pass the size, rate and admission checks ──► inbox ──► report(verdict)
+
+One test suite covers both implementations: `p2p.transport.host.Libp2pNetwork` and
+`p2p.simulated.SimulatedNetwork`. A peer is identified by its 38-byte peer id (`p2p.identity`).
 """
 
 from collections.abc import Awaitable, Callable
@@ -34,7 +35,7 @@ class StreamProtocol(StrEnum):
 
 
 class Topic(StrEnum):
-    """Gossip topics: a closed list, so nobody can make us hold state for a name they invented."""
+    """Gossip topics. The list is fixed, so a peer cannot make us allocate state for new ones."""
 
     OBSERVATIONS = "flowkeeper/observations/1"
     BIDS = "flowkeeper/bids/1"
@@ -44,7 +45,7 @@ class Topic(StrEnum):
 
 
 class Role(StrEnum):
-    """What a peer is to us: a member of this epoch, bonded but not seated, or only reading."""
+    """A peer's role: current committee member, other bonded keeper, or read-only follower."""
 
     COMMITTEE = "committee"
     BONDED = "bonded"
@@ -53,18 +54,19 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Every bound a peer can push against, with its reason.
+    """Resource limits for peers.
 
-    A frame on the consensus road is at most 512 KiB (a usual proposal at n = 31 is 90 KiB); a
-    gossip message 64 KiB. A peer may send 500 frames/s (a keeper at n = 31 sends under 100) after
-    a burst of 1,000, and 8 MiB/s. Queues are in frames for one peer; the newest win.
+    A consensus frame is at most 512 KiB (a typical proposal at n = 31 is 90 KiB), and a gossip
+    message at most 64 KiB. A peer may send 500 frames/s (a keeper at n = 31 sends fewer than 100)
+    with a burst of 1,000, and 8 MiB/s. Queue sizes are frames per peer; a full queue drops its
+    oldest frame.
 
-    A link is pinged every second, and dead after 5 s without an answer: a process on a busy machine
-    may stand still for some seconds, and making a link anew costs it more than keeping one. The
-    agreement does not wait for a dead member's link to end.
+    A link is pinged every second and times out after 5 s without a reply. A process on a busy
+    machine can stall for seconds, and reconnecting costs more than keeping the link. Consensus does
+    not wait for a dead member's link to time out.
 
-    A follower gets a quarter of every rate: it says little but what it wants to hear, anybody may
-    be one, and `followers` of them together must leave a node time for its committee.
+    A follower gets a quarter of every rate. It sends little besides requests, any peer can be one,
+    and `followers` of them together must leave the node enough time for its committee.
     """
 
     frame_bytes: int = 512 * 1024 + 1
@@ -99,13 +101,13 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Inbound:
-    """One frame that passed size, rate and admission; its content is not yet judged.
+    """A frame that passed the size, rate and admission checks; its content is not validated yet.
 
-    `peer` is who is answerable: the sender on a direct road, the signing origin on a topic.
+    `peer` is accountable for it: the sender on a direct stream, or the signing origin on a topic.
     """
 
     peer: bytes
-    road: str
+    protocol: str
     frame: bytes
     received_at: Instant
 
@@ -136,7 +138,7 @@ class PeerView:
 
 
 class Inbox(Protocol):
-    """Bounded per peer, fair between peers, newest wins."""
+    """A queue that is bounded per peer, fair between peers, and drops the oldest frames first."""
 
     async def receive(self) -> Inbound:
         """Return the next frame, taking peers in turn; waits for one."""
@@ -148,11 +150,11 @@ class Inbox(Protocol):
 
 
 Handler = Callable[[bytes, bytes], bytes | Awaitable[bytes]]
-"""handler(peer, frame) -> answer. May raise `RemoteFault`, which is counted against the peer."""
+"""handler(peer, frame) -> response. A `RemoteFault` that it raises counts against the peer."""
 
 
 class Network(Protocol):
-    """What a node uses. Only `run` and `request` wait; nothing else blocks or raises."""
+    """A peer-to-peer network. Only `run` and `request` wait; no other method blocks or raises."""
 
     @property
     def me(self) -> bytes:
@@ -161,15 +163,15 @@ class Network(Protocol):
 
     @property
     def inbox(self) -> Inbox:
-        """Return where frames that passed wait."""
+        """Return the queue of admitted inbound frames."""
         ...
 
     async def run(self, *, task_status: Any) -> None:
-        """Carry traffic until cancelled; leaves no task. Started once listening."""
+        """Run until cancelled, leaving no task behind. Reports started once it is listening."""
         ...
 
     def send(self, peer: bytes, frame: bytes) -> None:
-        """Queue a frame on the consensus road; the newest win when the queue is full."""
+        """Queue a consensus frame. A full queue drops its oldest frame."""
         ...
 
     def broadcast(self, frame: bytes) -> None:
@@ -177,38 +179,38 @@ class Network(Protocol):
         ...
 
     def publish(self, topic: Topic, frame: bytes, knowing: frozenset[bytes] = frozenset()) -> None:
-        """Queue a frame on a topic; it leaves at the pace gossip bears.
+        """Queue a frame on a topic; it is sent at the gossip rate limit.
 
-        Not delivered to us, nor to those `knowing` it already.
+        It is not delivered to this node or to the peers in `knowing`, which already have it.
         """
         ...
 
-    async def request(self, peer: bytes, road: StreamProtocol, frame: bytes) -> bytes:
-        """Return a peer's answer; the deadline is the caller's cancel scope.
+    async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
+        """Return a peer's response; the deadline is the caller's cancel scope.
 
         Raises:
-            RemoteFault: the peer refused, broke the rules of the road, or went away.
+            RemoteFault: the peer refused, violated the protocol, or disconnected.
         """
         ...
 
-    def serve(self, road: StreamProtocol, handler: Handler) -> None:
-        """Answer requests of a road; size, rate and concurrency limits apply before `handler`."""
+    def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
+        """Serve a protocol. Size, rate and concurrency limits apply before `handler` runs."""
         ...
 
     def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
-        """Set who may connect as what; a peer taken out is cut off at once."""
+        """Set the peers' roles. A peer that is removed is disconnected immediately."""
         ...
 
     def report(self, peer: bytes, verdict: Verdict) -> None:
-        """Tell what a frame of this peer was worth; feeds score, mute, disconnect, refusal."""
+        """Record the verdict on a peer's frame, which may mute, disconnect or ban the peer."""
         ...
 
     def late(self, peer: bytes, seconds: float) -> None:
-        """Tell how late a vote of this peer came, for its row of `keeper peers`."""
+        """Record how late a peer's vote arrived, for `keeper peers`."""
         ...
 
     def distance(self, peer: bytes) -> float | None:
-        """Return the least of the recent round trips in seconds, or None if not measured."""
+        """Return the minimum recent round trip in seconds, or None if not measured."""
         ...
 
     def peers(self) -> tuple[PeerView, ...]:
@@ -217,7 +219,7 @@ class Network(Protocol):
 
 
 def check_size(size: int, limit: int) -> None:
-    """Refuse to send what every peer would refuse to take.
+    """Refuse to send a frame that every peer would reject as too large.
 
     Raises:
         LocalError: the frame is over the limit.

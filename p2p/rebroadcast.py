@@ -1,16 +1,17 @@
-"""What members say again of others, and when it can be left out.
+"""Delay the rebroadcast of other members' messages, and skip it when it is redundant.
 
-    own words, answers ───────────────────────────────────────────────▶ sent at once
-    certificates, what a signer told us ─┬─ to a far member ──────────▶ sent at once
-                                         └─ to a near one ─ `HOLD_S` ─▶ sent if it may lack it
+    own messages, replies ──────────────────────────────────────▶ sent at once
+    certificates, others' messages ─┬─ to a distant member ─────▶ sent at once
+                                    └─ to a near one ─ `HOLD_S` ─▶ sent if it may lack them
 
-An echo beats a slow link, and reaches whom a liar left out. Where links are quick, everybody has
-heard the signers themselves before an echo comes: two of three messages of a view say nothing new.
+A rebroadcast ("echo") can overtake a slow link, and reaches members that a Byzantine sender
+skipped. On fast links every member has already received the original, so two thirds of a view's
+messages would be redundant.
 
-A member has a certificate if it sent it, or voted as only its holder does; a block if it voted for
-it. Nobody lacks a certificate when q + f members told us the same vote: q of them are honest and
-told everybody. Liars that could split the committee leave that number incomplete, so what proves
-their guilt is always passed on.
+A member has a certificate if it sent it or cast a vote that requires it, and has a block if it
+voted for it. No member lacks a certificate once q + f members have sent us the same vote, because q
+of them are honest and broadcast it. Byzantine members that try to split the committee keep the
+count below that, so the evidence against them is always forwarded.
 """
 
 import math
@@ -22,24 +23,24 @@ from p2p.types import Certificate, Committee, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
 
 HOLD_S = 0.1
-"""Less than the agreement's least bound on a message: whoever needs an echo still votes in time."""
+"""Shorter than the smallest consensus delay bound, so a member that needs an echo votes in time."""
 NEAR_S = 0.01
-"""Round trip of a near member. Farther ones gain milliseconds from an echo, near ones nothing."""
+"""Round trip below which a member is near. Only more distant members gain time from an echo."""
 FACTS_HELD = 64
-"""Votes remembered by kind, view and block: some ten views."""
+"""Number of (kind, view, block) entries remembered: about ten views."""
 
 Fact = tuple[Kind | None, int, bytes]
-"""What can be known: a certificate by its kind, or a block (None), of a view."""
+"""Identifies a certificate by kind, view and digest, or a block if the kind is None."""
 
 
 class Rebroadcaster:
-    """Holds echoes back and drops what turns out to be known; pure, driven by a service.
+    """Delays echoes and drops those that the recipient turns out to have. It does no I/O.
 
-    `now` is any clock that is never set back.
+    `now` can come from any monotonic clock.
     """
 
     def __init__(self, committee: Committee, me: int, is_near: Callable[[int], bool]) -> None:
-        """Start with nothing known; `is_near(member)` is asked for every echo."""
+        """Start with no knowledge. `is_near(member)` is called for every echo."""
         self._committee, self._me, self._is_near = committee, me, is_near
         self._enough = committee.quorum + committee.faults
         self._voted: OrderedDict[Fact, set[int]] = OrderedDict()
@@ -48,11 +49,11 @@ class Rebroadcaster:
 
     @property
     def deadline(self) -> float:
-        """Return when `due` has something to say."""
+        """Return the time at which the next held echo is due."""
         return self._held[0][0] if self._held else math.inf
 
     def heard(self, member: int, message: Message) -> None:
-        """Note what a member, or this one, shows to know by saying this itself."""
+        """Record what a message proves that its sender, which may be this member, already has."""
         match message:
             case Vote(kind=kind, view=view, digest=digest, signer=signer) if signer == member:
                 self._note(self._voted, (kind, view, digest), member)
@@ -82,14 +83,14 @@ class Rebroadcaster:
         members.add(member)
 
     def _is_known(self, send: Send, fact: Fact) -> bool:
-        """Return whether a member has this, or will hear it from its signers."""
+        """Return whether a member has this fact or will receive it from its signers."""
         return (
             send.member in self._known.get(fact, ())
             or len(self._voted.get(fact, ())) >= self._enough
         )
 
     def hold(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:
-        """Return what is to be done at once of the effects of a vote, a certificate or a block."""
+        """Hold back the echoes for near members, and return the effects to perform now."""
         at_once: list[Effect] = []
         for effect in effects:
             fact = self._echoed(effect.message) if isinstance(effect, Send | Broadcast) else None
@@ -111,7 +112,7 @@ class Rebroadcaster:
         return at_once
 
     def _echoed(self, message: Message) -> Fact | None:
-        """Return what a message says again, or None for a word of our own."""
+        """Return the fact that a message rebroadcasts, or None for a message of our own."""
         match message:
             case Certificate(kind=kind, view=view, digest=digest):
                 return kind, view, digest
@@ -123,7 +124,7 @@ class Rebroadcaster:
                 return None
 
     def due(self, now: float) -> Sequence[Effect]:
-        """Return the echoes that waited long enough."""
+        """Return the echoes whose delay has passed."""
         ready = [echo for at, echo, _ in self._held if at <= now]
         self._held = [held for held in self._held if held[0] > now]
         return ready

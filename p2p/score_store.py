@@ -1,4 +1,4 @@
-"""Scores on disk, so a restart of ours does not wash anybody clean."""
+"""Persist peer scores, so that restarting this node does not clear penalties."""
 
 from collections.abc import Iterable
 
@@ -11,7 +11,7 @@ _TABLE = """CREATE TABLE peer_score (
 
 
 class StoredScores:
-    """Implements `p2p.gater.ScoreBook` over the node's database."""
+    """Implements `p2p.gater.ScoreStore` on the node's database."""
 
     def __init__(self, store: Store) -> None:
         self._store = store

@@ -1,16 +1,16 @@
-"""What one message says about its sender, and what a sender's messages add up to.
+"""Verdicts on single messages, and the penalty score that they add up to.
 
-    ACCEPT ─ nothing        IGNORE(reason) ─ a little        REJECT(reason) ─ a lot
-                         score, halved every minute
-    good ──≥ 35──► muted ──≥ 50──► disconnected and refused, 10 s doubling to 10 min ──► good
+    ACCEPT: no points      IGNORE(reason): few points      REJECT(reason): many points
+                            the score halves every minute
+    good ──≥ 35──► muted ──≥ 50──► disconnected and banned, 10 s doubling to 10 min ──► good
 
-Muted is: not relayed, not answered. What it says still reaches its judges, who believe nobody and
-need everybody; so its mistakes still count, and the third strike ends it.
+A muted peer is neither relayed nor answered. Its messages are still validated and processed,
+because consensus may need them, so further violations count and the third one bans it. The standing
+of a banned peer is called `REFUSED`.
 
-Faults of the network (time-outs, resets, full queues on our side) never cost points. Scores are by
-peer id, kept across reconnects and restarts, so coming back does not wash a peer clean. What a
-member of the committee pays for, and how long it may be refused, `p2p.gater` says. Pure: time is an
-argument, in seconds of one clock that survives restarts.
+Network faults (timeouts, resets, our own full queues) never cost points. Scores are kept by peer id
+across reconnects and restarts. `p2p.gater` defines the more lenient rules for committee members.
+This module is pure: time is an argument, in seconds of a clock that survives restarts.
 """
 
 import math
@@ -27,12 +27,12 @@ HALF_LIFE_S = 60.0
 REFUSAL_S = 10.0
 REFUSAL_MAX_S = 600.0
 FORGIVEN_AFTER_S = 3600.0
-"""A peer that behaved this long after a refusal starts again from the shortest one."""
+"""After this long without a ban, a peer's next ban has the shortest duration again."""
 PEERS_HELD = 4096
-"""Bound on records of strangers; the one touched longest ago is dropped first."""
+"""Maximum number of score entries; the least recently updated is evicted first."""
 
 POINTS: dict[Reason, float] = {
-    # three strikes: nobody honest produces these
+    # No honest peer causes these, so three of them lead to a ban.
     Reason.MALFORMED: 20.0,
     Reason.OVERSIZE: 20.0,
     Reason.BAD_SIGNATURE: 20.0,
@@ -40,7 +40,7 @@ POINTS: dict[Reason, float] = {
     Reason.BELOW_QUORUM: 20.0,
     Reason.WRONG_LEADER: 20.0,
     Reason.EQUIVOCATION: 20.0,
-    # a flood of the muxer; a message over its rate is only ignored, and costs a tenth
+    # Applies to muxer floods. A message over the rate limit is only ignored, for 0.1 points.
     Reason.RATE_LIMITED: 20.0,
     Reason.WRONG_CONFIG: 2.0,
     # an honest keeper may be an epoch behind or ahead for a while
@@ -51,33 +51,33 @@ POINTS: dict[Reason, float] = {
     Reason.TOO_FAR_AHEAD: 0.05,
     Reason.UNKNOWN_PARENT: 0.05,
     Reason.RECONNECTING: 10.0,
-    # asking again after being told no
+    # a request from a peer that is muted or banned
     Reason.REFUSED: 2.0,
     # our own queue: no fault of the peer
     Reason.QUEUE_FULL: 0.0,
 }
 REJECTED_POINTS = 5.0
-"""A rejection for any reason not in the table (a wrong proposal content)."""
+"""Points for a rejection whose reason is not in the table, such as invalid proposal content."""
 
 IGNORED_POINTS_MAX = 0.1
-"""What is only ignored never costs more than this."""
+"""Maximum points for an ignored message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Accept:
-    """Valid, new, acted upon."""
+    """The message was valid and new, and was processed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ignore:
-    """Of no use here and now; may be innocent."""
+    """The message is not useful now, but an honest peer could have sent it."""
 
     reason: Reason
 
 
 @dataclass(frozen=True, slots=True)
 class Reject:
-    """No honest keeper sends this."""
+    """No honest keeper would send the message."""
 
     reason: Reason
 
@@ -87,7 +87,7 @@ ACCEPT = Accept()
 
 
 class PeerStanding(StrEnum):
-    """What a peer may do now."""
+    """A peer's current status. `REFUSED` means banned."""
 
     GOOD = "good"
     MUTED = "muted"
@@ -96,7 +96,7 @@ class PeerStanding(StrEnum):
 
 @dataclass(slots=True)
 class RateLimiter:
-    """`rate` tokens a second up to `burst`; starts full."""
+    """A token bucket that refills at `rate` tokens a second up to `burst`, and starts full."""
 
     rate: float
     burst: float
@@ -117,7 +117,7 @@ class RateLimiter:
         return True
 
     def wait(self, now: float, amount: float = 1.0) -> float:
-        """Return in how many seconds there are enough tokens, or the burst, if that is less."""
+        """Return the seconds until `amount` tokens, capped at the burst, are available."""
         held = min(self.burst, self.tokens + max(0.0, now - self.at) * self.rate)
         return max(0.0, min(amount, self.burst) - held) / self.rate
 
@@ -148,8 +148,8 @@ class _Entry:
 class Scores:
     """Scores of every peer seen.
 
-    Invariants: a score is never negative; at most `PEERS_HELD` entries; the refusal of a peer only
-    ends by time.
+    Invariants: a score is never negative, there are at most `PEERS_HELD` entries, and a ban ends
+    only when its time expires.
     """
 
     def __init__(self, records: Iterable[PeerScore] = ()) -> None:
@@ -160,7 +160,7 @@ class Scores:
             )
 
     def judge(self, peer: bytes, verdict: Verdict, now: float, times: int = 1) -> PeerStanding:
-        """Count a verdict, so many times, and return the peer's standing after it."""
+        """Apply a verdict `times` times and return the peer's new standing."""
         if isinstance(verdict, Accept):
             return self.standing(peer, now)
         points = POINTS.get(verdict.reason, REJECTED_POINTS)
@@ -179,22 +179,22 @@ class Scores:
         return self.standing(peer, now)
 
     def count(self, peer: bytes, reason: Reason, times: int = 1) -> None:
-        """Count messages that were dropped for no fault of the peer: they cost it nothing."""
+        """Count dropped messages without penalizing the peer."""
         self._entry(peer).drops[reason] += times
 
     def refused_until(self, peer: bytes) -> float:
-        """Return when the peer's newest refusal ends, or ended."""
+        """Return the end time of the peer's latest ban."""
         entry = self._entries.get(peer)
         return 0.0 if entry is None else entry.refused_until
 
     def shorten(self, peer: bytes, until: float) -> None:
-        """Let a refusal end at `until` at the latest."""
+        """End the peer's ban no later than `until`."""
         entry = self._entries.get(peer)
         if entry is not None:
             entry.refused_until = min(entry.refused_until, until)
 
     def standing(self, peer: bytes, now: float) -> PeerStanding:
-        """Return what the peer may do."""
+        """Return the peer's current standing."""
         entry = self._entries.get(peer)
         if entry is None:
             return PeerStanding.GOOD
@@ -203,17 +203,17 @@ class Scores:
         return PeerStanding.MUTED if entry.decayed(now) >= MUTE_AT else PeerStanding.GOOD
 
     def score(self, peer: bytes, now: float) -> float:
-        """Return the decayed score; 0 is spotless."""
+        """Return the decayed score; 0 means no penalties."""
         entry = self._entries.get(peer)
         return 0.0 if entry is None else entry.decayed(now)
 
     def drops(self, peer: bytes) -> tuple[tuple[Reason, int], ...]:
-        """Return how many messages were dropped for which reason, most first."""
+        """Return the number of dropped messages by reason, most frequent first."""
         entry = self._entries.get(peer)
         return () if entry is None else tuple(entry.drops.most_common())
 
     def records(self) -> tuple[PeerScore, ...]:
-        """Return what must survive a restart; a thread may ask while others are judged."""
+        """Return the records to persist. Safe to call from a thread while scores change."""
         return tuple(
             PeerScore(peer, entry.score, entry.at, entry.refusals, entry.refused_until)
             for peer, entry in list(self._entries.items())

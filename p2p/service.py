@@ -1,11 +1,11 @@
-"""The agreement on a network: frames in, effects out, one task, one clock.
+"""Run the consensus state machine on a network, in one task with one clock.
 
     inbox ─► decode ─► core.receive ─┐
-    timer ───────────► core.tick ────┼─► effects, in order: persist, then send, then tell
-    own observation ─► core.observe ─┘                                  └─ echoes may wait
+    timer ───────────► core.tick ────┼─► effects, in order: persist, send, notify
+    own observation ─► core.observe ─┘                               └─ echoes may be delayed
 
-A frame of the consensus road starts with one byte that says for whom it is, so sealing shares the
-links with voting. This shell decides nothing: what a message is worth, the core says.
+The first byte of a consensus frame selects a channel, so sealing shares the links with voting. This
+module only does I/O; the core validates the messages.
 """
 
 import math
@@ -31,7 +31,7 @@ from p2p.consensus.effects import (
     Refused,
     Send,
 )
-from p2p.consensus.wal import VoteLog, must_last
+from p2p.consensus.wal import VoteLog, needs_fsync
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, StreamProtocol, Topic
 from p2p.rebroadcast import NEAR_S, Rebroadcaster
@@ -48,7 +48,7 @@ from p2p.types import (
 )
 from p2p.wire import decode, encode
 
-INNOCENT = frozenset(
+BENIGN_REASONS = frozenset(
     {
         Reason.STALE,
         Reason.OTHER_EPOCH,
@@ -63,16 +63,17 @@ INNOCENT = frozenset(
         Reason.TOO_MANY_ATTEMPTS,
     }
 )
-"""Reasons an honest keeper may cause: one that restarts asks a lot, and repeats itself; one whose
-peer restarted spends nonces of the life before. They cost a member nothing, others hardly."""
-AT_ONCE = 32
-"""Frames judged before what follows from them is done, and other tasks get their turn."""
+"""Reasons that an honest keeper can cause. After a restart it sends many requests and duplicates,
+and its peers use nonces from its previous run. These cost a member no points and others few.
+"""
+MAX_BATCH = 32
+"""Maximum frames processed before effects are performed and other tasks can run."""
 FIRSTS_HELD = 64
-"""(view, kind) pairs whose first vote is remembered, to tell how late the others came."""
+"""Number of (view, kind) pairs whose first vote time is kept, to measure the others' delay."""
 
 
 class Channel(IntEnum):
-    """First byte of a frame on the consensus road."""
+    """The first byte of a consensus frame."""
 
     AGREEMENT = 1
     SEALING = 2
@@ -82,16 +83,16 @@ class Channel(IntEnum):
 
 Act = Callable[[], Sequence[Effect]]
 Take = Callable[[bytes, bytes], Verdict]
-"""take(peer, frame) -> what it was worth."""
+"""take(peer, frame) -> verdict."""
 
 
 def verdict_of(reason: Reason) -> Verdict:
-    """Return how a refusal by the core counts against the sender."""
-    return Ignore(reason) if reason in INNOCENT else Reject(reason)
+    """Return the verdict for a message that the core refused."""
+    return Ignore(reason) if reason in BENIGN_REASONS else Reject(reason)
 
 
 def epoch_of(message: Message) -> int | None:
-    """Return the epoch a message speaks in; None for questions, which a late keeper may ask."""
+    """Return a message's epoch, or None for requests, which a lagging keeper may also send."""
     match message:
         case Need() | Sync():
             return None
@@ -102,10 +103,10 @@ def epoch_of(message: Message) -> int | None:
 
 
 class ConsensusService:
-    """Runs one `Consensus` on a `Network` and hands other frames to whoever takes them.
+    """Runs one `Consensus` on a `Network` and passes other frames to their handlers.
 
-    Invariants: effects are performed in order, and nothing is sent before what precedes it is
-    durable; only this task calls the core.
+    Invariants: effects are performed in order, nothing is sent before the preceding log records are
+    durable, and only this task calls the core.
     """
 
     def __init__(
@@ -122,20 +123,20 @@ class ConsensusService:
         """Create a service; nothing happens before `run`.
 
         Args:
-            core: the machine, not started.
-            network: carries frames; its `run` is somebody else's task.
+            core: the state machine, not started.
+            network: carries frames; the caller runs it.
             log: the core's log.
             tell: gets every `Finalized`, `Jumped`, `Equivocated`, `Refused` and `Noted`.
-            accept: whether the application takes an observation's body.
-            others: who takes frames of other topics (by topic) and channels.
-            clock: unix time in seconds; being set costs views, not safety.
+            accept: whether the application accepts an observation's body.
+            others: handlers for the frames of other topics and channels.
+            clock: unix time in seconds; a clock jump can cost views but not safety.
             in_thread: write the log in a thread; False on virtual time.
         """
         self._core, self._network, self._log = core, network, log
-        self._tell, self._accept = tell, accept
+        self._notify, self._accept = tell, accept
         self._others = dict(others or {})
         self._clock, self._in_thread = clock, in_thread
-        self._calls, self._called = trio.open_memory_channel[Act](0)  # who calls waits for its turn
+        self._calls, self._called = trio.open_memory_channel[Act](0)  # callers block until served
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
@@ -144,12 +145,12 @@ class ConsensusService:
         )
         self._firsts: OrderedDict[tuple[int, int], float] = OrderedDict()
 
-    # what the node calls, from any task of this thread
+    # public API, callable from any task of this thread
 
     async def observe(self, observation: SignedObservation) -> None:
-        """Send this keeper's observation to those who may propose next, and count it.
+        """Send this keeper's observation to the next leaders, and pass it to the core.
 
-        One more than there may be liars; everybody else reads it in the block.
+        It goes to the leaders of f + 1 views. The other members read it in the block.
         """
         core, frame = self._core, _frame(observation)
         views = range(core.view, core.view + core.committee.faults + 1)
@@ -158,7 +159,7 @@ class ConsensusService:
         await self.call(lambda: self._core.observe(observation, self._clock()))
 
     async def retry(self) -> None:
-        """Let the core ask its application again: something it waited for has come."""
+        """Make the core call its application again, because data that it waited for has arrived."""
         await self.call(lambda: self._core.retry(self._clock()))
 
     async def call(self, act: Act) -> None:
@@ -166,17 +167,17 @@ class ConsensusService:
         self._idle.cancel()
         await self._calls.send(act)
 
-    # the shell
+    # event loop
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled."""
+        """Participate in consensus until cancelled."""
         await self._perform(self._core.start(self._clock()))
         task_status.started()
         while True:
             await self._perform(await self._next())
 
     async def _next(self) -> Sequence[Effect]:
-        """Return what follows from the next thing that happens."""
+        """Wait for the next call, frame or timeout, and return its effects."""
         try:
             return self._called.receive_nowait()()
         except trio.WouldBlock:
@@ -185,29 +186,31 @@ class ConsensusService:
         wait = math.inf if due is None else max(0.0, due - self._clock())
         deadline = min(trio.current_time() + wait, self._echoes.deadline)
         with trio.CancelScope(deadline=deadline) as self._idle:
-            return self._heard(await self._network.inbox.receive())
+            return self._process_batch(await self._network.inbox.receive())
         if echoes := self._echoes.due(trio.current_time()):
             return echoes
         return () if due is None or due > self._clock() else self._core.tick(self._clock())
 
-    def _heard(self, item: Inbound) -> Sequence[Effect]:
-        """Judge a frame, and those behind it as long as nothing follows from them."""
-        effects = self._taken(item)
-        for _ in range(AT_ONCE):
+    def _process_batch(self, item: Inbound) -> Sequence[Effect]:
+        """Process a frame, then further queued frames until one produces effects."""
+        effects = self._process(item)
+        for _ in range(MAX_BATCH):
             if effects or (more := self._network.inbox.receive_nowait()) is None:
                 break
-            effects = self._taken(more)
+            effects = self._process(more)
         return effects
 
-    def _taken(self, item: Inbound) -> Sequence[Effect]:
+    def _process(self, item: Inbound) -> Sequence[Effect]:
         try:
-            match item.road:
+            match item.protocol:
                 case StreamProtocol.CONSENSUS:
                     return self._on_link(item)
-                case Topic.OBSERVATIONS:  # as members of the first releases say it
+                case Topic.OBSERVATIONS:  # members on older releases gossip their observations
                     return self._on_observation(item, decode(item.frame, peer_id_text(item.peer)))
                 case _:
-                    self._network.report(item.peer, self._other(item.road, item.peer, item.frame))
+                    self._network.report(
+                        item.peer, self._other(item.protocol, item.peer, item.frame)
+                    )
         except RemoteFault as fault:
             self._network.report(item.peer, verdict_of(fault.reason))
         return ()
@@ -266,7 +269,7 @@ class ConsensusService:
         for effect in effects:
             match effect:
                 case Persist(records):
-                    if self._in_thread and must_last(records):
+                    if self._in_thread and needs_fsync(records):
                         await trio.to_thread.run_sync(self._log.write, records)
                     else:
                         self._log.write(records)
@@ -277,13 +280,13 @@ class ConsensusService:
                     self._network.send(members[member].peer_id, _frame(message))
                 case Refused(member, reason):
                     self._network.report(members[member].peer_id, verdict_of(reason))
-                    self._tell(effect)
+                    self._notify(effect)
                 case Finalized():
                     certificate = encode(effect.certificate)
                     self._network.publish(Topic.CERTIFICATES, certificate, self._peers)
-                    self._tell(effect)
+                    self._notify(effect)
                 case Jumped() | Equivocated() | Noted():
-                    self._tell(effect)
+                    self._notify(effect)
 
     def _is_near(self, peer: bytes) -> bool:
         distance = self._network.distance(peer)

@@ -1,10 +1,10 @@
-"""A network in one process on virtual time, from a seed: the verified fake of the port.
+"""A seeded in-process network on virtual time that passes the same tests as the real one.
 
     node a ─ send ─► [partition? loss? ─► delay, maybe twice, maybe late] ─► gate of b ─► inbox
-                                        one random stream for the whole world
+                                        one random stream for the whole simulation
 
-Timers are trio sleeps, so under `MockClock(autojump_threshold=0)` hours pass in milliseconds. The
-same gate as the real host judges what arrives: admission, size, rate, score.
+Timers are trio sleeps, so under `MockClock(autojump_threshold=0)` hours pass in milliseconds.
+Inbound frames pass the same gate as on the real host: admission, size, rate and score.
 """
 
 import inspect
@@ -28,7 +28,7 @@ from p2p.scoring import Reject, Verdict
 
 @dataclass(frozen=True, slots=True)
 class LinkFaults:
-    """What the world does to messages. Seconds and probabilities."""
+    """Simulated link faults, as seconds and probabilities."""
 
     delay_s: tuple[float, float] = (0.02, 0.08)
     loss: float = 0.0
@@ -38,15 +38,15 @@ class LinkFaults:
 
 
 class SimulatedWire:
-    """The air between simulated nodes.
+    """The simulated medium that connects the nodes.
 
-    Invariants: every choice comes from one seeded stream in the order of calls; delivery happens
-    only while the receiver runs.
+    Invariants: all randomness comes from one seeded generator, in call order. A message is
+    delivered only while its receiver runs.
     """
 
-    def __init__(self, seed: int, weather: LinkFaults | None = None) -> None:
+    def __init__(self, seed: int, faults: LinkFaults | None = None) -> None:
         self._random = random.Random(seed)
-        self.weather = weather or LinkFaults()
+        self.faults = faults or LinkFaults()
         self._nodes: dict[bytes, SimulatedNetwork] = {}
         self._sides: tuple[frozenset[bytes], ...] = ()
         self._count = 0
@@ -54,12 +54,12 @@ class SimulatedWire:
         self._changed = trio.Event()
 
     def partition(self, *sides: Iterable[bytes]) -> None:
-        """Cut the world: only peers of the same side hear each other. No side heals it."""
+        """Partition the network so that only peers on one side communicate. No sides heals it."""
         self._sides = tuple(frozenset(side) for side in sides)
 
-    def set_weather(self, **changes: Any) -> None:
-        """Change some of the conditions from now on."""
-        self.weather = replace(self.weather, **changes)
+    def set_faults(self, **changes: Any) -> None:
+        """Change some of the link faults from now on."""
+        self.faults = replace(self.faults, **changes)
 
     def hears(self, source: bytes, target: bytes) -> bool:
         """Return whether messages can pass now."""
@@ -76,7 +76,7 @@ class SimulatedWire:
         return tuple(sorted(self._nodes))
 
     def enter(self, node: "SimulatedNetwork") -> None:
-        """A node starts listening.
+        """Register a node that starts listening.
 
         Raises:
             LocalError: its identity is already in use.
@@ -90,26 +90,26 @@ class SimulatedWire:
         self._nodes[node.me] = node
 
     def leave(self, node: "SimulatedNetwork") -> None:
-        """A node stops; what is under way to it is lost."""
+        """Remove a node that stops. Messages in flight to it are lost."""
         self._nodes.pop(node.me, None)
 
     def carry(self, source: bytes, target: bytes, deliver: Callable[[], None]) -> None:
-        """Deliver once, never or twice, after a delay, unless a partition or a crash forbids."""
+        """Deliver zero, one or two copies after a delay, unless partitioned or stopped."""
         if not self.hears(source, target):
             return
-        if self._random.random() < self.weather.loss:
+        if self._random.random() < self.faults.loss:
             return
-        copies = 2 if self._random.random() < self.weather.duplicate else 1
+        copies = 2 if self._random.random() < self.faults.duplicate else 1
         for _ in range(copies):
-            delay = self._random.uniform(*self.weather.delay_s)
-            if self._random.random() < self.weather.reorder:
+            delay = self._random.uniform(*self.faults.delay_s)
+            if self._random.random() < self.faults.reorder:
                 delay *= 10
             self._count += 1
             heappush(self._due, (trio.current_time() + delay, self._count, deliver))
         self._changed.set()
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Deliver what is due until cancelled; one such task for the whole world."""
+        """Deliver due messages until cancelled. One such task serves the whole simulation."""
         task_status.started()
         while True:
             self._changed = trio.Event()
@@ -125,24 +125,24 @@ class SimulatedNetwork:
 
     def __init__(
         self,
-        world: SimulatedWire,
+        wire: SimulatedWire,
         seed: bytes,
         limits: Limits | None = None,
         metrics: Metrics | None = None,
         book: ScoreStore | None = None,
     ) -> None:
-        """Create a node of the world; it takes part while `run` runs.
+        """Create a simulated node, which is online while `run` runs.
 
         Args:
-            world: shared by all nodes.
+            wire: shared by all nodes.
             seed: the 32-byte identity seed.
-            limits: as of a real node.
-            metrics: this node's instruments.
-            book: where its scores survive a restart.
+            limits: the same as for a real node.
+            metrics: this node's metrics.
+            book: persistent storage for peer scores.
         """
         self.me = peer_id_of(seed)
         self.limits = limits or Limits()
-        self._world = world
+        self._wire = wire
         self.gate = Gate(
             self.me,
             self.limits,
@@ -156,8 +156,8 @@ class SimulatedNetwork:
         self._answers: trio.MemorySendChannel[Callable[[], Any]] | None = None
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part in the world until cancelled."""
-        self._world.enter(self)
+        """Stay online until cancelled."""
+        self._wire.enter(self)
         try:
             async with trio.open_nursery() as nursery:
                 sender, receiver = trio.open_memory_channel[Callable[[], Any]](256)
@@ -167,16 +167,16 @@ class SimulatedNetwork:
                     nursery.start_soon(job)
         finally:
             self._answers = None
-            self._world.leave(self)
+            self._wire.leave(self)
             self.gate.save()
 
     def send(self, peer: bytes, frame: bytes) -> None:
         """Queue a frame to a committee member."""
         check_size(len(frame), self.limits.frame_bytes)
-        if peer not in self.gate.committee or self._world.node(self.me) is not self:
+        if peer not in self.gate.committee or self._wire.node(self.me) is not self:
             return
         self.gate.sent(peer, len(frame))
-        self._world.carry(self.me, peer, lambda: self._deliver(peer, frame))
+        self._wire.carry(self.me, peer, lambda: self._deliver(peer, frame))
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame to every other committee member."""
@@ -184,15 +184,15 @@ class SimulatedNetwork:
             self.send(peer, frame)
 
     def publish(self, topic: Topic, frame: bytes, knowing: frozenset[bytes] = frozenset()) -> None:
-        """Queue a frame to everybody else who listens."""
+        """Queue a frame to every other running node."""
         check_size(len(frame), self.limits.gossip_bytes)
-        for peer in self._world.running():
+        for peer in self._wire.running():
             if peer != self.me and peer not in knowing:
-                self._world.carry(self.me, peer, self._delivery(peer, topic, frame))
+                self._wire.carry(self.me, peer, self._delivery(peer, topic, frame))
 
     def _delivery(self, peer: bytes, topic: Topic, frame: bytes) -> Callable[[], None]:
         def deliver() -> None:
-            node = self._world.node(peer)
+            node = self._wire.node(peer)
             if node is None or not node.admitted(self.me):
                 return
             if node.gate.role(self.me) is Role.FOLLOWER:
@@ -205,7 +205,7 @@ class SimulatedNetwork:
         return deliver
 
     def _deliver(self, peer: bytes, frame: bytes) -> None:
-        node = self._world.node(peer)
+        node = self._wire.node(peer)
         if node is None or not node.admitted(self.me):
             return
         if self.me not in node.gate.committee:
@@ -220,17 +220,17 @@ class SimulatedNetwork:
         )
 
     def admitted(self, peer: bytes) -> bool:
-        """Return whether a connection with this peer would stand, counting a refusal."""
+        """Return whether this peer may connect, and count a refusal."""
         reason = self.gate.admits(peer)
         if reason is not None:
             self.gate.denied(reason)
         self.gate.connected(peer, reason is None)
         return reason is None
 
-    async def request(self, peer: bytes, road: StreamProtocol, frame: bytes) -> bytes:
-        """Return a peer's answer; a lost question or answer waits for the caller's deadline."""
-        node = self._world.node(peer)
-        if node is None or not self._world.hears(self.me, peer) or not node.admitted(self.me):
+    async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
+        """Return a peer's response. If a message is lost, wait until the caller's deadline."""
+        node = self._wire.node(peer)
+        if node is None or not self._wire.hears(self.me, peer) or not node.admitted(self.me):
             await trio.lowlevel.checkpoint()
             raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE)
         answered = trio.Event()
@@ -240,7 +240,7 @@ class SimulatedNetwork:
             answers.append(answer)
             answered.set()
 
-        self._world.carry(self.me, peer, lambda: node.ask(self.me, road, frame, back))
+        self._wire.carry(self.me, peer, lambda: node.ask(self.me, protocol, frame, back))
         await answered.wait()
         answer = answers[0]
         if isinstance(answer, RemoteFault):
@@ -253,18 +253,18 @@ class SimulatedNetwork:
     def ask(
         self,
         peer: bytes,
-        road: StreamProtocol,
+        protocol: StreamProtocol,
         frame: bytes,
         back: Callable[[bytes | RemoteFault], None],
     ) -> None:
-        """Answer a question that arrived, through the air."""
-        handler = self._handlers.get(road)
+        """Handle a request and send the response over the simulated wire."""
+        handler = self._handlers.get(protocol)
 
         def reply(answer: bytes | RemoteFault) -> None:
-            self._world.carry(self.me, peer, lambda: back(answer))
+            self._wire.carry(self.me, peer, lambda: back(answer))
 
         refused = RemoteFault(peer_id_text(self.me), Reason.REFUSED)
-        if handler is None or not self.gate.may_ask(peer):
+        if handler is None or not self.gate.admit_request(peer):
             reply(refused)
             return
         if len(frame) > self.limits.request_bytes:
@@ -288,26 +288,26 @@ class SimulatedNetwork:
             except trio.WouldBlock:
                 reply(refused)
 
-    def serve(self, road: StreamProtocol, handler: Handler) -> None:
-        """Answer requests of a road."""
-        self._handlers[road] = handler
+    def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
+        """Set the handler of a request protocol."""
+        self._handlers[protocol] = handler
 
     def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
-        """Set who may connect as what."""
+        """Set the peers' roles."""
         for peer in self.gate.allow(committee, bonded):
             self.gate.connected(peer, False)
 
     def report(self, peer: bytes, verdict: Verdict) -> None:
-        """Tell what a frame of this peer was worth."""
+        """Record the verdict on a peer's frame."""
         self.gate.report(peer, verdict)
 
     def late(self, peer: bytes, seconds: float) -> None:
-        """Tell how late a vote of this peer came."""
+        """Record how late a peer's vote arrived."""
         self.gate.late(peer, seconds)
 
     def distance(self, peer: bytes) -> float | None:
-        """Return the round trip of the world's quickest messages."""
-        return 2 * self._world.weather.delay_s[0] if peer in self.gate.committee else None
+        """Return the shortest possible round trip of the simulation."""
+        return 2 * self._wire.faults.delay_s[0] if peer in self.gate.committee else None
 
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known."""

@@ -1,10 +1,10 @@
-"""Catching up and following: certificates say what is final, histories bring what was decided.
+"""Serve and fetch finalized blocks, for followers and for keepers that are catching up.
 
     follower ── certificates topic ──► quorum of signatures? ──► Sync(from view) ──► keeper
-             ◄── History: blocks and one certificate ── one chain up to it? ──► told, block by block
+             ◄── History: blocks and one certificate ── hash chain valid? ──► deliver each block
 
-Nothing is believed because of who sent it: one finality certificate is checked, and parent digests
-carry its weight to every block. A follower needs no bond and no key, and serves what it holds.
+The sender is not trusted. One finality certificate is verified, and the parent digests extend that
+proof to every block. A follower needs no bond or key, and serves the blocks that it has.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,21 +27,21 @@ from p2p.service import Take
 from p2p.types import Certificate, Committee, History, Kind, Need, Sync
 from p2p.wire import decode, digest_of, encode
 
-PATIENCE_S = 5.0
-"""How long one peer may take to answer; then the next is asked."""
+TIMEOUT_S = 5.0
+"""Timeout of a sync request, after which the next peer is asked."""
 POLL_S = 5.0
-"""How often a follower asks without having heard a certificate."""
+"""Polling interval of a follower that has received no new certificate."""
 
 
 class HistoryServer:
-    """Answers `/sync/1` and `/need/1` from a log: the same for keepers and followers."""
+    """Serves `/sync/1` and `/need/1` from a log, on keepers and followers alike."""
 
     def __init__(self, log: VoteLog, epoch: Callable[[], int]) -> None:
-        """Create a server; `epoch()` is the epoch a `Need` is about."""
+        """Create a server. `epoch()` returns the epoch to which a `Need` refers."""
         self._log, self._epoch = log, epoch
 
     def attach(self, network: Network) -> None:
-        """Answer on a network from now on."""
+        """Register the request handlers on a network."""
         network.serve(StreamProtocol.SYNC, self.sync)
         network.serve(StreamProtocol.NEED, self.need)
 
@@ -49,32 +49,32 @@ class HistoryServer:
         """Return an encoded `History`, or nothing if there is none after that view.
 
         Raises:
-            RemoteFault: the question is not a `Sync`.
+            RemoteFault: the request is not a `Sync`.
         """
-        question = decode(frame, peer_id_text(peer))
-        if not isinstance(question, Sync):
+        request = decode(frame, peer_id_text(peer))
+        if not isinstance(request, Sync):
             raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, "not a sync request")
-        history = answer_sync(self._log, question.epoch, question.from_view)
+        history = answer_sync(self._log, request.epoch, request.from_view)
         return b"" if history is None else encode(history)
 
     def need(self, peer: bytes, frame: bytes) -> bytes:
         """Return the encoded messages that justify a view, as a msgpack list.
 
         Raises:
-            RemoteFault: the question is not a `Need`.
+            RemoteFault: the request is not a `Need`.
         """
-        question = decode(frame, peer_id_text(peer))
-        if not isinstance(question, Need):
+        request = decode(frame, peer_id_text(peer))
+        if not isinstance(request, Need):
             raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, "not a need request")
-        answers = answer_need(self._log, self._epoch(), question.view)
+        answers = answer_need(self._log, self._epoch(), request.view)
         return bytes(msgpack.packb([encode(answer) for answer in answers]))
 
 
 class Follower:
-    """Follows the final chain of one epoch without a bond.
+    """Follows the finalized chain of one epoch without a bond.
 
-    Invariants: `view` never falls; every block told follows the one told before it, or comes later
-    where nobody has what is between; a quorum of the committee finalised it or its descendant.
+    Invariants: `view` never decreases. Each delivered block is the child of the previous one,
+    unless no peer has the blocks between them. A quorum finalized the block or a descendant.
     """
 
     def __init__(
@@ -90,14 +90,14 @@ class Follower:
 
         Args:
             committee: of the epoch to follow, as the registry names it.
-            network: with the committee allowed; its `run` is somebody else's task.
+            network: with the committee allowed; the caller runs it.
             log: where final blocks are kept and served from.
             tell: gets each final block once, in order.
-            seals: judges frames of the seals topic.
-            links: judges frames of the consensus road: a follower may be called to a ceremony.
+            seals: handles frames of the seals topic.
+            links: handles consensus frames, because a follower may be invited to a key ceremony.
         """
         self.committee, self._network, self._log = committee, network, log
-        self._tell, self._seals, self._links = tell, seals, links
+        self._notify, self._seals, self._links = tell, seals, links
         self._scheme = Ecdsa()
         restored = log.restore(committee.epoch, committee.config)
         self.view = restored.final.view if restored.final is not None else 0
@@ -116,13 +116,13 @@ class Follower:
                 self._network.report(item.peer, self.take(item))
 
     def take(self, item: Inbound) -> Verdict:
-        """Judge one frame; a proven certificate ahead of us starts a fetch."""
+        """Validate one frame. A valid certificate for a later view starts a fetch."""
         try:
-            if item.road == Topic.CERTIFICATES:
+            if item.protocol == Topic.CERTIFICATES:
                 return self._on_certificate(item)
-            if item.road == Topic.SEALS and self._seals is not None:
+            if item.protocol == Topic.SEALS and self._seals is not None:
                 return self._seals(item.peer, item.frame)
-            if item.road == StreamProtocol.CONSENSUS and self._links is not None:
+            if item.protocol == StreamProtocol.CONSENSUS and self._links is not None:
                 return self._links(item.peer, item.frame)
         except RemoteFault as fault:
             return Reject(fault.reason)
@@ -162,9 +162,9 @@ class Follower:
 
     async def _fetch(self, peer: bytes) -> bool:
         try:
-            question = Sync(self.committee.epoch, self.view)
-            with trio.fail_after(PATIENCE_S):
-                raw = await self._network.request(peer, StreamProtocol.SYNC, encode(question))
+            request = Sync(self.committee.epoch, self.view)
+            with trio.fail_after(TIMEOUT_S):
+                raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             if not raw:
                 return False
             return self._adopt(peer, decode(raw, peer_id_text(peer)))
@@ -192,6 +192,6 @@ class Follower:
             proof = (history.certificate,) if last else ()
             self._log.write((body, *proof, final))
             self.view, self._digest = body.view, digest
-            self._tell(finalized_of(body, digest, history.certificate))
+            self._notify(finalized_of(body, digest, history.certificate))
         self._heard = max(self._heard, self.view)
         return True

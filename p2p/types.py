@@ -1,4 +1,4 @@
-"""What keepers say to each other: committee, votes, proposals, certificates.
+"""Consensus message types: committee, votes, proposals and certificates.
 
     Committee ── config ──▶ inside every signature
     SignedObservation ─┐
@@ -6,9 +6,9 @@
     Certificate ───────┘
     Need, Sync, History, Heartbeat: repair and catch-up, authenticated by the link, never signed
 
-The types carry bytes of an application that this package knows nothing about. A value of these
-types is well formed, not yet believed: signatures are checked by the agreement core. Hashes follow
-EIP-712, so any chain can check a vote or a certificate.
+Messages carry application bytes that are opaque to this package. A value of these types is well
+formed but not authenticated; the consensus core checks the signatures. Hashes follow EIP-712, so
+any chain can verify a vote or a certificate.
 """
 
 from dataclasses import dataclass, field
@@ -20,13 +20,13 @@ from keeper.common.hashing import keccak, type_hash
 from p2p.consensus.quorum import faults, quorum
 
 NO_DIGEST = bytes(32)
-"""What a nullify vote signs in place of a block."""
+"""The digest that a nullify vote signs in place of a block's."""
 VERSION = 1
 """Version of the wire format and of the rules; a heartbeat carries it."""
 
 
 class Kind(IntEnum):
-    """What a vote says about its view."""
+    """The kind of a vote."""
 
     NOTARIZE = 1
     NULLIFY = 2
@@ -35,7 +35,7 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One keeper as the registry names it: operator address (20 bytes) and libp2p peer id."""
+    """A keeper's registry entry: operator address (20 bytes) and libp2p peer id."""
 
     address: bytes
     peer_id: bytes
@@ -43,7 +43,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Committee:
-    """The members of one epoch; a member is spoken of by its index here."""
+    """The members of one epoch. Messages identify a member by its index in `members`."""
 
     network: bytes
     epoch: int
@@ -93,10 +93,10 @@ class Committee:
 
 @dataclass(frozen=True, slots=True)
 class SignedObservation:
-    """What one keeper saw at the start of a tick: three roots that it signs, and the body.
+    """A keeper's observation at the start of a tick: three signed roots and the body.
 
-    `heads_root` is a Merkle root, so one `Head` leaf can be shown alone on its chain. Whether the
-    body has these roots is the application's business.
+    `heads_root` is a Merkle root, so a single `Head` leaf can be proven on its chain. The
+    application checks that the body matches the roots.
     """
 
     epoch: int
@@ -112,7 +112,7 @@ class SignedObservation:
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """One signed word about one view."""
+    """A member's signed vote in one view."""
 
     epoch: int
     kind: Kind
@@ -141,7 +141,7 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A block, and why it may follow its parent; `signature` is the leader's own notarize vote.
+    """A block and its justification; `signature` is the leader's own notarize vote.
 
     `certificates` (that of the parent, those of skipped views) are outside of the digest.
     """
@@ -161,9 +161,9 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """Asks for everything that justifies a view: its proposal, certificates and votes.
+    """A request for everything that justifies a view: its proposal, certificates and votes.
 
-    The highest view, 2⁶³ − 1, asks for the newest vote of the asker, which may have lost it.
+    The highest view, 2⁶³ − 1, requests the sender's own latest vote, which it may have lost.
     """
 
     view: int
@@ -187,7 +187,7 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """Where a keeper stands. `heads` are (chain, height); `clock_ms` is its wall clock."""
+    """A keeper's progress. `heads` are (chain, height) pairs; `clock_ms` is its wall clock."""
 
     epoch: int
     config: bytes
@@ -209,7 +209,7 @@ _BLOCK = type_hash(
 def block_digest(
     parent_view: int, parent: bytes, tick: int, body_hash: bytes, root: bytes
 ) -> bytes:
-    """Return what notarize and finalize votes sign; a contract can compute it too."""
+    """Return the digest that notarize and finalize votes sign. Contracts can compute it too."""
     return keccak(
         _BLOCK + parent_view.to_bytes(32, "big") + parent + tick.to_bytes(32, "big")
         + body_hash + root

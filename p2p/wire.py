@@ -1,11 +1,9 @@
-"""Bytes of every consensus message: canonical msgpack, strict in, bounded before it is parsed.
+"""Encode and strictly decode consensus messages as canonical msgpack, with size limits.
 
     frame body = [version, tag, field, field, …]      nested values are arrays without a header
 
-    decode:  size → msgpack → canonical → version and tag → every field's type, length and range
-
-Canonical means that a value has one encoding: whatever does not re-encode to the same bytes is
-refused, so a hash of bytes is a hash of the value. Golden files hold the bytes of each message.
+Canonical means that each value has one encoding. Input that does not re-encode to the same bytes is
+rejected, so a hash of the bytes identifies the value. Golden files pin each message's bytes.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,10 +31,11 @@ from p2p.types import (
 )
 
 MAX_FRAME = 512 * 1024
-"""Bytes of any message: the largest payload, observations of a quorum of 31 members as honest
-keepers make them in a crash (8 KiB each), and certificates. Hardly any message comes near it."""
+"""Maximum message size: the largest payload, the certificates, and a quorum of observations at n =
+31 at their honest size in a market crash (8 KiB each). Most messages are far smaller.
+"""
 MAX_PAYLOAD = 256 * 1024
-"""Bytes of a proposal's payload: all that the rules can decide in one view, and bids opened."""
+"""Maximum payload of a proposal: all decisions possible in one view, plus the opened bids."""
 MAX_BODY = 16 * 1024
 """Bytes of an observation's body."""
 MAX_MEMBERS = 256
@@ -48,11 +47,11 @@ MAX_BLOCKS = 64
 MAX_HEADS = 64
 """Chains in a heartbeat."""
 BLOCKS_HELD = 16
-"""Blocks whose digest is remembered: a view asks for it a dozen times."""
+"""Size of the block digest cache. One view needs the digest about a dozen times."""
 VIEW_BITS = 63
-"""Bits of a view, as many as a database keeps of a number: whoever asks about a later one errs."""
+"""Bits of a view number, limited by the database's integers. Higher views are invalid."""
 SMALL_FRAME = 1024
-"""Bytes of a vote, a need, a sync or a heartbeat are fewer than this."""
+"""Upper bound on the encoded size of a vote, need, sync or heartbeat."""
 
 
 class _Bad(Exception):
@@ -250,7 +249,7 @@ _BY_TAG = {codec[0]: codec for codec in _CODECS}
 
 
 def encode(message: Message) -> bytes:
-    """Return the one encoding of a message.
+    """Return the canonical encoding of a message.
 
     Raises:
         ValueError: it is larger than its kind may be.
@@ -263,7 +262,7 @@ def encode(message: Message) -> bytes:
 
 
 def fits(proposal: Proposal) -> bool:
-    """Return whether others would take a proposal as far as its size goes."""
+    """Return whether a proposal is within the size limits."""
     try:
         return len(proposal.payload) <= MAX_PAYLOAD and len(encode(proposal)) <= MAX_FRAME
     except ValueError:
@@ -274,8 +273,8 @@ def decode(raw: bytes, culprit: str = "peer") -> Message:
     """Return the message these bytes encode.
 
     Args:
-        raw: anything.
-        culprit: who sent it, for the fault.
+        raw: untrusted input.
+        culprit: the sender to name in the error.
 
     Raises:
         RemoteFault: OVERSIZE or MALFORMED.

@@ -1,1 +1,1 @@
-"""Package `p2p.consensus`."""
+"""Byzantine fault tolerant consensus: a Simplex state machine, its log and its replay tools."""

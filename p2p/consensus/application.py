@@ -1,11 +1,11 @@
-"""What the agreement asks of whoever gives its blocks a meaning.
+"""The interface through which consensus creates and validates block payloads.
 
-    leader     propose(candidate) ──▶ Proposed(payload, root) │ NotYet: it is at work on it
+    leader     propose(candidate) ──▶ Proposed(payload, root) │ NotYet (still computing)
     validator  validate(candidate) ─▶ Valid(root) │ Wrong(reason) │ NotYet(missing)
-    both       adopt(digest, …): the block is a possible parent from now on
+    both       adopt(digest, …): the block can be a parent from now on
 
-Everything is a pure function of the parent's state and the attached signed observations; a
-validator recomputes and compares bytes. The parent of the first block is the committee's `config`.
+A payload is a pure function of the parent's state and the attached signed observations, so a
+validator recomputes it and compares bytes. The first block's parent is the committee's `config`.
 """
 
 from dataclasses import dataclass
@@ -22,9 +22,9 @@ class Candidate:
     Args:
         parent: digest of the block it follows.
         view: in which it is proposed.
-        tick: whose observations it rests on.
+        tick: of its observations.
         observations: by ascending signer.
-        payload: what follows from all this; empty while it is to be made.
+        payload: the derived result; empty when it is still to be proposed.
     """
 
     parent: bytes
@@ -35,7 +35,7 @@ class Candidate:
 
 
 def candidate_of(block: Proposal) -> Candidate:
-    """Return what an application needs of a block."""
+    """Return the part of a block that the application uses."""
     return Candidate(block.parent, block.view, block.tick, block.observations, block.payload)
 
 
@@ -56,7 +56,7 @@ class Valid:
 
 @dataclass(frozen=True, slots=True)
 class Wrong:
-    """The payload provably does not follow; `detail` names the field."""
+    """The payload is provably invalid; `detail` names the field."""
 
     reason: Reason
     detail: str = ""
@@ -64,7 +64,7 @@ class Wrong:
 
 @dataclass(frozen=True, slots=True)
 class NotYet:
-    """This keeper cannot tell yet; `missing` says what it waits for: nothing while it works."""
+    """No result yet. `missing` names the awaited data, or is empty during a computation."""
 
     missing: str
 
@@ -73,31 +73,31 @@ Verdict = Valid | Wrong | NotYet
 
 
 class Application(Protocol):
-    """Gives blocks their meaning; deterministic, and without side effects but `adopt`."""
+    """Creates and validates payloads. It is deterministic, and only `adopt` has side effects."""
 
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
-        """Return what follows the parent, or None if that cannot be told here.
+        """Return the payload that follows the parent, or None if this keeper cannot derive it.
 
-        While it is worked on, the same candidate is asked for again, not one of a newer tick.
+        After `NotYet`, the core repeats the call with the same candidate, not one of a newer tick.
         """
         ...
 
     def validate(self, candidate: Candidate) -> Verdict:
-        """Judge another keeper's payload."""
+        """Validate another keeper's payload."""
         ...
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after this block under `digest`, for children to build on.
 
-        Called for each block that was validated here or that a quorum certified, parents first,
-        and again at each retry until it is final: an application that could not derive the state
-        then may be able to now. A block may be adopted that never becomes final.
+        The core calls this for each block that it validated or that a quorum certified, parents
+        first. It repeats the call on each retry until the block is final, because a derivation that
+        failed earlier may now succeed. An adopted block does not always become final.
         """
         ...
 
 
 def judge(application: Application, candidate: Candidate) -> Verdict:
-    """Return the application's verdict; one that fails over a peer's payload calls it wrong."""
+    """Return the application's verdict, treating an exception as an invalid payload."""
     try:
         return application.validate(candidate)
     except Exception as error:  # noqa: BLE001 - around one peer's message: it must cost one view only

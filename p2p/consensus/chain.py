@@ -1,11 +1,11 @@
-"""What a keeper holds above its last final block: certificates, bodies, and who may follow whom.
+"""The certificates and block bodies that a keeper holds above its last final block.
 
     final ── view 8 N ── view 9 Z ── view 10 N ── (view 11: a leader builds on 10)
                 body                    body
 
-A view is *justified* once it is notarized or nullified. A block may follow a notarized one if all
-views between are nullified. Bodies may be missing: certificates arrive without them. Pure
-bookkeeping, no rule of voting lives here.
+A view is *justified* once it is notarized or nullified. A block may extend a notarized block if all
+views between them are nullified. Bodies may be missing, because certificates arrive without them.
+This module only keeps records; the voting rules are in `p2p.consensus.core`.
 """
 
 from collections.abc import Set
@@ -15,8 +15,8 @@ from p2p.types import Certificate, Kind, Proposal
 
 
 @dataclass(frozen=True, slots=True)
-class BlockPlace:
-    """One block's place in the chain."""
+class BlockId:
+    """A reference to a block: its view and digest."""
 
     view: int
     digest: bytes
@@ -37,21 +37,21 @@ class Start:
 class AgreedChain:
     """Certificates and bodies since the final block.
 
-    Invariants: at most one notarized digest per view (two would need f + 1 liars; the first stays);
-    `final` never moves back; a body is adopted only after its parent.
+    Invariants: there is at most one notarized digest per view (a second would need f + 1 Byzantine
+    members, and is ignored). `final` never moves back. A body is adopted only after its parent.
     """
 
-    final: BlockPlace
+    final: BlockId
     final_tick: int = 0
     notarized: dict[int, Certificate] = field(default_factory=dict)
     nullified: dict[int, Certificate] = field(default_factory=dict)
     finalizing: Certificate | None = None
     """The highest finalize certificate; its block is final once every body below is here."""
-    bodies: dict[BlockPlace, Proposal] = field(default_factory=dict)
-    adopted: set[BlockPlace] = field(default_factory=set)
+    bodies: dict[BlockId, Proposal] = field(default_factory=dict)
+    adopted: set[BlockId] = field(default_factory=set)
 
     def add_certificate(self, certificate: Certificate) -> bool:
-        """Hold a checked certificate; return whether it is new."""
+        """Store a verified certificate and return whether it is new."""
         view = certificate.view
         if certificate.kind is Kind.NULLIFY:
             if view in self.nullified or view <= self.final.view:
@@ -72,7 +72,7 @@ class AgreedChain:
         return True
 
     def adds_nothing(self, kind: Kind, view: int) -> bool:
-        """Return whether a certificate of this kind would say nothing new."""
+        """Return whether a certificate of this kind and view would be redundant."""
         if kind is Kind.FINALIZE:
             top = max(self.final.view, self.finalizing.view if self.finalizing else 0)
             return view <= top
@@ -85,21 +85,21 @@ class AgreedChain:
         """Return the highest certified view."""
         return max(self.final.view, max(self.notarized, default=0), max(self.nullified, default=0))
 
-    def certified(self, view: int) -> BlockPlace | None:
+    def certified(self, view: int) -> BlockId | None:
         """Return the notarized or final block of a view."""
         if view == self.final.view:
             return self.final
         held = self.notarized.get(view)
-        return BlockPlace(view, held.digest) if held else None
+        return BlockId(view, held.digest) if held else None
 
-    def parent_for(self, view: int) -> BlockPlace | None:
+    def parent_for(self, view: int) -> BlockId | None:
         """Return the highest notarized block that a block of `view` may follow."""
         below = view - 1
         while below > self.final.view and below not in self.notarized and below in self.nullified:
             below -= 1
         return self.certified(below) if below >= self.final.view else None
 
-    def justifies(self, parent: BlockPlace, view: int) -> bool:
+    def justifies(self, parent: BlockId, view: int) -> bool:
         """Return whether a block of `view` may follow `parent`."""
         return (
             parent.view >= self.final.view
@@ -107,8 +107,8 @@ class AgreedChain:
             and all(between in self.nullified for between in range(parent.view + 1, view))
         )
 
-    def proofs(self, parent: BlockPlace, view: int, limit: int) -> tuple[Certificate, ...]:
-        """Return what convinces others that a block of `view` may follow `parent`."""
+    def proofs(self, parent: BlockId, view: int, limit: int) -> tuple[Certificate, ...]:
+        """Return the certificates that prove that a block of `view` may follow `parent`."""
         held = [self.nullified[between] for between in range(parent.view + 1, view)]
         head = self.notarized.get(parent.view)
         return ((head,) if head else ()) + tuple(held[-(limit - 1) :])
@@ -125,73 +125,71 @@ class AgreedChain:
             below -= 1
         return None
 
-    def missing_body(self) -> BlockPlace | None:
-        """Return the highest certified block without a body that stands between us and the tip."""
+    def missing_body(self) -> BlockId | None:
+        """Return the highest block between the final one and a certified tip that has no body."""
         tips = [self.finalizing] if self.finalizing else []
         if self.notarized:
             tips.append(self.notarized[max(self.notarized)])
         for tip in tips:
-            place = BlockPlace(tip.view, tip.digest)
-            while place.view > self.final.view:
-                body = self.bodies.get(place)
+            ref = BlockId(tip.view, tip.digest)
+            while ref.view > self.final.view:
+                body = self.bodies.get(ref)
                 if body is None:
-                    return place
-                place = BlockPlace(body.parent_view, body.parent)
+                    return ref
+                ref = BlockId(body.parent_view, body.parent)
         return None
 
-    def tick_of(self, place: BlockPlace) -> int | None:
+    def tick_of(self, ref: BlockId) -> int | None:
         """Return a block's tick, if its body is here."""
-        if place == self.final:
+        if ref == self.final:
             return self.final_tick
-        body = self.bodies.get(place)
+        body = self.bodies.get(ref)
         return body.tick if body else None
 
-    def adoptable(self) -> tuple[BlockPlace, ...]:
-        """Return certified blocks whose parent is adopted and that are not, lowest view first."""
+    def adoptable(self) -> tuple[BlockId, ...]:
+        """Return unadopted certified blocks whose parent is adopted, lowest view first."""
         return tuple(
-            place
-            for place in sorted(self.bodies, key=lambda place: place.view)
-            if place not in self.adopted
-            and self.certified(place.view) == place
-            and self.is_adopted(
-                BlockPlace(self.bodies[place].parent_view, self.bodies[place].parent)
-            )
+            ref
+            for ref in sorted(self.bodies, key=lambda ref: ref.view)
+            if ref not in self.adopted
+            and self.certified(ref.view) == ref
+            and self.is_adopted(BlockId(self.bodies[ref].parent_view, self.bodies[ref].parent))
         )
 
-    def is_adopted(self, place: BlockPlace) -> bool:
+    def is_adopted(self, ref: BlockId) -> bool:
         """Return whether the application knows the state after a block."""
-        return place == self.final or place in self.adopted
+        return ref == self.final or ref in self.adopted
 
-    def path(self, tip: BlockPlace) -> tuple[BlockPlace, ...] | None:
-        """Return the blocks after the final one up to `tip`, oldest first; None if one lacks."""
-        places = []
+    def path(self, tip: BlockId) -> tuple[BlockId, ...] | None:
+        """Return the non-final blocks up to `tip`, oldest first, or None if a body is missing."""
+        refs = []
         while tip.view > self.final.view:
             body = self.bodies.get(tip)
             if body is None:
                 return None
-            places.append(tip)
-            tip = BlockPlace(body.parent_view, body.parent)
-        return tuple(reversed(places)) if tip == self.final else None
+            refs.append(tip)
+            tip = BlockId(body.parent_view, body.parent)
+        return tuple(reversed(refs)) if tip == self.final else None
 
-    def drop_rejected(self, below: int, keep: Set[BlockPlace]) -> None:
-        """Forget bodies of old views that no certificate names, so that liars fill no memory.
+    def drop_rejected(self, below: int, keep: Set[BlockId]) -> None:
+        """Drop uncertified bodies of old views, so that Byzantine leaders cannot fill memory.
 
-        Not while a block waits for the bodies below it to become final: they may be those.
+        Nothing is dropped while a block waits for its ancestors' bodies, which may be among them.
         """
         if self.finalizing is not None:
             return
-        for place in [place for place in self.bodies if place.view < below]:
-            if place not in keep and self.certified(place.view) != place:
-                del self.bodies[place]
+        for ref in [ref for ref in self.bodies if ref.view < below]:
+            if ref not in keep and self.certified(ref.view) != ref:
+                del self.bodies[ref]
 
-    def finish(self, place: BlockPlace, tick: int) -> None:
+    def finish(self, ref: BlockId, tick: int) -> None:
         """Move the final block up and forget what is below."""
-        self.final, self.final_tick = place, tick
-        if self.finalizing and self.finalizing.view <= place.view:
+        self.final, self.final_tick = ref, tick
+        if self.finalizing and self.finalizing.view <= ref.view:
             self.finalizing = None
         for table in (self.notarized, self.nullified):
-            for view in [view for view in table if view < place.view]:
+            for view in [view for view in table if view < ref.view]:
                 del table[view]
-        for held in [held for held in self.bodies if held.view < place.view]:
+        for held in [held for held in self.bodies if held.view < ref.view]:
             del self.bodies[held]
-        self.adopted = {held for held in self.adopted if held.view > place.view}
+        self.adopted = {held for held in self.adopted if held.view > ref.view}

@@ -1,25 +1,23 @@
-"""Tick-simplex seen by one keeper: a pure state machine, every transition in this file.
+"""The tick-simplex consensus protocol for one keeper, as a pure state machine.
 
                  proposal valid          q × N                     q × F
     enter v ───────────────────▶ N(v,d) ───────▶ F(v,d), enter v+1 ───────▶ final, with ancestors
        │  deadline, wrong, silent leader
        └────────────▶ Z(v) ── q × Z ──▶ enter v+1          (f+1 × Z: join; any certificate: follow)
 
-Two rules for whoever changes it. What comes in only records facts: a vote, a certificate, a block,
-that time is over. What follows from facts stands in `RULES`, and only there; after each input the
-first rule that has something to do acts, until none has. docs/explanation/consensus.md shows the
-rules as `drawn` says them.
+Keep two things apart when changing it. Input handlers only record facts: a vote, a certificate, a
+block or a timeout. All reactions to facts are in `RULES`. After each input, the first applicable
+rule runs, until none applies. docs/explanation/consensus.md contains the output of `rules_table`.
 
-After Simplex (Chan, Pass, eprint 2023/463) and Commonware's specification of it. A service drives
-it like this:
+It follows Simplex (Chan, Pass, eprint 2023/463) and Commonware's specification of it. Usage:
 
-    core = Agreement(committee, me, signer, application, log, timing)
+    core = Consensus(committee, me, signer, application, log, timing)
     perform(core.start(now))
     with trio.move_on_after(core.deadline - now): sender, message = await inbox.receive()
     perform(core.receive(sender, message, now))        or, if nothing came: perform(core.tick(now))
 
-`now` is unix time in seconds; safety depends on no clock, and one that is set costs views. Effects
-are performed in order; `Persist` comes first and must be durable before the rest is performed.
+`now` is unix time in seconds. Safety does not depend on the clock, but a clock jump can cost views.
+Effects must be performed in order: `Persist` comes first and must be durable before the rest.
 """
 
 from collections.abc import Callable, Iterator
@@ -36,7 +34,7 @@ from p2p.consensus.application import (
     candidate_of,
     judge,
 )
-from p2p.consensus.chain import AgreedChain, BlockPlace, Start
+from p2p.consensus.chain import AgreedChain, BlockId, Start
 from p2p.consensus.effects import (
     Broadcast,
     Effect,
@@ -70,8 +68,8 @@ from p2p.consensus.liveness import (
     HISTORY_COST,
     Doppelganger,
     HistoryTurns,
+    OwnVoteCheck,
     Presence,
-    Recollection,
     ReplyRateLimit,
     ViewTimeout,
 )
@@ -105,22 +103,26 @@ from p2p.types import (
 from p2p.wire import MAX_CERTIFICATES, digest_of, fits
 
 VIEWS_AHEAD = 8
-"""Votes and proposals further ahead are not held: a keeper that far behind asks instead."""
+"""Votes and proposals further ahead are dropped. A keeper that is so far behind syncs instead."""
 VIEWS_KEPT = 16
-"""Views behind the current one whose votes are counted: late evidence still finds its pair."""
+"""Past views whose votes are still counted, so that a late conflicting vote is detected."""
 VIEW_BOUNDS = 3
 """A view's deadline in message bounds D: observations, proposal and votes each take one."""
 OWN_VOTE = 2**63 - 1
-"""A `Need` of this view, which never comes, asks for the newest vote of whoever asks. A release
-that does not know this finds nothing to answer."""
+"""A `Need` for this unreachable view requests the sender's own latest vote. Older releases find no
+such view and send no reply.
+"""
 RECALL_BOUNDS = 12
-"""A keeper that starts gives others so many D to send it votes of its own that it forgot: to vote
-two seconds later is cheaper than a bond."""
+"""After a start, a keeper waits this many D for others to return votes that its log has lost.
+Voting two seconds later is cheaper than being slashed.
+"""
 RESEND_BOUNDS = 2
-"""Messages are said again every so many D while a view does not end."""
+"""Messages are resent at this interval, in units of D, until the view ends."""
 RELAYED_SIZE = 4
-"""Largest committee whose members pass on what a signer said, so that two quick links beat a slow
-one: 16 messages more a view at n = 4, where one slow link of three is felt most; 185 at n = 7."""
+"""Largest committee whose members relay each other's votes, so that two fast links can bypass a
+slow one. It costs 16 more messages per view at n = 4, where a slow link matters most, and 185 at
+n = 7.
+"""
 SYNC_LAG = 2
 """A member whose final view is further ahead than this is asked for history."""
 _DONE = {
@@ -131,10 +133,11 @@ _DONE = {
 
 
 class Consensus:
-    """One keeper's part in one epoch.
+    """One keeper's consensus state in one epoch.
 
-    Invariants: per view this keeper signs at most one digest over {N, F} and never Z with F; what
-    it signed is in the `Persist` that precedes the message; `view` and the final view never fall.
+    Invariants: in each view this keeper signs at most one digest over {N, F}, and never both Z and
+    F. Each vote is in a `Persist` that precedes its message. `view` and the final view never
+    decrease.
     """
 
     def __init__(
@@ -147,9 +150,9 @@ class Consensus:
         timing: Timing,
         begins: Start = Start(),  # noqa: B008 - frozen
     ) -> None:
-        """Make a machine that has not started; nothing is read or sent yet.
+        """Create a state machine. Nothing is read or sent before `start`.
 
-        `begins` is the zero start too where it is not known: history tells it later.
+        If `begins` is unknown, leave the default; the core learns it from the history.
 
         Raises:
             ValueError: the signer is not member `me`.
@@ -157,48 +160,48 @@ class Consensus:
         if committee.members[me].address != signer.address:
             raise ValueError(f"signer 0x{signer.address.hex()} is not member {me}")
         self.committee, self.me, self.timing = committee, me, timing
-        self.chain = AgreedChain(BlockPlace(begins.view, committee.config), begins.tick)
+        self.chain = AgreedChain(BlockId(begins.view, committee.config), begins.tick)
         self.view = 0
         self.closed_at: int | None = None
         self.heads: tuple[tuple[int, int], ...] = ()
         self._signer, self._application, self._log = signer, application, log
         self._now = 0.0
         self._timers = Timers()
-        # what others said
+        # messages from other members
         self._tally = VoteTally(committee)
         self._observations = Observations()
         self._proposals: dict[int, Proposal] = {}
-        """Blocks of this view and later ones that wait for judgement."""
+        """Blocks of this view and later ones that await validation."""
         self._presence = Presence(committee, me, timing.skip_s)
-        self._courtesy = ReplyRateLimit(RESEND_BOUNDS * timing.bound_s)
+        self._reply_limit = ReplyRateLimit(RESEND_BOUNDS * timing.bound_s)
         self._turns = HistoryTurns(committee.faults + 2)
         self._needs_sent = 0
-        # what this keeper said
-        self._mine: dict[int, dict[Kind, Vote]] = {}
+        # this keeper's own votes
+        self._own_votes: dict[int, dict[Kind, Vote]] = {}
         self._floor = 1
-        """Below this view it signs nothing: it no longer knows what it said there."""
-        self._stored: set[BlockPlace] = set()
+        """This keeper signs nothing below this view, because it no longer knows its votes there."""
+        self._stored: set[BlockId] = set()
         self._doppelganger: Doppelganger | None = None
-        self._recollection: Recollection | None = None
+        self._own_vote_check: OwnVoteCheck | None = None
         self._forgotten = 0
-        # where this view stands
+        # state of the current view
         self._first_view = 1
         self._gave_up = False
-        """Its deadline passed, its block is wrong, or its leader is silent."""
-        self._patience = ViewTimeout(timing.bound_s)
+        """The view timed out, its block is invalid, or its leader is silent."""
+        self._timeout = ViewTimeout(timing.bound_s)
         self._failures = 0
         """Deadlines missed since the last finality."""
         self._drafted: Candidate | None = None
-        """What the application is at work on, for this keeper to propose."""
+        """The candidate that the application is computing for this keeper's proposal."""
         self._began = 0.0
         self._notarized: dict[int, bytes] = {}
         """View → digest of certified blocks that this keeper has not answered with F yet."""
         self._changed = False
-        """A fact came: the rules must be looked at."""
+        """The state changed, so the rules must be evaluated."""
         self._writes: list[Record] = []
         self._out: list[Effect] = []
 
-    # what a driver sees
+    # driver interface
 
     @property
     def deadline(self) -> float | None:
@@ -206,30 +209,30 @@ class Consensus:
         return self._timers.next()
 
     @property
-    def final(self) -> BlockPlace:
+    def final(self) -> BlockId:
         """Return the last final block."""
         return self.chain.final
 
     @property
     def may_vote(self) -> bool:
         """Return whether this keeper signs at present."""
-        waits = self._doppelganger or self._recollection
+        waits = self._doppelganger or self._own_vote_check
         return self.closed_at is None and waits is None
 
     @property
     def forgotten(self) -> int:
-        """Return the view of a vote by this key that the log does not know, while it matters, or 0.
+        """Return the view of an own vote that the log lacks while it blocks signing, or 0.
 
-        Another keeper runs with this key, or the log is an old one.
+        Such a vote means that another keeper uses this key, or that the log is outdated.
         """
         return self._forgotten if self._doppelganger else 0
 
     def leader(self, view: int) -> int:
-        """Return who leads a view."""
+        """Return the index of a view's leader."""
         return leader_of(self.committee.config, view, self.committee.size)
 
     def heartbeat(self, now: float) -> Heartbeat:
-        """Return where this keeper stands."""
+        """Return a heartbeat with this keeper's progress."""
         final = self.chain.final
         return Heartbeat(
             self.committee.epoch, self.committee.config, self.view, final.view, final.digest,
@@ -237,34 +240,34 @@ class Consensus:
         )  # fmt: skip
 
     def start(self, now: float) -> tuple[Effect, ...]:
-        """Take up where the log ends; a log that was not opened for this config only watches."""
+        """Resume from the log. If it was not opened for this config, start without voting."""
         return self.step(Started(), now)
 
     def receive(self, sender: int, message: Message, now: float) -> tuple[Effect, ...]:
-        """Take one message of a member whose link is authenticated."""
+        """Handle a message from a member's authenticated link."""
         return self.step(Received(sender, message), now)
 
     def observe(self, observation: SignedObservation, now: float) -> tuple[Effect, ...]:
-        """Take an observation from gossip, or this keeper's own.
+        """Handle an observation of another member or of this keeper.
 
-        The driver hands over only observations whose body its application accepts.
+        The driver passes only observations whose body the application accepts.
         """
         return self.step(Observed(observation), now)
 
     def tick(self, now: float) -> tuple[Effect, ...]:
-        """Do what is due."""
+        """Handle the timers that are due."""
         return self.step(Ticked(), now)
 
     def retry(self, now: float) -> tuple[Effect, ...]:
-        """Ask the application again: what it waited for may have come."""
+        """Call the application again, because data that it waited for may have arrived."""
         return self.step(Retry(), now)
 
     def close(self, view: int, now: float) -> tuple[Effect, ...]:
-        """End the epoch at a final view: sign nothing more, keep answering those who are late."""
+        """End the epoch at a final view. Stop signing, but keep answering lagging members."""
         return self.step(Close(view), now)
 
     def jump(self, history: History, now: float) -> tuple[Effect, ...]:
-        """Adopt a certified tail of the chain without what is before it: state sync of a late node.
+        """Adopt a certified tail of the chain without the blocks before it, for state sync.
 
         A `Jumped` goes before the final blocks; the application has, or will fetch, the state
         after the first block's parent.
@@ -276,7 +279,7 @@ class Consensus:
         return self.step(Shown(heads), now)
 
     def step(self, happened: Input, now: float) -> tuple[Effect, ...]:
-        """Record what happened, draw the consequences, and return what is to be done."""
+        """Record an input, apply the rules, and return the effects."""
         self._read_clock(now)
         match happened:
             case Received(sender, message):
@@ -286,8 +289,8 @@ class Consensus:
             case Ticked():
                 self._on_time(now)
             case Retry():
-                for place in sorted(self.chain.adopted, key=lambda place: place.view):
-                    self._adopt(place, self.chain.bodies[place])
+                for ref in sorted(self.chain.adopted, key=lambda ref: ref.view):
+                    self._adopt(ref, self.chain.bodies[ref])
                 self._changed = True
             case Started():
                 self._on_start(now)
@@ -308,7 +311,7 @@ class Consensus:
         return ((Persist(writes),) if writes else ()) + out
 
     def _progress(self, now: float) -> None:
-        """Let the first rule act that has something to do, until none has."""
+        """Run the first applicable rule repeatedly until none applies."""
         changed = self._changed
         while self._changed:
             self._changed = False
@@ -320,7 +323,7 @@ class Consensus:
             self._look_for_gaps(now)
 
     def _read_clock(self, now: float) -> None:
-        """Keep what is due as far away as it was when the machine's clock is set back."""
+        """If the clock moved backwards, shift the timers to keep their remaining durations."""
         back, self._now = self._now - now, now
         if back > 0:
             self._timers.shift(-back)
@@ -329,31 +332,31 @@ class Consensus:
 
     @property
     def _bound_s(self) -> float:
-        """D: what a message takes, as far as recent views tell."""
-        return self._patience.bound_s
+        """Return D, the message delay bound, as estimated from recent views."""
+        return self._timeout.bound_s
 
-    # facts: time and the driver
+    # input handlers: timers and the driver
 
     def _on_start(self, now: float) -> None:
         restored = self._log.restore(self.committee.epoch, self.committee.config)
         if restored.final is not None:
-            place = BlockPlace(restored.final.view, restored.final.digest)
-            self.chain.finish(place, restored.final_tick)
+            ref = BlockId(restored.final.view, restored.final.digest)
+            self.chain.finish(ref, restored.final_tick)
         self._floor = max(1, self.chain.final.view)
         if not restored.opened:
             self._doppelganger = Doppelganger(self.committee)
         elif self.committee.size > 1:
-            self._recollection = Recollection(not restored.votes and restored.final is None)
+            self._own_vote_check = OwnVoteCheck(not restored.votes and restored.final is None)
         for vote in restored.votes:
-            self._mine.setdefault(vote.view, {})[vote.kind] = vote
+            self._own_votes.setdefault(vote.view, {})[vote.kind] = vote
             self._tally.add(vote)
         for certificate in restored.certificates:
             self.chain.add_certificate(certificate)
         for body in restored.proposals:
-            place = BlockPlace(body.view, digest_of(body))
-            self.chain.bodies[place] = body
-            self._stored.add(place)
-        self._first_view = max(*self._mine, 1, 1)
+            ref = BlockId(body.view, digest_of(body))
+            self.chain.bodies[ref] = body
+            self._stored.add(ref)
+        self._first_view = max(*self._own_votes, 1, 1)
         self._presence.start(now)
         self._timers.set(Due.HEARTBEAT, now)
         self._changed = True
@@ -362,7 +365,7 @@ class Consensus:
         timers = self._timers
         if timers.take(Due.DEADLINE, now):
             self._failures += 1
-            self._patience.failed()
+            self._timeout.failed()
             self._note(self.view, "deadline", (self.leader(self.view),))
             self._gave_up = self._changed = True
         if timers.take(Due.RESEND, now):
@@ -372,7 +375,7 @@ class Consensus:
         if timers.take(Due.PROPOSE, now):
             self._changed = True
         if timers.take(Due.RECALL, now):
-            self._recollection, self._changed = None, True
+            self._own_vote_check, self._changed = None, True
 
     def _on_close(self, view: int) -> None:
         self.closed_at = view
@@ -381,11 +384,11 @@ class Consensus:
         if proof is not None:
             self._out.append(Broadcast(proof))
 
-    # facts: messages
+    # input handlers: messages
 
     def _on_message(self, sender: int, message: Message, now: float) -> None:
         self._presence.heard(sender, now)
-        self._recall(sender, now)
+        self._request_own_votes(sender, now)
         match message:
             case Vote():
                 self._on_vote(sender, message)
@@ -416,22 +419,22 @@ class Consensus:
         elif vote.view < self.view - VIEWS_KEPT:
             self._refuse(sender, Reason.STALE, f"view {vote.view}")
         elif not self._tally.is_news(vote) or self._is_settled(vote):
-            pass  # said before, or a certificate says it already
+            pass  # a duplicate, or already covered by a certificate
         elif not self._is_signed(vote):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"vote in view {vote.view}")
         elif vote.signer == self.me:
-            self._recognize(vote)
+            self._check_own_vote(vote)
         else:
             self._count(vote)
             if not self._is_settled(vote):
-                self._pass_on(sender, vote)
+                self._relay(sender, vote)
 
     @property
     def _relays(self) -> bool:
         return self.committee.size <= RELAYED_SIZE
 
-    def _pass_on(self, sender: int, message: Vote | Proposal) -> None:
-        """Give what its signer told us to the others, once, in a committee small enough."""
+    def _relay(self, sender: int, message: Vote | Proposal) -> None:
+        """In a small committee, relay a message that came directly from its signer."""
         if self._relays and sender == message.signer:
             others = set(range(self.committee.size)) - {self.me, sender}
             self._out.extend(Send(other, message) for other in sorted(others))
@@ -442,7 +445,7 @@ class Consensus:
     def _count(self, vote: Vote) -> None:
         """Count a vote; a quorum of equal ones is a certificate."""
         counted = self._tally.add(vote)
-        self._expose(vote, counted.contradicts)
+        self._report_equivocation(vote, counted.contradicts)
         if not counted.fresh:
             return
         if counted.count >= self.committee.quorum:
@@ -450,7 +453,7 @@ class Consensus:
         elif vote.kind is Kind.NULLIFY and counted.count > self.committee.faults:
             self._changed = True
 
-    def _expose(self, vote: Vote, contradicted: Vote | None) -> None:
+    def _report_equivocation(self, vote: Vote, contradicted: Vote | None) -> None:
         if contradicted is None:
             return
         evidence = Evidence(self.committee.config, contradicted, vote)
@@ -470,11 +473,11 @@ class Consensus:
         elif not verify_certificate(self.committee, self._signer, certificate, known):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"certificate of view {certificate.view}")
         else:
-            self._hear_signers(certificate)
+            self._tally_signers(certificate)
             self._accept(certificate)
 
-    def _hear_signers(self, certificate: Certificate) -> None:
-        """Count a certificate's votes as said: whoever signed something else is exposed."""
+    def _tally_signers(self, certificate: Certificate) -> None:
+        """Add a certificate's votes to the tally, which detects signers that equivocated."""
         if not self.view - VIEWS_KEPT <= certificate.view <= self.view + VIEWS_AHEAD:
             return
         for signer, signature in zip(certificate.signers, certificate.signatures, strict=True):
@@ -483,12 +486,12 @@ class Consensus:
                 signature,
             )  # fmt: skip
             if signer == self.me:
-                self._recognize(vote)
+                self._check_own_vote(vote)
             elif self._tally.is_news(vote):
-                self._expose(vote, self._tally.add(vote).contradicts)
+                self._report_equivocation(vote, self._tally.add(vote).contradicts)
 
     def _accept(self, certificate: Certificate) -> None:
-        """Hold a certificate that was checked, and pass it on once."""
+        """Store a verified certificate and broadcast it if it is new."""
         if not self.chain.add_certificate(certificate):
             return
         self._changed = True
@@ -498,7 +501,7 @@ class Consensus:
         if certificate.kind is Kind.NOTARIZE:
             self._notarized[certificate.view] = certificate.digest
             if certificate.view == self.view:
-                self._patience.worked(VIEW_BOUNDS, self._now - self._began)
+                self._timeout.worked(VIEW_BOUNDS, self._now - self._began)
         elif certificate.kind is Kind.FINALIZE:
             self._failures = 0
 
@@ -508,19 +511,19 @@ class Consensus:
         elif body.signer != self.leader(body.view):
             self._refuse(sender, Reason.WRONG_LEADER, f"view {body.view}")
         elif body.view <= self.chain.final.view:
-            pass  # an answer that came late
+            pass  # a late reply
         elif body.view > self.view + VIEWS_AHEAD and not self._wants(body):
             self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {body.view}")
         else:
             self._take_proposal(sender, body)
 
     def _wants(self, body: Proposal) -> bool:
-        return self.chain.missing_body() == BlockPlace(body.view, digest_of(body))
+        return self.chain.missing_body() == BlockId(body.view, digest_of(body))
 
     def _take_proposal(self, sender: int, body: Proposal) -> None:
-        place = BlockPlace(body.view, digest_of(body))
+        ref = BlockId(body.view, digest_of(body))
         vote = Vote(
-            body.epoch, Kind.NOTARIZE, body.view, place.digest, body.signer, body.signature
+            body.epoch, Kind.NOTARIZE, body.view, ref.digest, body.signer, body.signature
         )  # fmt: skip
         known = self._tally.holds(vote)
         if not known and not self._is_signed(vote):
@@ -528,22 +531,20 @@ class Consensus:
             return
         for certificate in body.certificates:
             self._on_certificate(sender, certificate)
-        rivals = [held for held in self.chain.bodies if held.view == place.view]
-        if place not in self.chain.bodies and (
-            not rivals
-            or self.chain.certified(place.view) == place
-            or self.chain.missing_body() == place
+        rivals = [held for held in self.chain.bodies if held.view == ref.view]
+        if ref not in self.chain.bodies and (
+            not rivals or self.chain.certified(ref.view) == ref or self.chain.missing_body() == ref
         ):
             self._note(body.view, "proposal", (body.signer,))
-            self.chain.bodies[place] = body
+            self.chain.bodies[ref] = body
             # Without its certificates: they may be unchecked, and peers hold whoever sends an
             # invalid one responsible for it.
-            self._pass_on(sender, without_certificates(body))
+            self._relay(sender, without_certificates(body))
         if body.signer == self.me:
-            self._recognize(vote)
+            self._check_own_vote(vote)
         elif not known:
             self._count(vote)
-        if body.view >= self.view and place in self.chain.bodies:
+        if body.view >= self.view and ref in self.chain.bodies:
             self._proposals.setdefault(body.view, body)
         self._changed = True
 
@@ -554,7 +555,7 @@ class Consensus:
         elif observation.config != self.committee.config:
             self._refuse(sender, Reason.WRONG_CONFIG, f"epoch {observation.epoch}")
         elif not self._observations.takes(observation, current):
-            pass  # held already, or of no use any more
+            pass  # a duplicate, or outside the tick window
         elif not verify_observation(self.committee, self._signer, observation):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"observation of tick {observation.tick}")
         else:
@@ -573,24 +574,24 @@ class Consensus:
             self._doppelganger.claim(sender, beat.view)
             self._changed = True
         if (
-            self._recollection is not None
+            self._own_vote_check is not None
             and beat.final_digest == self.committee.config
-            and self._recollection.is_over(sender, self.committee.quorum)
+            and self._own_vote_check.is_over(sender, self.committee.quorum)
         ):
             self._timers.clear(Due.RECALL)
-            self._recollection, self._changed = None, True
+            self._own_vote_check, self._changed = None, True
         lag = beat.final_view - self.chain.final.view
         is_behind = lag > SYNC_LAG or (lag > 0 and self._failures > 0)
         if is_behind and self._turns.take(sender, now, RESEND_BOUNDS * self._bound_s):
             self._out.append(Send(sender, Sync(self.committee.epoch, self.chain.final.view)))
 
-    # facts: history, for who is late
+    # input handlers: history for a lagging keeper
 
     def _on_history(self, sender: int, history: History, now: float) -> None:
         if history.certificate.epoch != self.committee.epoch:
             self._refuse(sender, Reason.OTHER_EPOCH, "history")
         elif history.certificate.view <= self.chain.final.view:
-            pass  # an answer that came late
+            pass  # a late reply
         elif not verify_history(self.committee, self._signer, history):
             self._refuse(sender, Reason.BAD_SIGNATURE, "history")
         else:
@@ -604,44 +605,44 @@ class Consensus:
                 self._turns.allow(sender)
 
     def _skip_to(self, history: History) -> None:
-        """Take the parent of a certified tail for final: what is before it, nobody told."""
+        """Treat the parent of a certified tail as final, skipping the unavailable blocks."""
         first, before = history.blocks[0], self.chain.final.view
         if first.parent_view > before:
-            self.chain.finish(BlockPlace(first.parent_view, first.parent), 0)
+            self.chain.finish(BlockId(first.parent_view, first.parent), 0)
             self._out.append(Jumped(before, first.parent_view, first.parent))
 
     def _take_history(self, history: History, now: float) -> None:
         for body in history.blocks:
             if body.view > self.chain.final.view:
-                self.chain.bodies.setdefault(BlockPlace(body.view, digest_of(body)), body)
+                self.chain.bodies.setdefault(BlockId(body.view, digest_of(body)), body)
         self._accept(history.certificate)
         self._changed = True
         self._turns.next_at = now
 
-    # facts: what this keeper forgot
+    # input handlers: own votes that the log has lost
 
-    def _recall(self, member: int, now: float) -> None:
-        """Ask a member that was just heard for unknown votes of our own, once after a start."""
-        if self._recollection is None or not self._recollection.asks(member):
+    def _request_own_votes(self, member: int, now: float) -> None:
+        """After a start, ask each member once for our latest vote, when it is first heard."""
+        if self._own_vote_check is None or not self._own_vote_check.asks(member):
             return
         self._out.append(Send(member, Need(OWN_VOTE)))
-        if self._recollection.asked == self.committee.quorum - 1:
+        if self._own_vote_check.asked == self.committee.quorum - 1:
             self._timers.set(Due.RECALL, now + RECALL_BOUNDS * self._bound_s)
 
-    def _recognize(self, vote: Vote) -> None:
-        """Stop signing if a vote is ours and the log does not know it.
+    def _check_own_vote(self, vote: Vote) -> None:
+        """Stop signing if a vote has our signature but is not in the log.
 
-        Another keeper runs with this key, or an old copy of the log was put back. Each newer such
-        vote makes the wait begin again, so of two keepers with one key the later one only watches.
+        Either another keeper uses this key, or an old copy of the log was restored. Each newer such
+        vote restarts the wait, so of two keepers with one key, the later one never votes.
         """
-        known = vote.kind in self._mine.get(vote.view, {})
+        known = vote.kind in self._own_votes.get(vote.view, {})
         if known or vote.view < self._floor or vote.view <= self._forgotten:
             return
         self._forgotten = vote.view
-        self._recollection, self._doppelganger = None, Doppelganger(self.committee)
+        self._own_vote_check, self._doppelganger = None, Doppelganger(self.committee)
         self._note(vote.view, "own vote unknown", (self.me,))
 
-    # rules; see RULES for when each acts
+    # rules; `RULES` lists their conditions
 
     def _vote_to_finalize(self, now: float) -> None:
         if self.may_vote and self._notarized:
@@ -651,19 +652,19 @@ class Consensus:
 
     def _finalize(self, now: float) -> None:
         tip = self.chain.finalizing
-        path = self.chain.path(BlockPlace(tip.view, tip.digest)) if tip else None
-        for place in path or ():
+        path = self.chain.path(BlockId(tip.view, tip.digest)) if tip else None
+        for ref in path or ():
             assert tip is not None
-            body = self.chain.bodies[place]
-            self._hold(place, body, adopt=True)
-            self._writes.append(Final(body.epoch, place.view, place.digest))
-            self._out.append(finalized_of(body, place.digest, tip))
-            self.chain.finish(place, body.tick)
+            body = self.chain.bodies[ref]
+            self._hold(ref, body, adopt=True)
+            self._writes.append(Final(body.epoch, ref.view, ref.digest))
+            self._out.append(finalized_of(body, ref.digest, tip))
+            self.chain.finish(ref, body.tick)
 
     def _adopt_certified(self, now: float) -> None:
         while ready := self.chain.adoptable():
-            for place in ready:
-                self._hold(place, self.chain.bodies[place], adopt=True)
+            for ref in ready:
+                self._hold(ref, self.chain.bodies[ref], adopt=True)
 
     def _sign_again(self, now: float) -> None:
         final = self.chain.final.view
@@ -692,18 +693,18 @@ class Consensus:
         tick = self.chain.tick_of(parent) if parent else None
         begins = now if tick is None else max(now, self.timing.start_of(tick + 1))
         self._began = begins
-        patience = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
-        self._timers.set(Due.DEADLINE, begins + patience)
+        timeout = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
+        self._timers.set(Due.DEADLINE, begins + timeout)
 
     def _forget(self, view: int) -> None:
         low = view - VIEWS_KEPT
         self._floor = max(self._floor, low)
         self._tally.prune(low)
-        self._mine = {old: votes for old, votes in self._mine.items() if old >= low}
+        self._own_votes = {old: votes for old, votes in self._own_votes.items() if old >= low}
         self._notarized = {old: digest for old, digest in self._notarized.items() if old >= low}
         self._proposals = {old: body for old, body in self._proposals.items() if old >= view}
         self.chain.drop_rejected(low, self._stored)
-        self._stored = {place for place in self._stored if place.view >= self.chain.final.view}
+        self._stored = {ref for ref in self._stored if ref.view >= self.chain.final.view}
 
     def _vote_to_nullify(self, now: float) -> None:
         joins = self._tally.count(Kind.NULLIFY, self.view) > self.committee.faults
@@ -715,17 +716,17 @@ class Consensus:
 
     def _vote_to_notarize(self, now: float) -> None:
         body = self._proposals.get(self.view)
-        if body is None or Kind.NOTARIZE in self._mine.get(self.view, {}) or not self.may_vote:
+        if body is None or Kind.NOTARIZE in self._own_votes.get(self.view, {}) or not self.may_vote:
             return
-        parent = BlockPlace(body.parent_view, body.parent)
+        parent = BlockId(body.parent_view, body.parent)
         if not self.chain.justifies(parent, body.view) or not self.chain.is_adopted(parent):
             return
-        verdict = self._judge(body, parent)
+        verdict = self._validate(body, parent)
         match verdict:
             case Valid():
-                place = BlockPlace(body.view, digest_of(body))
-                self._hold(place, body, adopt=True)
-                self._cast(Kind.NOTARIZE, place.view, place.digest)
+                ref = BlockId(body.view, digest_of(body))
+                self._hold(ref, body, adopt=True)
+                self._cast(Kind.NOTARIZE, ref.view, ref.digest)
             case Wrong():
                 self._note(body.view, f"wrong: {verdict.reason}", (body.signer,), verdict.detail)
                 del self._proposals[body.view]
@@ -734,8 +735,8 @@ class Consensus:
                 if verdict.missing:
                     self._note(body.view, "not yet", (self.me,), verdict.missing)
 
-    def _judge(self, body: Proposal, parent: BlockPlace) -> Valid | Wrong | NotYet:
-        """Return what a keeper finds before it votes for a block."""
+    def _validate(self, body: Proposal, parent: BlockId) -> Valid | Wrong | NotYet:
+        """Validate a block before voting for it."""
         seen = body.observations
         signers = {observation.signer for observation in seen}
         if len(signers) != len(seen) or len(seen) < self.committee.quorum:
@@ -757,7 +758,7 @@ class Consensus:
 
     def _propose(self, now: float) -> None:
         self._timers.clear(Due.PROPOSE)
-        if self.leader(self.view) != self.me or self.view in self._mine or not self.may_vote:
+        if self.leader(self.view) != self.me or self.view in self._own_votes or not self.may_vote:
             return
         parent = self.chain.parent_for(self.view)
         if parent is None or not self.chain.is_adopted(parent):
@@ -768,11 +769,11 @@ class Consensus:
         if draft is not None:
             digest = digest_of(draft)
             body = replace(draft, signature=self._sign(Kind.NOTARIZE, self.view, digest))
-            self._hold(BlockPlace(self.view, digest), body, adopt=True)
+            self._hold(BlockId(self.view, digest), body, adopt=True)
             self._cast(Kind.NOTARIZE, self.view, digest, body)
 
-    def _draft(self, parent: BlockPlace, tick: int) -> Proposal | None:
-        """Return the unsigned block that follows a parent, or None when it cannot be made here."""
+    def _draft(self, parent: BlockId, tick: int) -> Proposal | None:
+        """Return an unsigned child block of `parent`, or None if it cannot be built now."""
         proofs = self.chain.proofs(parent, self.view, MAX_CERTIFICATES)
         for block in self._candidates(parent, tick):
             made = self._application.propose(block)
@@ -788,11 +789,11 @@ class Consensus:
         self._note(self.view, "proposal too large", (self.me,))
         return None
 
-    def _candidates(self, parent: BlockPlace, tick: int) -> Iterator[Candidate]:
-        """Yield what may follow a parent, best first.
+    def _candidates(self, parent: BlockId, tick: int) -> Iterator[Candidate]:
+        """Yield candidates for a child of `parent`, best first.
 
-        What the application has begun comes before what is newer: it would never end otherwise
-        where its work takes longer than a tick.
+        A candidate that the application has started precedes newer ones. Otherwise a computation
+        that takes longer than a tick would never finish.
         """
         begun = self._drafted
         if begun is not None and (begun.view, begun.parent) == (self.view, parent.digest):
@@ -801,7 +802,7 @@ class Consensus:
             yield Candidate(parent.digest, self.view, tick, observations)
 
     def _tick_to_propose(self, after: int, now: float) -> int | None:
-        """Return the newest tick that may be proposed; if there is none yet, be called again."""
+        """Return the newest tick that can be proposed. If there is none, set a timer."""
         current = self.timing.tick_at(now)
         if current <= after:
             self._timers.set(Due.PROPOSE, self.timing.start_of(after + 1))
@@ -817,39 +818,39 @@ class Consensus:
             self._timers.set(Due.PROPOSE, min(waits))
         return None
 
-    # what rules do
+    # helpers of the rules
 
     def _cast(self, kind: Kind, view: int, digest: bytes, body: Proposal | None = None) -> None:
-        """Sign, write down and send a vote, if this keeper may."""
-        signed = {other: vote.digest for other, vote in self._mine.get(view, {}).items()}
+        """Sign, persist and send a vote, if the voting rules allow it."""
+        signed = {other: vote.digest for other, vote in self._own_votes.get(view, {}).items()}
         if not self.may_vote or view < self._floor or not may_sign(signed, kind, digest):
             return
         signature = body.signature if body is not None else self._sign(kind, view, digest)
         vote = Vote(self.committee.epoch, kind, view, digest, self.me, signature)
-        self._mine.setdefault(view, {})[kind] = vote
+        self._own_votes.setdefault(view, {})[kind] = vote
         self._writes.append(vote)
         self._out.append(Broadcast(vote if body is None else body))
         self._count(vote)
 
-    def _hold(self, place: BlockPlace, body: Proposal, *, adopt: bool = False) -> None:
-        self.chain.bodies[place] = body
-        if place not in self._stored:
-            self._stored.add(place)
+    def _hold(self, ref: BlockId, body: Proposal, *, adopt: bool = False) -> None:
+        self.chain.bodies[ref] = body
+        if ref not in self._stored:
+            self._stored.add(ref)
             self._writes.append(body)
-        if adopt and place not in self.chain.adopted:
-            self.chain.adopted.add(place)
-            self._adopt(place, body)
+        if adopt and ref not in self.chain.adopted:
+            self.chain.adopted.add(ref)
+            self._adopt(ref, body)
 
-    def _adopt(self, place: BlockPlace, body: Proposal) -> None:
-        self._application.adopt(place.digest, candidate_of(body))
+    def _adopt(self, ref: BlockId, body: Proposal) -> None:
+        self._application.adopt(ref.digest, candidate_of(body))
 
     # repair
 
     def _resend(self, now: float) -> None:
-        """Say again what others may lack to leave this view."""
+        """Resend the messages that others may need in order to leave this view."""
         for view in (self.view - 1, self.view):
-            for kind, vote in sorted(self._mine.get(view, {}).items()):
-                own = self.chain.bodies.get(BlockPlace(view, vote.digest))
+            for kind, vote in sorted(self._own_votes.get(view, {}).items()):
+                own = self.chain.bodies.get(BlockId(view, vote.digest))
                 leads = kind is Kind.NOTARIZE and own is not None and own.signer == self.me
                 self._out.append(Broadcast(own if leads and own else vote))
         before = self.view - 1
@@ -861,11 +862,11 @@ class Consensus:
         self._timers.set(Due.RESEND, now + RESEND_BOUNDS * self._bound_s)
 
     def _lacking(self) -> tuple[int, tuple[int, ...]] | None:
-        """Return the view to ask about and who must know, or None."""
-        place = self.chain.missing_body()
-        if place is not None:
-            proof = self.chain.notarized.get(place.view)
-            return place.view, proof.signers if proof else ()
+        """Return the view to request and the members that must have it, or None."""
+        ref = self.chain.missing_body()
+        if ref is not None:
+            proof = self.chain.notarized.get(ref.view)
+            return ref.view, proof.signers if proof else ()
         gap = self.chain.first_gap(self.view)
         return (gap, ()) if gap is not None else None
 
@@ -876,7 +877,7 @@ class Consensus:
             self._timers.set(Due.NEED, now + self._bound_s)
 
     def _ask(self, now: float) -> None:
-        """Ask one member after the other, those first who signed for it."""
+        """Send a `Need` to the next member in rotation, preferring the view's signers."""
         lacking = self._lacking()
         if lacking is None or self.committee.size == 1:
             return
@@ -888,7 +889,7 @@ class Consensus:
         self._look_for_gaps(now)
 
     def _on_need(self, sender: int, need: Need, now: float) -> None:
-        if not self._courtesy.grants(sender, 1, now):
+        if not self._reply_limit.grants(sender, 1, now):
             self._refuse(sender, Reason.RATE_LIMITED, f"view {need.view}")
             return
         answers = answer_need(self._log, self.committee.epoch, need.view)
@@ -897,14 +898,14 @@ class Consensus:
         self._out.extend(Send(sender, answer) for answer in answers)
 
     def _on_sync(self, sender: int, sync: Sync, now: float) -> None:
-        if not self._courtesy.grants(sender, HISTORY_COST, now):
+        if not self._reply_limit.grants(sender, HISTORY_COST, now):
             self._refuse(sender, Reason.RATE_LIMITED, "history")
             return
         answer = answer_sync(self._log, sync.epoch, sync.from_view)
         if answer is not None:
             self._out.append(Send(sender, answer))
 
-    # signing and leaving
+    # signing and output
 
     def _sign(self, kind: Kind, view: int, digest: bytes) -> bytes:
         return self._signer.sign(vote_hash(self.committee, kind, view, digest))
@@ -925,7 +926,7 @@ class Consensus:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """What a keeper does once something is true."""
+    """A condition and the action that a keeper takes when it holds."""
 
     name: str
     when: str
@@ -949,7 +950,7 @@ RULES = (
     Rule(
         "R6",
         "a certified block's parent is known to the application",
-        "the application learns the block too: others may follow it",
+        "the application adopts the block, so that others can extend it",
         Consensus._adopt_certified,
     ),
     Rule(
@@ -967,13 +968,13 @@ RULES = (
     Rule(
         "R4, R5",
         "the deadline passed, the block is wrong, the leader is silent, or f + 1 members voted Z",
-        "vote Z, unless F was voted; from now on say everything again every 2D",
+        "vote Z, unless F was voted; from now on resend every 2D",
         Consensus._vote_to_nullify,
     ),
     Rule(
         "R2",
         "the leader's block may follow its parent, and is valid for the application",
-        "write the block down, then vote N for it",
+        "persist the block, then vote N for it",
         Consensus._vote_to_notarize,
     ),
     Rule(
@@ -983,11 +984,11 @@ RULES = (
         Consensus._propose,
     ),
 )
-"""In this order, after every input: the first that has something to do acts, then again."""
+"""In priority order. After every input the first applicable rule runs, until none applies."""
 
 
-def drawn() -> str:
-    """Return the rules as a table for people."""
+def rules_table() -> str:
+    """Return the rules as a Markdown table."""
     rows = ["| | when | then |", "|---|---|---|"]
     rows += [f"| {rule.name} | {rule.when} | {rule.then} |" for rule in RULES]
     return "\n".join(rows) + "\n"

@@ -1,9 +1,9 @@
-"""What the agreement asks its driver to do, in this order, and the timing it is given.
+"""The effects that the consensus core returns to its driver, and its timing parameters.
 
-Persist   must be durable before anything after it is performed
+Persist                          must be durable before any later effect is performed
 Broadcast, Send                  messages to members (by index)
-Finalized, Jumped, Equivocated   what a keeper learns
-Refused, Noted                   who broke a rule; what `keeper explain` tells
+Finalized, Jumped, Equivocated   results for the node
+Refused, Noted                   rejected messages, and events for `keeper explain`
 """
 
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from p2p.consensus.wal import Record
 from p2p.types import Certificate, Message, SignedObservation
 
 _ROUNDING = 1e-6
-"""Of a tick: `tick_at(start_of(k))` is k although unix time in a float is 0.2 µs coarse."""
+"""Tolerance in ticks, so that `tick_at(start_of(k))` is k despite a float's 0.2 µs resolution."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,15 +24,16 @@ class Timing:
     genesis: float
     tick_s: float = 1.0
     bound_s: float = 0.4
-    """D: a message usually arrives within it."""
+    """D, the bound within which a message usually arrives."""
     grace_s: float = 0.05
     """How long a leader with a quorum of observations waits for the rest."""
     skip_s: float = 3.0
-    """A leader silent for so long is not waited for."""
+    """A leader that has been silent for this long is skipped."""
     heartbeat_s: float = 1.0
     beat_s: float = 0.0
-    """Heartbeats go out at its multiples, with everybody's, so that one wake-up reads them all; at
-    0, as in records of the first release, each follows the last one."""
+    """Heartbeats are sent at multiples of this, so that a member reads them all in one wake-up. At
+    0, as in old flight records, each is sent `heartbeat_s` after the previous one.
+    """
 
     def tick_at(self, now: float) -> int:
         """Return the number of the tick that `now` is in; 0 before the genesis."""
@@ -73,9 +74,9 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Finalized:
-    """A block that can never be undone; blocks come in chain order, each once.
+    """A finalized block. Blocks are reported in chain order, once each.
 
-    `certificate` is of this view, or of the descendant that carried it to finality.
+    `certificate` belongs to this view, or to the descendant that finalized it.
     """
 
     epoch: int
@@ -100,14 +101,14 @@ class Jumped:
 
 @dataclass(frozen=True, slots=True)
 class Equivocated:
-    """A member signed two votes that exclude each other; both signatures were checked."""
+    """A member signed two conflicting votes; both signatures were verified."""
 
     evidence: Evidence
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A member's message was not taken."""
+    """A member's message was rejected."""
 
     member: int
     reason: Reason
@@ -116,7 +117,7 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """Something happened in a view; `members` are those whose messages show it."""
+    """An event in a view; `members` are the members involved."""
 
     view: int
     event: str

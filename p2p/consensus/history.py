@@ -1,10 +1,10 @@
-"""Answers from the log: what justifies a view, and the final chain for those who are late.
+"""Answer `Need` and `Sync` requests from the log.
 
     Need(view)        ──▶ proposal, certificates, own votes
     Sync(from_view)   ──▶ History: blocks in chain order and one finalize certificate for the last
 
-Used by the core for members and by the sync protocol for followers. A receiver checks one
-certificate; parent digests carry its weight down to the oldest block.
+The core uses this for members, and the sync protocol for followers. A receiver verifies one
+certificate, and the parent digests extend that proof to the oldest block.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,12 +16,12 @@ from p2p.consensus.wal import Final, VoteLog
 from p2p.types import Certificate, Committee, History, Kind, Message, Proposal
 from p2p.wire import MAX_BLOCKS, MAX_FRAME, digest_of, encode
 
-_ROOM = MAX_FRAME - 32 * 1024
+_MAX_BLOCK_BYTES = MAX_FRAME - 32 * 1024
 """Bytes of blocks in one answer: the rest is left for the certificate and framing."""
 
 
 def answer_need(log: VoteLog, epoch: int, view: int) -> tuple[Message, ...]:
-    """Return everything this keeper can show about a view: at most 7 messages."""
+    """Return the proposal, certificates and own votes of a view: at most 7 messages."""
     answers: list[Message] = []
     certificates = [
         held for kind in Kind if (held := log.certificate(epoch, kind, view)) is not None
@@ -43,8 +43,8 @@ def answer_sync(
 ) -> History | None:
     """Return final blocks after `from_view` that fit a frame, up to a directly certified one.
 
-    The answer begins later if this keeper has forgotten, or never had, what follows `from_view`, or
-    if that does not fit with the certificate that proves it: single blocks may be asked for.
+    The response starts later if this keeper lacks the blocks after `from_view`, or if they do not
+    fit in a frame with the certificate that proves them. Single blocks can be requested instead.
     """
     blocks: list[Proposal] = []
     best: History | None = None
@@ -57,11 +57,11 @@ def answer_sync(
             continue
         bare = without_certificates(body)
         length = len(encode(bare))
-        if size + length > _ROOM:
+        if size + length > _MAX_BLOCK_BYTES:
             if best is not None:
                 break
             blocks, size = [], 0
-            if length > _ROOM:
+            if length > _MAX_BLOCK_BYTES:
                 continue
         size += length
         blocks.append(bare)
@@ -93,7 +93,7 @@ def verify_history(committee: Committee, scheme: Scheme, history: History) -> bo
 
 
 def finalized_of(body: Proposal, digest: bytes, certificate: Certificate) -> Finalized:
-    """Return the effect that tells of a final block."""
+    """Return the `Finalized` effect of a block."""
     return Finalized(
         body.epoch, body.view, digest, body.parent, body.tick, body.root, body.payload,
         body.observations, certificate,
@@ -101,7 +101,7 @@ def finalized_of(body: Proposal, digest: bytes, certificate: Certificate) -> Fin
 
 
 def finalized_since(log: VoteLog, epoch: int, from_view: int) -> Iterator[Finalized]:
-    """Yield the final chain after a view from the log: how an application catches up at start."""
+    """Yield the logged final blocks after a view, so that the application can catch up."""
     waiting: list[tuple[Final, Proposal]] = []
     view = from_view
     while page := log.finals(epoch, view, MAX_BLOCKS):

@@ -1,4 +1,4 @@
-"""Everything that can happen to the core, as values: what a service queues and a recorder keeps.
+"""The inputs of the consensus core, as values that can be queued and recorded.
 
 Received  Observed  Retry  Close  Jump  Shown   ── from others
 Started   Ticked                                ── made by the loop itself
@@ -36,7 +36,7 @@ class Ticked:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """What the application waited for may have come."""
+    """Data that the application waited for may have arrived."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class Jump:
-    """A certified tail of the chain for a keeper that is too late for the whole of it."""
+    """A certified tail of the chain, for a keeper that is too far behind to fetch all of it."""
 
     history: History
 

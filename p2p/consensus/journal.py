@@ -1,7 +1,7 @@
-"""What happened in each view, and who was in each committee: for `keeper explain` and `evidence`.
+"""Store each view's events and each epoch's committee, for `keeper explain` and `evidence`.
 
-Nothing here matters to safety, so notes are not fsynced, and a crash may lose the last few. Bounded
-by views: the newest `VIEWS_KEPT` of them.
+The journal does not affect safety, so it is not fsynced and a crash may lose the last few notes.
+Only the newest `VIEWS_KEPT` views are kept.
 """
 
 from dataclasses import dataclass
@@ -21,7 +21,7 @@ _SCHEMA = (
     "CREATE TABLE agreement_committees (config BLOB PRIMARY KEY, epoch INTEGER, raw BLOB NOT NULL)",
 )
 NOTES_AT_ONCE = 64
-"""Notes held before they are written, some ten views' worth: one small transaction, not sixty."""
+"""Notes buffered before they are written in one transaction: about ten views' worth."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Journal:
         store.table("agreement_journal", 1, *_SCHEMA)
 
     def remember(self, committee: Committee) -> None:
-        """Keep who the members of an epoch are."""
+        """Store the committee of an epoch."""
         members = [[member.address, member.peer_id] for member in committee.members]
         raw = msgpack.packb(
             [committee.network, committee.epoch, members, committee.parameters_digest]
@@ -66,7 +66,7 @@ class Journal:
         return _committee(found[0][0]) if found else None
 
     def note(self, epoch: int, note: Noted, now: float) -> None:
-        """Take one note; `now` is unix time in seconds."""
+        """Buffer one note; `now` is unix time in seconds."""
         members = bytes(note.members)
         self._held.append((epoch, note.view, int(now * 1000), note.event, members, note.detail))
         if len(self._held) >= NOTES_AT_ONCE:
@@ -78,7 +78,7 @@ class Journal:
         return bool(self._held)
 
     def flush(self) -> None:
-        """Write what is held and drop the oldest views; others may note more meanwhile."""
+        """Write the buffered notes and prune old views. Notes can be added concurrently."""
         held, self._held = self._held, []
         if not held:
             return
@@ -95,7 +95,7 @@ class Journal:
             )
 
     def of(self, epoch: int, view: int) -> tuple[JournalEntry, ...]:
-        """Return what was noted about a view, oldest first."""
+        """Return the notes of a view, oldest first."""
         rows = self._store.read(
             "SELECT view, at_ms, event, members, detail FROM agreement_journal"
             " WHERE epoch = ? AND view = ? ORDER BY id",

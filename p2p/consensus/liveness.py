@@ -1,20 +1,20 @@
-"""Who is alive, how slow things are, whether our former self may be alive: local judgements.
+"""A keeper's local liveness state: timeouts, rate limits and double-signing protection.
 
-Courtesy      what one member may ask us in a while; answers are 100 times larger than questions
-Presence      a leader that was silent while a quorum spoke is not waited for
-Doppelganger  a keeper without its log signs nothing until a view is final that lies more than n
-              views above everything a quorum had reached: no vote it forgot can matter any more
-Recollection  a keeper that starts asks the others for votes of its own that its log does not know
-Patience      how long a message takes, as far as recent views tell
-HistoryTurns  whom a late keeper asks next
+ReplyRateLimit  limits each member's requests, since replies are 100 times larger
+Presence        skips a leader that was silent while a quorum was active
+Doppelganger    a keeper without its log signs nothing until a view is final that is more than n
+                views above a quorum's highest view, so that its lost votes cannot matter
+OwnVoteCheck    a starting keeper asks the others for own votes that its log lacks
+ViewTimeout     estimates the message delay bound from recent views
+HistoryTurns    chooses the member that a lagging keeper syncs from next
 """
 
 from p2p.types import Committee
 
-QUESTIONS = 16
-"""Questions a member may ask in a window of 2D; an honest one asks two, and one history."""
+MAX_REQUESTS = 16
+"""Requests allowed per member in a window of 2D. An honest one sends two `Need` and one `Sync`."""
 HISTORY_COST = 8
-"""A history answer fills a frame; so many single views cost about as much."""
+"""Cost of a `Sync` in requests. Its reply fills a frame, like this many single views."""
 
 
 class Presence:
@@ -26,11 +26,11 @@ class Presence:
         self._started = 0.0
 
     def start(self, now: float) -> None:
-        """Begin: nobody counts as silent before `skip_s` has passed."""
+        """Start the clock. No member counts as silent until `skip_s` has passed."""
         self._started = now
 
     def heard(self, member: int, now: float) -> None:
-        """Note that a member spoke."""
+        """Record a message from a member."""
         self._heard[member] = now
 
     def is_silent(self, member: int, now: float) -> bool:
@@ -44,16 +44,16 @@ class Presence:
 
 
 class ReplyRateLimit:
-    """A bucket of questions per member: full at first, full again after `window_s`."""
+    """A token bucket of requests per member. It starts full and refills in `window_s`."""
 
     def __init__(self, window_s: float) -> None:
         self._window_s = window_s
         self._buckets: dict[int, tuple[float, float]] = {}
 
     def grants(self, member: int, cost: int, now: float) -> bool:
-        """Return whether a question may be answered, and take its cost if so."""
-        held, at = self._buckets.get(member, (float(QUESTIONS), now))
-        held = min(QUESTIONS, held + max(0.0, now - at) * QUESTIONS / self._window_s)
+        """Return whether a request may be answered, and take its cost if so."""
+        held, at = self._buckets.get(member, (float(MAX_REQUESTS), now))
+        held = min(MAX_REQUESTS, held + max(0.0, now - at) * MAX_REQUESTS / self._window_s)
         if held < cost:
             self._buckets[member] = (held, now)
             return False
@@ -62,22 +62,22 @@ class ReplyRateLimit:
 
 
 class ViewTimeout:
-    """How long a message takes here and now: D, learned from how long views take.
+    """The adaptive message delay bound D, estimated from the duration of views.
 
-    A view that fails makes D half as long again, up to `STEPS` times (25 ×). It stays so until a
-    view needed less than half of what a smaller D would have given it: a network that is steadily
-    slow, or a busy machine, keeps the patience that worked.
+    A failed view multiplies D by 1.5, up to `STEPS` times (25 ×). D shrinks only after a view takes
+    less than half the time that the smaller D would allow. A consistently slow network or a busy
+    machine therefore keeps the timeout that worked.
     """
 
     GROWTH, STEPS = 1.5, 8
 
     def __init__(self, least_s: float) -> None:
-        self._least_s, self._step = least_s, 0
+        self._min_s, self._step = least_s, 0
 
     @property
     def bound_s(self) -> float:
         """Return D in seconds."""
-        return self._least_s * self.GROWTH**self._step
+        return self._min_s * self.GROWTH**self._step
 
     def failed(self) -> None:
         """Note that a view did not end in time."""
@@ -90,7 +90,7 @@ class ViewTimeout:
 
 
 class HistoryTurns:
-    """Whom a late keeper may ask for history: one at a time; f liars leave two of f + 2 turns."""
+    """Rotates history requests among members, so that two of f + 2 turns go to honest ones."""
 
     def __init__(self, members: int) -> None:
         self._members = members
@@ -110,16 +110,16 @@ class HistoryTurns:
         self._asked_at.pop(member, None)
 
     def shift(self, seconds: float) -> None:
-        """Keep every turn as far away as it was when the clock moves by `seconds`."""
+        """Shift all turns by `seconds` after a clock jump."""
         self.next_at += seconds
         self._asked_at = {member: at + seconds for member, at in self._asked_at.items()}
 
 
-class Recollection:
-    """Whom a keeper that starts has asked for votes of its own: its log may be a copy, old or new.
+class OwnVoteCheck:
+    """Tracks the members that a starting keeper has asked for its votes, in case its log is a copy.
 
-    With an empty log the wait is over as soon as a quorum, this keeper included, has nothing final:
-    the epoch begins, and nobody has voted before.
+    With an empty log, the wait ends as soon as a quorum, including this keeper, has no final block.
+    The epoch is then new, so there are no earlier votes.
     """
 
     def __init__(self, is_empty: bool) -> None:
@@ -133,22 +133,22 @@ class Recollection:
         return len(self._members)
 
     def asks(self, member: int) -> bool:
-        """Return whether a member that was heard is to be asked now: once each."""
+        """Return whether to ask this member now. Each member is asked once."""
         is_new = member not in self._members
         self._members.add(member)
         return is_new
 
     def is_over(self, member: int, quorum: int) -> bool:
-        """Note that nothing is final at a member; return whether this keeper need not wait."""
+        """Record that a member has no final block, and return whether the wait is over."""
         self._beginning.add(member)
         return self._is_empty and len(self._beginning) + 1 >= quorum
 
 
 class Doppelganger:
-    """The wait of a keeper whose log is new in an epoch that may not be.
+    """The waiting period of a keeper that has a new log in an epoch that may be under way.
 
-    A claim counts once certificates prove that the claimed view was reached, so liars cannot
-    prolong the wait.
+    A member's claimed view counts only once certificates prove that it was reached, so Byzantine
+    members cannot prolong the wait.
     """
 
     def __init__(self, committee: Committee) -> None:
@@ -158,7 +158,7 @@ class Doppelganger:
         """The wait ends when a view above this one is final; None: too few claims yet."""
 
     def claim(self, member: int, view: int) -> None:
-        """Note the view a member says it is in; the first word counts."""
+        """Record the view that a member claims to be in. Only its first claim counts."""
         self._claims.setdefault(member, view)
 
     def is_over(self, top: int, final_view: int) -> bool:

@@ -1,6 +1,6 @@
-"""Signed observations of the recent ticks, waiting for a leader to attach them.
+"""Signed observations of recent ticks, held until a leader attaches them to a block.
 
-At most one per member and tick; ticks outside of a short window are not taken.
+There is at most one per member and tick. Ticks outside a short window are rejected.
 """
 
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from p2p.types import SignedObservation
 TICKS_KEPT = 8
 """Ticks behind the clock that a leader may still attach."""
 TICKS_AHEAD = 2
-"""Ticks before the clock: how far clocks of honest keepers may differ."""
+"""Ticks ahead of the clock that are accepted, to allow for clock skew between honest keepers."""
 
 
 class Observations:
@@ -21,7 +21,7 @@ class Observations:
         self._quorum_at: dict[int, float] = {}
 
     def takes(self, observation: SignedObservation, current_tick: int) -> bool:
-        """Return whether an observation is of use; asked before its signature is checked."""
+        """Return whether an observation is needed. Called before its signature is verified."""
         low, high = current_tick - TICKS_KEPT, current_tick + TICKS_AHEAD
         return low <= observation.tick <= high and not self.holds(observation)
 
@@ -57,15 +57,15 @@ class Observations:
         return tuple(held[signer] for signer in sorted(held))
 
     def choices(self, tick: int, quorum: int) -> Iterator[tuple[SignedObservation, ...]]:
-        """Yield what a leader may attach, best first: all, or the quorum with the least bytes.
+        """Yield the sets that a leader may attach, best first: all, then the smallest quorum.
 
-        So nobody keeps a leader from proposing by saying more than anybody honest has to say.
+        A member therefore cannot block a proposal by sending an oversized observation.
         """
         everything = self.of(tick)
         yield everything
-        least = sorted(everything, key=lambda one: (len(one.body), one.signer))[:quorum]
-        if len(least) < len(everything):
-            yield tuple(sorted(least, key=lambda one: one.signer))
+        smallest = sorted(everything, key=lambda one: (len(one.body), one.signer))[:quorum]
+        if len(smallest) < len(everything):
+            yield tuple(sorted(smallest, key=lambda one: one.signer))
 
     def prune(self, current_tick: int) -> None:
         """Forget old ticks."""

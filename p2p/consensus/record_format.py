@@ -1,4 +1,4 @@
-"""The bytes of a flight record: entries with checksums, and the plain form of what is in them.
+"""The file format of a flight record: checksummed entries and their encodings.
 
     file    = entry …            entry = length (4) ‖ crc32 (4) ‖ msgpack
     header  ["flowkeeper-record", 1, committee, me, timing, begins]
@@ -6,8 +6,8 @@
     answer  ["ans", question, value]       the application, the log and the signer, in order
     output  ["effects", digest]            0.1.0 wrote ["out", digest]; see `effect_digest.py`
 
-A torn tail, as a crash leaves, is cut off; a wrong checksum inside is an error. A file is not
-believed: what does not have this form is a `StoreError`.
+A truncated last entry, as left by a crash, is ignored, but a wrong checksum is an error. The file
+is untrusted: any content that does not match this format raises `StoreError`.
 """
 
 import math
@@ -49,7 +49,7 @@ from p2p.types import (
 from p2p.wire import MAX_FRAME, decode, encode
 
 _MAGIC, _VERSION = "flowkeeper-record", 1
-_Said = TypeVar("_Said", bound=Message)
+_MessageT = TypeVar("_MessageT", bound=Message)
 _MAX_ENTRY = 64 * MAX_FRAME
 """Bytes of an entry: the largest is what the log restored at start."""
 
@@ -84,10 +84,12 @@ def entries(file: BinaryIO, where: str = "record") -> Iterator[list[Any]]:
 def _entry(raw: bytes, where: str) -> list[Any]:
     try:
         value = msgpack.unpackb(raw, raw=False, use_list=True)
-    except Exception as error:  # msgpack raises half a dozen kinds on junk
-        raise StoreError("the record is damaged: no msgpack", where=where) from error
+    except Exception as error:  # msgpack raises many exception types on malformed input
+        raise StoreError(
+            "the record is damaged: an entry is not valid msgpack", where=where
+        ) from error
     if not isinstance(value, list) or not value:
-        raise StoreError("the record is damaged: an entry is no list", where=where)
+        raise StoreError("the record is damaged: an entry is not a list", where=where)
     return value
 
 
@@ -115,7 +117,7 @@ def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:
     """Return committee, member, timing and start of the epoch of a record.
 
     Raises:
-        StoreError: this is no record, or not of this version.
+        StoreError: this is not a flight record of this version.
     """
     match entry:
         case [magic, version, *_] if (magic, version) != (_MAGIC, _VERSION):
@@ -146,7 +148,7 @@ def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:
 
 
 def pack_input(happened: Input) -> tuple[Any, ...]:
-    """Return the plain form of an input."""
+    """Return an input as msgpack-compatible values."""
     match happened:
         case Received(member, message):
             return ("received", member, encode(message))
@@ -166,7 +168,7 @@ def read_input(value: list[Any], committee: Committee) -> Input:
     """Return an input.
 
     Raises:
-        StoreError: it is none.
+        StoreError: the value is malformed.
     """
     match value:
         case ["received", int() as member, raw] if 0 <= member < committee.size:
@@ -194,11 +196,11 @@ def _head(value: Any) -> tuple[int, int]:
         case [int() as chain, int() as height]:
             return chain, height
         case _:
-            raise StoreError("the record holds a head that is none")
+            raise StoreError("the record holds a malformed chain head")
 
 
 def pack_verdict(verdict: Verdict) -> list[Any]:
-    """Return the plain form of what an application says of a block."""
+    """Return an application's verdict as msgpack-compatible values."""
     match verdict:
         case Valid(root):
             return ["valid", root]
@@ -212,7 +214,7 @@ def read_verdict(value: Any) -> Verdict:
     """Return a verdict.
 
     Raises:
-        StoreError: it is none.
+        StoreError: the value is malformed.
     """
     match value:
         case ["valid", bytes() as root]:
@@ -225,59 +227,59 @@ def read_verdict(value: Any) -> Verdict:
             raise StoreError("the record holds an unknown verdict")
 
 
-# what the log answers
+# results of log queries
 
 
 class LogAnswers:
-    """A log whose answers go through `_told`: recorded, or played back."""
+    """A log whose query results pass through `_answer`, which records or replays them."""
 
-    def _told(self, question: str, ask: Callable[[], Any]) -> Any:
+    def _answer(self, question: str, ask: Callable[[], Any]) -> Any:
         raise NotImplementedError
 
     def _inner(self) -> VoteLog:
         raise NotImplementedError
 
     def write(self, records: Sequence[Record]) -> None:
-        """Pass on; there is no answer."""
+        """Forward the records. There is no result to record."""
         self._inner().write(records)
 
     def restore(self, epoch: int, config: bytes) -> Restored:
-        """Return where an epoch stood."""
+        """Return the stored state of an epoch."""
         return _restored(
-            self._told("restore", lambda: _pack_restored(self._inner().restore(epoch, config)))
+            self._answer("restore", lambda: _pack_restored(self._inner().restore(epoch, config)))
         )
 
     def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
         """Return a block's body."""
-        found = self._told(
+        found = self._answer(
             "proposal", lambda: _pack_all([self._inner().proposal(epoch, view, digest)])
         )
         return next(iter(_messages(found, Proposal)), None)
 
     def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
         """Return the certificate of a kind for a view."""
-        found = self._told(
+        found = self._answer(
             "certificate", lambda: _pack_all([self._inner().certificate(epoch, kind, view)])
         )
         return next(iter(_messages(found, Certificate)), None)
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
         """Return this keeper's own votes in a view."""
-        found = self._told("votes", lambda: _pack_all(self._inner().votes(epoch, view)))
+        found = self._answer("votes", lambda: _pack_all(self._inner().votes(epoch, view)))
         return _messages(found, Vote)
 
     def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
         """Return final blocks after a view, oldest first."""
-        found = self._told(
+        found = self._answer(
             "finals",
             lambda: [[f.view, f.digest] for f in self._inner().finals(epoch, from_view, limit)],
         )
         if not isinstance(found, list):
-            raise StoreError("the record holds no list of final blocks where one was written")
+            raise StoreError("the record is damaged: expected a list of final blocks")
         return tuple(_final([epoch, *v] if isinstance(v, list) else v) for v in found)
 
     def evidence(self) -> tuple[Any, ...]:
-        """Return what the inner log kept; the core never asks."""
+        """Return the inner log's evidence. The core never calls this."""
         return self._inner().evidence()
 
 
@@ -288,10 +290,10 @@ def _decoded(raw: Any) -> Message:
         raise StoreError("the record holds a message that does not decode") from error
 
 
-def _message(raw: Any, kind: type[_Said]) -> _Said:
+def _message(raw: Any, kind: type[_MessageT]) -> _MessageT:
     message = _decoded(raw)
     if not isinstance(message, kind):
-        raise StoreError(f"the record holds no {kind.__name__} where one was written")
+        raise StoreError(f"the record is damaged: expected a {kind.__name__}")
     return message
 
 
@@ -299,9 +301,9 @@ def _pack_all(found: Sequence[Message | None]) -> list[bytes]:
     return [encode(message) for message in found if message is not None]
 
 
-def _messages(found: Any, kind: type[_Said]) -> tuple[_Said, ...]:
+def _messages(found: Any, kind: type[_MessageT]) -> tuple[_MessageT, ...]:
     if not isinstance(found, list):
-        raise StoreError(f"the record holds no list of {kind.__name__} where one was written")
+        raise StoreError(f"the record is damaged: expected a list of {kind.__name__}")
     return tuple(_message(raw, kind) for raw in found)
 
 
@@ -310,7 +312,7 @@ def _final(value: Any) -> Final:
         case [int() as epoch, int() as view, bytes() as digest]:
             return Final(epoch, view, digest)
         case _:
-            raise StoreError("the record holds no final block where one was written")
+            raise StoreError("the record is damaged: expected a final block")
 
 
 def _pack_restored(r: Restored) -> list[Any]:
@@ -331,4 +333,4 @@ def _restored(value: Any) -> Restored:
                 tick,
             )
         case _:
-            raise StoreError("the record does not hold what the log restored")
+            raise StoreError("the record is damaged: expected the restored log state")

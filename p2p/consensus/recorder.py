@@ -1,10 +1,10 @@
-"""A flight recorder: every input of the core with everything the core asked, append-only.
+"""An append-only flight recorder of the core's inputs and the results of its queries.
 
-    driver ─► RecordedAgreement ─► core ─► Recording{Application, Log, Signer} ─► the real ones
+    driver ─► RecordedConsensus ─► core ─► Recording{Application, Log, Signer} ─► the real ones
                     └─ inputs, effects ──► Recorder ◄── answers ──┘
 
-The same calls as the core has, so any driver of the core drives it. No secret is in the file: of
-the signer only its signatures. The form of the file is in `p2p.consensus.record_format`.
+`RecordedConsensus` has the core's interface, so any driver can run it. The file contains signatures
+but no secrets. `p2p.consensus.record_format` defines its format.
 """
 
 from collections.abc import Callable, Sequence
@@ -54,15 +54,15 @@ class FlightRecorder:
         self._file.flush()
 
     def input(self, happened: Input, now: float) -> None:
-        """Note an input before the core gets it."""
+        """Record an input before the core handles it."""
         self._write(pack_entry("in", now, *pack_input(happened)))
 
     def answer(self, question: str, value: Any) -> None:
-        """Note what the core was told while it handled the input."""
+        """Record the result of a query that the core made while it handled the input."""
         self._write(pack_entry("ans", question, value))
 
     def output(self, effects: Sequence[Effect]) -> None:
-        """Note what came out."""
+        """Record the digest of the effects."""
         self._write(pack_entry("effects", effects_digest(effects)))
 
 
@@ -89,7 +89,7 @@ class RecordingApplication:
         return verdict
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
-        """Pass on; there is no answer."""
+        """Forward the call. There is no result to record."""
         self._inner.adopt(digest, candidate)
 
 
@@ -124,14 +124,14 @@ class RecordingLog(LogAnswers):
     def _inner(self) -> VoteLog:
         return self._log
 
-    def _told(self, question: str, ask: Callable[[], Any]) -> Any:
+    def _answer(self, question: str, ask: Callable[[], Any]) -> Any:
         value = ask()
         self._recorder.answer(question, value)
         return value
 
 
 class RecordedConsensus(Consensus):
-    """The core with a recorder around it; any driver of the core drives it."""
+    """The consensus core with a flight recorder attached."""
 
     def __init__(
         self,
@@ -156,7 +156,7 @@ class RecordedConsensus(Consensus):
         )
 
     def step(self, happened: Input, now: float) -> tuple[Effect, ...]:
-        """Record what happened, what the core asked, and what came out."""
+        """Record the input, the results of the core's queries, and the effects."""
         self._recorder.input(happened, now)
         effects = super().step(happened, now)
         self._recorder.output(effects)

@@ -1,4 +1,4 @@
-"""Replay: the inputs and answers of a record to the same core, compared bit by bit.
+"""Replay a flight record through the core and check that the effects are identical.
 
 record ─► inputs ─► core ─► effects ═?═ what was recorded
              answers ─┘ in recorded order, or `ReplayMismatch`
@@ -36,17 +36,17 @@ class _Playback(LogAnswers):
         self.address, self._scheme = address, scheme
         self.answers: list[tuple[str, Any]] = []
 
-    def _told(self, question: str, ask: Callable[[], Any] | None = None) -> Any:
+    def _answer(self, question: str, ask: Callable[[], Any] | None = None) -> Any:
         if not self.answers or self.answers[0][0] != question:
-            told = self.answers[0][0] if self.answers else "nothing"
-            raise ReplayMismatch(f"the core asks for {question}, the record holds {told}")
+            recorded = self.answers[0][0] if self.answers else "nothing"
+            raise ReplayMismatch(f"the core asks for {question}, the record holds {recorded}")
         return self.answers.pop(0)[1]
 
     def write(self, records: Sequence[Record]) -> None:
         pass  # a replay changes nothing on disk
 
     def sign(self, digest: bytes) -> bytes:
-        signature = _bytes(self._told("sign"))
+        signature = _bytes(self._answer("sign"))
         if not self._scheme.verify(digest, signature, self.address):
             raise ReplayMismatch("the core signs another message than the record's")
         return signature
@@ -55,13 +55,13 @@ class _Playback(LogAnswers):
         return self._scheme.verify(digest, signature, address)
 
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
-        payload = self._told("propose")
+        payload = self._answer("propose")
         if isinstance(payload, str):
             return NotYet(payload)
-        return None if payload is None else Proposed(_bytes(payload), _bytes(self._told("root")))
+        return None if payload is None else Proposed(_bytes(payload), _bytes(self._answer("root")))
 
     def validate(self, candidate: Candidate) -> Verdict:
-        return read_verdict(self._told("validate"))
+        return read_verdict(self._answer("validate"))
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         pass
@@ -69,7 +69,7 @@ class _Playback(LogAnswers):
 
 def _bytes(value: Any) -> bytes:
     if not isinstance(value, bytes):
-        raise StoreError("the record holds no bytes where some were written")
+        raise StoreError("the record is damaged: expected bytes")
     return value
 
 
@@ -79,8 +79,8 @@ def replay(
     """Yield (now, input, effects) of a record, each compared with what was recorded.
 
     Raises:
-        Mismatch: the core does something else than it did.
-        StoreError: the file is damaged or no record.
+        ReplayMismatch: the core behaves differently from the record.
+        StoreError: the file is damaged or is not a flight record.
     """
     read = entries(file, where)
     committee, me, timing, begins = read_header(next(read, []))

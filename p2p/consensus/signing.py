@@ -91,9 +91,10 @@ def _address(key: PublicKey) -> bytes:
 
 
 def recover(digest: bytes, signature: bytes) -> bytes | None:
-    """Return the address that made a compact signature, or None; high s is refused.
+    """Return the signer of a compact signature, or None. A high s is rejected.
 
-    Straight over libsecp256k1: it is most of a view's CPU, and the wrapper adds half as much again.
+    This calls libsecp256k1 directly: recovery is most of a view's CPU time, and the wrapper adds
+    50%.
     """
     if len(signature) != 64 or len(digest) != 32:
         return None
@@ -107,7 +108,7 @@ def recover(digest: bytes, signature: bytes) -> bytes | None:
         return None
     key = ffi.new("secp256k1_pubkey *")
     if not lib.secp256k1_ecdsa_recover(_CTX, key, parsed, digest):
-        return None  # r is no coordinate of a point
+        return None  # r is not the x coordinate of a point
     point = ffi.new("unsigned char [65]")
     lib.secp256k1_ec_pubkey_serialize(_CTX, point, ffi.new("size_t *", 65), key, _UNCOMPRESSED)
     return keccak(ffi.buffer(point, 65)[1:])[-20:]
@@ -124,7 +125,7 @@ def _typed(network: bytes, struct: bytes) -> bytes:
 
 
 def vote_hash(committee: Committee, kind: Kind, view: int, digest: bytes) -> bytes:
-    """Return what a vote signs."""
+    """Return the hash that a vote signs."""
     return _vote_hash(committee.network, committee.epoch, committee.config, kind, view, digest)
 
 
@@ -144,7 +145,7 @@ def _vote_hash(
 
 
 def observation_hash(network: bytes, observation: SignedObservation) -> bytes:
-    """Return what an observation signs; its `signature` and `body` are not looked at."""
+    """Return the hash that an observation signs. It excludes `signature` and `body`."""
     return _typed(
         network,
         _OBSERVATION
@@ -167,7 +168,7 @@ def sign_observation(
     """Return this keeper's signed observation of a tick.
 
     Raises:
-        ValueError: the signer is no member.
+        ValueError: the signer is not a member.
     """
     index = committee.index_of(signer.address)
     if index is None:

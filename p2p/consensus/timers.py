@@ -1,54 +1,54 @@
-"""What is due when, in one place, so that a clock that is set back is read right once for all."""
+"""The core's timers, kept together so that a clock jump can shift them all."""
 
 from enum import Enum, auto
 
 
 class Due(Enum):
-    """What a keeper does when its time comes."""
+    """The kinds of timer."""
 
     DEADLINE = auto()
     """The view took too long."""
     RESEND = auto()
-    """Say again what others may lack."""
+    """Resend messages that others may have missed."""
     NEED = auto()
-    """Ask for what this keeper lacks."""
+    """Request a missing block or certificate."""
     PROPOSE = auto()
     """A tick begins, or its observations are complete enough."""
     HEARTBEAT = auto()
     RECALL = auto()
-    """Others had the time to send unknown votes of our own."""
+    """The wait for others to return this keeper's lost votes is over."""
 
 
 class Timers:
-    """Moments on the driver's clock; at most one a kind."""
+    """At most one deadline per kind, on the driver's clock."""
 
     def __init__(self) -> None:
         self._at: dict[Due, float] = {}
 
-    def set(self, what: Due, at: float) -> None:
-        """Make something due at a moment, whenever it was due before."""
-        self._at[what] = at
+    def set(self, kind: Due, at: float) -> None:
+        """Set a timer, replacing its previous deadline."""
+        self._at[kind] = at
 
-    def clear(self, *what: Due) -> None:
-        """Make things not due any more."""
-        for due in what:
+    def clear(self, *kind: Due) -> None:
+        """Cancel timers."""
+        for due in kind:
             self._at.pop(due, None)
 
-    def is_set(self, what: Due) -> bool:
-        """Return whether something will be due."""
-        return what in self._at
+    def is_set(self, kind: Due) -> bool:
+        """Return whether a timer is set."""
+        return kind in self._at
 
-    def take(self, what: Due, now: float) -> bool:
-        """Return whether something is due, and clear it if so."""
-        is_due = self._at.get(what, now + 1) <= now
+    def take(self, kind: Due, now: float) -> bool:
+        """Return whether a timer has expired, and clear it if so."""
+        is_due = self._at.get(kind, now + 1) <= now
         if is_due:
-            del self._at[what]
+            del self._at[kind]
         return is_due
 
     def next(self) -> float | None:
-        """Return when the first thing is due, or None."""
+        """Return the earliest deadline, or None."""
         return min(self._at.values(), default=None)
 
     def shift(self, seconds: float) -> None:
-        """Keep everything as far away as it was when the clock moves by `seconds`."""
-        self._at = {what: at + seconds for what, at in self._at.items()}
+        """Shift all deadlines by `seconds` after a clock jump."""
+        self._at = {kind: at + seconds for kind, at in self._at.items()}

@@ -1,14 +1,15 @@
-"""Votes: who leads, what a keeper may sign, how votes are counted, and what they prove.
+"""Leader election, voting rules, vote counting, certificates and equivocation evidence.
 
     Vote ─▶ Tally ─┬─ a quorum of equal ones ─▶ Certificate   checked by anyone, shown to any chain
                    └─ two that exclude each other ─▶ Evidence   takes the culprit's bond
 
-Per view a keeper signs at most one digest over {N, F}, and never Z together with F. `AFTER` is that
-rule; `docs/explanation/consensus.md` shows it as drawn by `drawn`. What a keeper may not do is what
-a contract slashes, so a safety violation exposes at least f + 1 members by two messages each.
+In each view a keeper signs at most one digest over {N, F}, and never both Z and F. `AFTER` encodes
+that rule, and docs/explanation/consensus.md contains the output of `voting_table`. The contract
+slashes exactly these violations, so a safety failure exposes at least f + 1 members, with two
+messages each.
 
-A certificate is a bitmap (bit i: member i signed) and 64 bytes a signer in the order of the bits,
-all over the same EIP-712 vote. A chain recovers each signer, for about 4.7k gas.
+A certificate is a bitmap (bit i is set if member i signed) and 64 bytes per signer in bit order,
+all over the same EIP-712 vote. A chain recovers each signer for about 4.7k gas.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +22,7 @@ from p2p.consensus.signing import Scheme, vote_hash
 from p2p.types import NO_DIGEST, Certificate, Committee, Kind, Proposal, Vote
 from p2p.wire import body_hash, digest_of
 
-# who leads
+# leader election
 
 _SPANS_HELD = 64
 """Permutations remembered; a keeper asks for two or three neighbours at a time."""
@@ -43,7 +44,7 @@ def leader_of(config: bytes, view: int, members: int) -> int:
     return permutation(config, view // members, members)[view % members]
 
 
-# what a keeper may sign
+# voting rules
 
 
 class Then(Enum):
@@ -78,9 +79,9 @@ def may_sign(mine: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
 
 
 def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) -> bool:
-    """Return whether two votes of one member in one view exclude each other.
+    """Return whether two votes of one member in one view conflict.
 
-    The same vote twice does not: messages are repeated.
+    A repeated vote is not a conflict, because messages are resent.
     """
     then = AFTER[kind_a, kind_b]
     if kind_a is kind_b or then is Then.SAME:
@@ -88,8 +89,8 @@ def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) ->
     return then is Then.NEVER
 
 
-def drawn() -> str:
-    """Return `AFTER` as a table for people."""
+def voting_table() -> str:
+    """Return `AFTER` as a Markdown table."""
     rows = ["| signed | then N | then Z | then F |", "|---|---|---|---|"]
     for signed in (N, Z, F):
         cells = " | ".join(AFTER[signed, kind].value for kind in (N, Z, F))
@@ -102,7 +103,7 @@ def drawn() -> str:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """What one vote did: the number of equal votes now, or the vote that it contradicts."""
+    """The result of adding a vote: the count of equal votes, and any conflicting vote."""
 
     fresh: bool
     count: int
@@ -150,7 +151,7 @@ class VoteTally:
         )
 
     def is_news(self, vote: Vote) -> bool:
-        """Return whether a vote can still matter; asked before its signature is checked."""
+        """Return whether a vote can still matter. Called before its signature is verified."""
         held = self._views.get(vote.view)
         if held is None:
             return True
@@ -178,15 +179,15 @@ class VoteTally:
         return tuple(vote for vote in found if vote is not None and vote.digest == digest)
 
     def of(self, signer: int, view: int) -> tuple[Vote, ...]:
-        """Return what one member said about a view."""
+        """Return one member's votes in a view."""
         held = self._views.get(view, {})
         return tuple(held[signer, kind] for kind in Kind if (signer, kind) in held)
 
     def newest_of(self, signer: int) -> Vote | None:
-        """Return the last thing one member said about the highest view that it spoke of."""
+        """Return a member's last vote in the highest view in which it voted."""
         for view in sorted(self._views, reverse=True):
-            if said := self.of(signer, view):
-                return said[-1]
+            if votes := self.of(signer, view):
+                return votes[-1]
         return None
 
     def prune(self, below: int) -> None:
@@ -247,9 +248,10 @@ FinalityArguments = tuple[
 
 
 def finality_arguments(block: Proposal, certificate: Certificate) -> FinalityArguments:
-    """Return what `Committee.verify_votes` and `Snapshots.ensure_votes` take without a seal.
+    """Return the arguments of `Committee.verify_votes` and `Snapshots.ensure_votes`.
 
-    The contract computes the block's digest again, so it learns the root the quorum finalised.
+    These prove a root without a seal: the contract recomputes the block's digest, which commits to
+    the root that the quorum finalized.
 
     Raises:
         ValueError: the certificate does not finalise this block.
@@ -271,13 +273,13 @@ def finality_arguments(block: Proposal, certificate: Certificate) -> FinalityArg
 
 # evidence
 
-SignedWord = tuple[int, bytes, tuple[bytes, bytes]]
+ContractVote = tuple[int, bytes, tuple[bytes, bytes]]
 """A vote as a contract takes it: kind, digest, and the compact signature (r, vs)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """A claim of equivocation; `verify_evidence` says whether it holds."""
+    """A claim of equivocation, which `verify_evidence` checks."""
 
     config: bytes
     first: Vote
@@ -314,11 +316,11 @@ def verify_evidence(committee: Committee, scheme: Scheme, evidence: Evidence) ->
     )
 
 
-def slash_arguments(evidence: Evidence) -> tuple[int, bytes, int, SignedWord, SignedWord]:
+def slash_arguments(evidence: Evidence) -> tuple[int, bytes, int, ContractVote, ContractVote]:
     """Return the arguments of the bonds contract's `slash_conflict`."""
     a, b = evidence.first, evidence.second
-    return a.epoch, evidence.config, a.view, _word(a), _word(b)
+    return a.epoch, evidence.config, a.view, _contract_vote(a), _contract_vote(b)
 
 
-def _word(vote: Vote) -> SignedWord:
+def _contract_vote(vote: Vote) -> ContractVote:
     return int(vote.kind), vote.digest, (vote.signature[:32], vote.signature[32:])

@@ -1,14 +1,14 @@
-"""The durable log: what a keeper must remember to stay honest, and what it can tell the late.
+"""The write-ahead log, which prevents double signing and serves history to lagging peers.
 
-    votes         every vote of its own, before it is sent          fsync
-    proposals     the body of every block it voted for or holds     fsync
-    certificates  of every view                                      fsync
-    finals        the chain: view → digest                           fsync
-    evidence      conflicting pairs of others, some a culprit        fsync
-    opened        the configs this keeper may vote in without a doppelganger wait      fsync
+    votes         every own vote, written before it is sent                   fsync
+    proposals     the body of every block that it voted for or holds          fsync
+    certificates  of every view
+    finals        the final chain: view → digest
+    evidence      a few conflicting pairs of votes per equivocator            fsync
+    opened        the configs in which it may vote without a doppelganger wait  fsync
 
-Both implementations pass the same tests. A log that has not been opened for a config, because it
-was lost or never made, makes the core wait until its former self cannot contradict it.
+Both implementations pass the same tests. If the log was not opened for a config, because it was
+lost or never created, the core waits until it cannot contradict a vote that the log lacks.
 """
 
 import contextlib
@@ -23,11 +23,12 @@ from p2p.types import Certificate, Kind, Message, Proposal, Vote
 from p2p.wire import decode, digest_of, encode
 
 HISTORY_VIEWS = 20_000
-"""Views behind the final one that are kept, whatever their epoch, since views count on over epochs:
-five hours at one a second. A keeper that is later than that jumps; without a bound, bodies of 50 kB
-fill 4 GB a day."""
+"""Views retained behind the final one, across epochs: five hours at one view a second. A keeper
+that is further behind jumps. Without a bound, 50 kB bodies would fill 4 GB a day.
+"""
 PAIRS_KEPT = 4
-"""Of evidence against one member of a committee: one takes its bond, and it can make one a view."""
+"""Evidence kept per member and committee. One pair suffices, and a member can cause one per view.
+"""
 _PRUNE_EVERY = 256
 """Final views between two prunings: each costs one scan of an index."""
 
@@ -43,7 +44,7 @@ class Final:
 
 @dataclass(frozen=True, slots=True)
 class OpenedLog:
-    """This keeper never voted under `config` before this log, or waited until that is past."""
+    """Voting under `config` is safe: this keeper has no earlier votes, or waited them out."""
 
     config: bytes
 
@@ -53,7 +54,7 @@ Record = OpenedLog | Vote | Proposal | Certificate | Final | Evidence
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What the log holds that the core needs to go on: everything after the last final view."""
+    """The state that the core needs to resume: everything after the last final view."""
 
     opened: bool
     votes: tuple[Vote, ...]
@@ -64,14 +65,14 @@ class Restored:
 
 
 class VoteLog(Protocol):
-    """Durable memory of one keeper; `write` returns when the records survive a power loss."""
+    """A keeper's durable log. `write` returns once records that `needs_fsync` are on disk."""
 
     def write(self, records: Sequence[Record]) -> None:
         """Append records, all or none."""
         ...
 
     def restore(self, epoch: int, config: bytes) -> Restored:
-        """Return where an epoch stood."""
+        """Return the stored state of an epoch."""
         ...
 
     def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
@@ -137,7 +138,7 @@ class MemoryLog:
         self._certificates = {k: v for k, v in self._certificates.items() if k[1] >= below}
 
     def restore(self, epoch: int, config: bytes) -> Restored:
-        """Return where an epoch stood."""
+        """Return the stored state of an epoch."""
         final = max(
             (f for (e, _), f in self._finals.items() if e == epoch),
             key=lambda f: f.view,
@@ -211,16 +212,16 @@ _PRUNE = tuple(
 )
 
 
-def must_last(records: Iterable[Record]) -> bool:
-    """Return whether a power failure must not undo these records.
+def needs_fsync(records: Iterable[Record]) -> bool:
+    """Return whether these records must be fsynced.
 
-    Certificates and what is final are told again by others, and by the votes of this very log.
+    Certificates and finality can be recovered from other members and from this log's votes.
     """
     return not all(isinstance(record, Certificate | Final) for record in records)
 
 
 class StoreLog:
-    """The log of a real keeper, in its database; a write is one transaction, synced if it must."""
+    """The log in a keeper's database. Each write is one transaction, fsynced if required."""
 
     def __init__(self, store: Store, history_views: int = HISTORY_VIEWS) -> None:
         self._store, self._history_views = store, history_views
@@ -229,7 +230,7 @@ class StoreLog:
     def write(self, records: Sequence[Record]) -> None:
         """Append records, all or none."""
         store = self._store
-        with store.durable() if must_last(records) else store.cached() as rows:
+        with store.durable() if needs_fsync(records) else store.cached() as rows:
             for record in records:
                 if isinstance(record, Evidence) and not _is_news(record, self.evidence()):
                     continue
@@ -240,7 +241,7 @@ class StoreLog:
                         rows.execute(statement, (below,))
 
     def restore(self, epoch: int, config: bytes) -> Restored:
-        """Return where an epoch stood."""
+        """Return the stored state of an epoch."""
         read = self._store.read
         opened = read("SELECT 1 FROM agreement_opened WHERE config = ?", (config,))
         last = read(
@@ -303,7 +304,7 @@ class StoreLog:
 
 
 def _is_news(one: Evidence, held: Sequence[Evidence]) -> bool:
-    """Return whether evidence says more of its culprit than what is held."""
+    """Return whether fewer than `PAIRS_KEPT` pairs are stored against this culprit."""
     culprit = one.config, one.culprit
     return sum((pair.config, pair.culprit) == culprit for pair in held) < PAIRS_KEPT
 
@@ -344,13 +345,13 @@ _T = TypeVar("_T", bound=Message)
 
 def _raw(value: object) -> bytes:
     if type(value) is not bytes:
-        raise StoreError("the agreement log holds a value of the wrong type")
+        raise StoreError("the consensus log holds a value of the wrong type")
     return value
 
 
 def _int(value: object) -> int:
     if type(value) is not int:
-        raise StoreError("the agreement log holds a value of the wrong type")
+        raise StoreError("the consensus log holds a value of the wrong type")
     return value
 
 
@@ -360,7 +361,7 @@ def _read(raw: object, kind: type[_T]) -> _T:
         if isinstance(message, kind):
             return message
     raise StoreError(
-        f"the agreement log holds no {kind.__name__} where one was written",
+        f"the consensus log is damaged: expected a {kind.__name__}",
         remedy="restore the database from a backup; without the vote log do not sign",
     )
 

@@ -1,1 +1,1 @@
-"""Package `p2p.frost`."""
+"""FROST threshold signatures: distributed key generation, resharing and robust signing."""

@@ -1,4 +1,4 @@
-"""From signature shares to one signature, or to the names of those who sent a bad share.
+"""Aggregate signature shares into a signature, or identify the signers of invalid shares.
 
     z = Σ z_i      verify (R, z) once; only if that fails check every share  z_i·G = R_i + λ_i·c·Y_i
 
@@ -50,7 +50,7 @@ class Signature:
 
 @dataclass(frozen=True, slots=True)
 class Culprits:
-    """Who sent a signature share that does not fit its commitments, ascending."""
+    """The signers whose shares do not match their commitments, in ascending order."""
 
     identifiers: tuple[Identifier, ...]
 
@@ -81,7 +81,7 @@ def _equation(suite: Suite, z: int, nonce_point: Element, key: Element, factor: 
     group = suite.group
     try:
         return group.base_public(z) == group.sum([nonce_point, group.multiply(key, factor)])
-    except ValueError:  # z, the factor or the sum is zero: no honest signer gets there
+    except ValueError:  # z, the factor or the sum is zero, which honest signers avoid
         return False
 
 
@@ -97,7 +97,7 @@ def verify_share(session: SigningSession, share: SignatureShare) -> bool:
 def aggregate(
     session: SigningSession, shares: Mapping[Identifier, SignatureShare]
 ) -> Signature | Culprits:
-    """Return the signature, or who spoiled it.
+    """Return the signature, or the signers of invalid shares.
 
     Raises:
         ValueError: the shares are not exactly the session's signers.

@@ -1,4 +1,4 @@
-"""Signs many digests at once, each under a key derived from the group's: a pure state machine.
+"""A pure state machine that signs a batch of digests under keys derived from the group key.
 
     coordinator                              signers
        │ ◀───── Offer(a nonce for each digest) ─┤ made now, in RAM, promised to this attempt
@@ -6,12 +6,12 @@
        │ ◀───────── Shares(one for each digest) ─┤
        ▼ Signed
 
-Signers offer to whoever leads first as soon as they want a job, so all its digests take one round
-trip. Where too few did, or an attempt failed, the coordinator sends them an `Ask`.
+Signers send an `Offer` to the first coordinator as soon as they allow a job, so the whole batch
+takes one round trip. If too few did, or an attempt failed, the coordinator sends an `Ask`.
 
-The digests and the tweaks of a job are derived by each member itself; the wire carries its name
-alone. `want` allows a job: whoever calls it has locked what the job spends before, on disk. An
-attempt that a silent or lying signer spoils is followed by another without it.
+Each member derives a job's digests and tweaks itself; messages carry only the job's name. `want`
+allows a job, and its caller must first have locked on disk the coins that it spends. If a signer is
+silent or sends an invalid share, the next attempt excludes it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -32,11 +32,11 @@ from p2p.scoring import RateLimiter
 
 MAX_DIGESTS: Final = 32
 """Digests of one job: the coins that one payment spends."""
-PATIENCE_S, MOST_PATIENCE_S = 1.0, 32.0
+TIMEOUT_S, MAX_TIMEOUT_S = 1.0, 32.0
 ASKED_PER_S, ASKED_BURST = 4.0, 32.0
-"""Attempts a coordinator may begin: an offer of 32 nonces costs us some milliseconds."""
+"""Rate limit of a coordinator's attempts. An offer of 32 nonces costs a few milliseconds."""
 MAX_EARLY: Final = 64
-"""Jobs for which offers are kept before we lead them: a few megabytes; others are asked for."""
+"""Jobs for which early offers are kept (a few megabytes). Other offers are requested again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class SigningJob:
-    """Digests that are signed together, under a name that says which they are."""
+    """Digests that are signed together, and a name that identifies them."""
 
     name: bytes
     items: tuple[Item, ...]
@@ -77,7 +77,7 @@ class Signed:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A member's message was not taken, or its share was wrong."""
+    """A member's message was rejected, or its share was invalid."""
 
     member: int
     reason: Reason
@@ -88,16 +88,16 @@ Effect = Send | Signed | Refused
 
 
 @dataclass(slots=True)
-class _Led:
+class _CoordinatedJob:
     """A job that this member coordinates."""
 
     attempt: int = 0
     deadline: Instant = Instant(0.0)  # noqa: RUF009 a NewType of a float is immutable
-    patience: float = PATIENCE_S
+    timeout_s: float = TIMEOUT_S
     offers: dict[Identifier, Points] = field(default_factory=dict)
     sessions: tuple[SigningSession, ...] = ()
     shares: dict[Identifier, tuple[int, ...]] = field(default_factory=dict)
-    liars: set[Identifier] = field(default_factory=set)
+    excluded: set[Identifier] = field(default_factory=set)
     silent: set[Identifier] = field(default_factory=set)
 
 
@@ -114,7 +114,7 @@ class BatchSigner:
         self._random_bytes = random_bytes
         self._jobs: dict[bytes, SigningJob] = {}
         self._keys: dict[tuple[int, ...], GroupKey] = {}
-        self._led: dict[bytes, _Led] = {}
+        self._led: dict[bytes, _CoordinatedJob] = {}
         self._early: dict[bytes, dict[Identifier, Points]] = {}
         self._offered: dict[tuple[int, bytes], tuple[int, list[SigningNonces]]] = {}
         self._asked = {
@@ -135,7 +135,7 @@ class BatchSigner:
     # ---- inputs
 
     def want(self, job: SigningJob) -> None:
-        """Allow a job to be signed: what it spends is locked already."""
+        """Allow a job to be signed. The coins that it spends must already be locked."""
         self._jobs[job.name] = job
 
     def keep(self, names: Sequence[bytes]) -> None:
@@ -150,24 +150,24 @@ class BatchSigner:
         self._keys = {tweaks: key for tweaks, key in self._keys.items() if tweaks in used}
 
     def offer(self, member: int, name: bytes) -> tuple[Effect, ...]:
-        """Promise nonces to who will lead a job first."""
+        """Offer nonces to the member that will coordinate a job first."""
         if name not in self._jobs or member == self.me:
             return ()
         return (Send(member, Offer(self.epoch, name, 1, self._nonces(member, name, 1))),)
 
     def lead(self, now: Instant, name: bytes) -> tuple[Effect, ...]:
-        """Coordinate a job that is wanted here, if nobody here does yet."""
+        """Start coordinating an allowed job, unless this member already does."""
         if name not in self._jobs or name in self._led:
             return ()
-        self._led[name] = _Led()
+        self._led[name] = _CoordinatedJob()
         return tuple(self._begin(now, name))
 
     def receive(self, member: int, message: BatchMessage, now: Instant) -> tuple[Effect, ...]:
-        """Take a message of a member, whom its link has named."""
+        """Handle a message from a member's authenticated link."""
         if member not in self._asked or member == self.me:
             return (Refused(member, Reason.NOT_A_MEMBER),)
         if message.name not in self._jobs:
-            return ()  # done, or not final here yet: whoever leads asks again
+            return ()  # finished, or not final here yet; the coordinator will ask again
         match message:
             case Ask():
                 return self._offer(member, message, now)
@@ -179,13 +179,13 @@ class BatchSigner:
                 return tuple(self._take_shares(now, Identifier(member + 1), message))
 
     def tick(self, now: Instant) -> tuple[Effect, ...]:
-        """Begin anew where an attempt takes too long."""
+        """Start a new attempt for each job that timed out."""
         effects: list[Effect] = []
         for name, led in list(self._led.items()):
             if led.deadline <= now:
                 if led.sessions:
                     led.silent |= set(led.sessions[0].identifiers) - led.shares.keys()
-                led.patience = min(2 * led.patience, MOST_PATIENCE_S)
+                led.timeout_s = min(2 * led.timeout_s, MAX_TIMEOUT_S)
                 effects += self._begin(now, name)
         return tuple(effects)
 
@@ -197,7 +197,7 @@ class BatchSigner:
             nonce.wipe()
 
     def _nonces(self, member: int, name: bytes, attempt: int) -> Points:
-        """Return the points of an attempt; those of another one are destroyed."""
+        """Return the nonce commitments of an attempt, and wipe those of any other attempt."""
         promised, made = self._offered.get((member, name), (0, []))
         if promised != attempt:
             self._wipe((member, name))
@@ -246,10 +246,10 @@ class BatchSigner:
     def _sessions(
         self, name: bytes, entries: Mapping[Identifier, Points]
     ) -> tuple[SigningSession, ...]:
-        """Return the public side of every signature of a job.
+        """Return the signing session of each digest of a job.
 
         Raises:
-            ValueError: the nonces are too few, or of others than t members.
+            ValueError: nonces are missing, or there are not exactly t signers.
         """
         items = self._jobs[name].items
         if any(len(points) != len(items) for points in entries.values()):
@@ -275,7 +275,7 @@ class BatchSigner:
     def _begin(self, now: Instant, name: bytes) -> list[Effect]:
         led = self._led[name]
         led.attempt, led.sessions = led.attempt + 1, ()
-        led.deadline = Instant(now + led.patience)
+        led.deadline = Instant(now + led.timeout_s)
         led.shares.clear()
         led.offers = self._early.pop(name, {})
         led.offers[self._share.identifier] = self._nonces(self.me, name, led.attempt)
@@ -286,33 +286,33 @@ class BatchSigner:
         return effects + [
             Send(i - 1, ask)
             for i in self._group.identifiers
-            if i != self._share.identifier and i not in led.liars
+            if i != self._share.identifier and i not in led.excluded
         ]
 
     def _take_offer(self, now: Instant, sender: Identifier, offer: Offer) -> list[Effect]:
         led = self._led.get(offer.name)
-        room = offer.name in self._early or len(self._early) < MAX_EARLY
-        if led is None and offer.attempt == 1 and room:
+        has_capacity = offer.name in self._early or len(self._early) < MAX_EARLY
+        if led is None and offer.attempt == 1 and has_capacity:
             self._early.setdefault(offer.name, {})[sender] = offer.points
-        if led is None or led.sessions or led.attempt != offer.attempt or sender in led.liars:
+        if led is None or led.sessions or led.attempt != offer.attempt or sender in led.excluded:
             return []
         led.offers[sender] = offer.points
         return self._call(now, offer.name)
 
     def _call(self, now: Instant, name: bytes) -> list[Effect]:
-        """Ask t signers for their shares, once so many offered; the silent ones only if need be."""
-        led, least = self._led[name], self._group.min_signers
-        others = self._group.max_signers - len(led.liars) - len(led.silent)
+        """Request shares once t signers have offered, using silent signers only if necessary."""
+        led, threshold = self._led[name], self._group.min_signers
+        others = self._group.max_signers - len(led.excluded) - len(led.silent)
         sure = [i for i in sorted(led.offers) if i not in led.silent]
-        chosen = sure if others >= least else sorted(led.offers)
-        if len(chosen) < least:
+        chosen = sure if others >= threshold else sorted(led.offers)
+        if len(chosen) < threshold:
             return []
-        entries = {i: led.offers[i] for i in sorted(chosen[:least])}
+        entries = {i: led.offers[i] for i in sorted(chosen[:threshold])}
         try:
             led.sessions = self._sessions(name, entries)
-        except ValueError:  # points that cancel out or are too few: somebody aims at it
+        except ValueError:  # malicious commitments: too few, or they cancel out
             odd = {i for i, p in entries.items() if len(p) != len(self._jobs[name].items)}
-            led.liars |= odd
+            led.excluded |= odd
             led.offers = {i: p for i, p in led.offers.items() if i not in odd}
             return [Refused(i - 1, Reason.MALFORMED, "nonces") for i in sorted(odd)]
         call = Call(self.epoch, name, led.attempt, tuple(entries.items()))
@@ -333,16 +333,16 @@ class BatchSigner:
         led.shares[sender] = shares.z
         if len(led.shares) < self._group.min_signers:
             return []
-        signatures, liars = [], set[Identifier]()
+        signatures, excluded = [], set[Identifier]()
         for at, session in enumerate(led.sessions):
             found = aggregate(session, {i: SignatureShare(i, z[at]) for i, z in led.shares.items()})
             if isinstance(found, Signature):
                 signatures.append(found.bip340())
             else:
-                liars |= set(found.identifiers)
-        if liars:
-            led.liars |= liars
-            blame: list[Effect] = [Refused(i - 1, Reason.BAD_SHARE) for i in sorted(liars)]
+                excluded |= set(found.identifiers)
+        if excluded:
+            led.excluded |= excluded
+            blame: list[Effect] = [Refused(i - 1, Reason.BAD_SHARE) for i in sorted(excluded)]
             return blame + self._begin(now, shares.name)
         del self._led[shares.name]
         return [Signed(shares.name, tuple(signatures))]

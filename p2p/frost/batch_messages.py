@@ -1,9 +1,9 @@
-"""What members say to each other while they sign a batch, and its bytes: canonical msgpack.
+"""The messages of batch signing and their canonical msgpack encoding.
 
     frame = [version, tag, epoch, name, attempt, …]        points are 66 bytes a pair, in one string
 
-A value of these types is well formed: points are on the curve, scalars canonical, counts bounded.
-Who sent it is what the authenticated link says.
+A value of these types is well formed: points are on the curve, scalars are canonical and counts are
+bounded. The authenticated link identifies the sender.
 """
 
 from dataclasses import dataclass
@@ -38,7 +38,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """These nonces, for this attempt alone."""
+    """Nonce commitments that are valid for this attempt only."""
 
     epoch: int
     name: bytes
@@ -81,7 +81,7 @@ def _points(raw: bytes) -> Points:
 
 
 def encode(message: BatchMessage) -> bytes:
-    """Return the one encoding of a message."""
+    """Return the canonical encoding of a message."""
     head = [VERSION, _TAGS[type(message)], message.epoch, message.name, message.attempt]
     rest: list[Any] = []
     match message:

@@ -1,9 +1,10 @@
-"""Sealed boxes to a member's host key that their author can open in public, to settle a complaint.
+"""Encrypt shares to a member's host key so that the sender can later open one publicly.
 
     box = epk ‖ XSalsa20-Poly1305(share; X25519(esk, pk))     the format of libsodium's sealed boxes
 
-The receiver opens it with its Ed25519 host key (converted), now or when it recovers a lost share.
-An accused author shows `esk`: everyone can then open that one box, and see who lied.
+The receiver decrypts with its Ed25519 host key (converted to X25519), during the ceremony or when
+it recovers a lost share. To answer a complaint, the sender publishes `esk`. Every member can then
+decrypt that one box and see which of the two is at fault.
 """
 
 from functools import lru_cache
@@ -17,7 +18,7 @@ from p2p.frost.group import RandomBytes
 from p2p.frost.secret import Secret
 
 OVERHEAD = 48
-"""Bytes a box is longer than its content."""
+"""The size of a box minus the size of its content, in bytes."""
 
 
 def _nonce(ephemeral: bytes, receiver: bytes) -> bytes:
@@ -48,7 +49,7 @@ def open_own(box: bytes, host: bytes, host_seed: Secret) -> Secret | None:
 
 
 def open_public(box: bytes, host: bytes, ephemeral: bytes) -> Secret | None:
-    """Return the content by the author's ephemeral secret, or None if it is not that secret."""
+    """Decrypt a box with its sender's ephemeral secret, or return None if that is wrong."""
     if len(ephemeral) != 32 or len(box) <= OVERHEAD:
         return None
     receiver = _curve(host)

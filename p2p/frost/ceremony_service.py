@@ -1,7 +1,7 @@
-"""Runs one member's `Ceremony` on trio over a network, until it is completed or failed.
+"""Run one member's `Ceremony` over a network until it completes or fails.
 
     inbox ─ frames of the ceremony's channel ─▶ Ceremony ─▶ broadcast
-    on_wait(peers)   told whenever the set of peers that are waited for changes
+    on_wait(peers)   called whenever the set of awaited peers changes
 
 Used by the `keeper committee` command, where nothing else shares the network.
 """
@@ -14,18 +14,18 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.units import Instant
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
-from p2p.frost.transcript import SignedWord
+from p2p.frost.transcript import CeremonyMessage
 from p2p.port import Network, StreamProtocol
 from p2p.scoring import ACCEPT, Reject
 
 CHANNEL = 3
-"""First byte of a ceremony's frame on the consensus road (`p2p.service.Channel.CEREMONY`)."""
+"""First byte of a ceremony frame on a consensus link (`p2p.service.Channel.CEREMONY`)."""
 
 
 async def run_ceremony(
     ceremony: Ceremony, network: Network, on_wait: Callable[[Sequence[bytes]], None]
 ) -> Completed | Failed:
-    """Return the outcome once this member need not repeat itself any more."""
+    """Return the outcome once this member no longer needs to resend its messages."""
     hosts = ceremony.terms.hosts
     waited: tuple[int, ...] = ()
 
@@ -41,17 +41,17 @@ async def run_ceremony(
             on_wait([hosts[i] for i in waited])
         with trio.move_on_at(ceremony.deadline or math.inf) as scope:
             item = await network.inbox.receive()
-            if item.road != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((CHANNEL,)):
+            if item.protocol != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((CHANNEL,)):
                 continue
             if item.peer not in hosts:
                 continue
             try:
-                word = SignedWord.decode(item.frame[1:])
+                message = CeremonyMessage.decode(item.frame[1:])
             except RemoteFault as fault:
                 network.report(item.peer, Reject(fault.reason))
                 continue
             network.report(item.peer, ACCEPT)
-            perform(ceremony.receive(hosts.index(item.peer), word))
+            perform(ceremony.receive(hosts.index(item.peer), message))
         if scope.cancelled_caught:
             perform(ceremony.tick(_now()))
     assert ceremony.outcome is not None

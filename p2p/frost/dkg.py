@@ -6,10 +6,10 @@
 
     Participant: NEW → ROUND1 → ROUND2 → DONE
 
-A commitment must have exactly t points, or its dealer would raise the threshold. Under BIP340 the
-result is normalised to even Y and TapTweaked with an empty root, so no dealer hides a script path.
-The caller encrypts the shares and must see the transcript signed by all n before the key is used:
-`p2p.frost.ceremony` does both. All checks return who is to blame; nothing a peer sends raises.
+A commitment must have exactly t points, or its dealer could raise the threshold. Under BIP340 the
+result is normalised to even Y and TapTweaked with an empty root, so no dealer can hide a script
+path. The caller must encrypt the shares and have all n sign the transcript before the key is used;
+`p2p.frost.ceremony` does both. Invalid input from a peer returns a `Blame` and never raises.
 """
 
 import hashlib
@@ -43,7 +43,7 @@ class CeremonyFault(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Blame:
-    """Who broke the key generation and how, sorted by identifier; never empty."""
+    """The participants that broke the key generation and their faults; sorted, never empty."""
 
     faults: tuple[tuple[Identifier, CeremonyFault], ...]
 
@@ -97,7 +97,7 @@ class Participant:
         identifier: this participant.
         identifiers: all participants, this one included.
         min_signers: t.
-        random_bytes: source of chance.
+        random_bytes: source of randomness.
         context: bound into every proof of knowledge; empty for interoperability.
         coefficients: fixed secret polynomial, for known-answer tests.
     """
@@ -182,7 +182,7 @@ class Participant:
         return digest.digest()
 
     def own_share(self) -> Secret:
-        """Return f(i) for this participant itself, which the public record keeps sealed too."""
+        """Return f(i) for this participant, which the public record also holds encrypted."""
         return self.suite.group.polynomial(self._coefficients, self.identifier)
 
     def finalize(self, shares: Mapping[Identifier, Secret]) -> KeyShare | Blame:
@@ -224,7 +224,7 @@ def combine(
     commitments: Mapping[Identifier, Sequence[Element]],
     shares: Mapping[Identifier, Secret],
 ) -> KeyShare | Blame:
-    """Return the key share of all dealt shares, checked in one sum; else name the bad dealers."""
+    """Sum the dealt shares into a key share. If the sum is invalid, blame the bad dealers."""
     group, dealers = suite.group, sorted(commitments)
     total = polynomial.add_all(group, [commitments[i] for i in dealers])
     secret: Secret | None = None
@@ -232,7 +232,7 @@ def combine(
         for i in dealers:
             secret = shares[i] if secret is None else group.add(secret, shares[i])
         fits = secret is not None and share_fits(suite, total, identifier, secret)
-    except ValueError:  # the shares cancel out: some dealer aimed at it
+    except ValueError:  # a malicious dealer made the shares cancel out
         fits = False
     if not fits or secret is None or total[0] is None:
         bad = [i for i in dealers if not share_fits(suite, commitments[i], identifier, shares[i])]

@@ -49,7 +49,7 @@ class Element:
 
 
 class Group(Protocol):
-    """What FROST needs of a group; both implementations run through the same tests."""
+    """The group operations that FROST needs. Both implementations pass the same tests."""
 
     name: str
     order: int
@@ -385,7 +385,7 @@ def random_secret(group: Group, random_bytes: RandomBytes) -> Secret:
 
 
 def _self_test() -> None:
-    """Check the private API against known answers: a changed binding must not pass as a curve."""
+    """Check the private API against known answers, to detect a changed binding."""
     group = SECP256K1_GROUP
     one, two = group.base_public(1), group.base_public(2)
     generator = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"

@@ -1,10 +1,10 @@
-"""A key share at rest: sealed by a passphrase, mode 0600, never overwritten.
+"""Store a key share in a passphrase-encrypted file with mode 0600.
 
     ┌ header: label, version, argon2id work, salt, nonce, group digest   (authenticated, readable)
     └ XChaCha20-Poly1305(key = argon2id(passphrase, salt), [identifier, signing share, group key])
 
-The file appears complete or not at all (written aside, synced, linked), and an existing file is
-never replaced: losing a share is repaired by the committee, an overwritten one is lost for good.
+The file is created atomically (written to a temporary name, synced, then linked). An existing file
+is never replaced: the committee can restore a lost share, but an overwritten key is gone.
 """
 
 import os
@@ -27,10 +27,10 @@ from p2p.frost.suite import Identifier
 _LABEL: Final = "flowkeeper sealed file"
 _VERSION: Final = 1
 _NONCE_SIZE: Final = sodium.crypto_aead_xchacha20poly1305_ietf_NPUBBYTES
-_MOST_OPERATIONS: Final = 16
-_MOST_MEMORY: Final = 2**31
-_MARK: Final = b"\xef\xbb\xbf"
-"""The byte-order mark of a password file: release 0.1.0 sealed keys with it before the password."""
+_MAX_OPERATIONS: Final = 16
+_MAX_MEMORY: Final = 2**31
+_BOM: Final = b"\xef\xbb\xbf"
+"""A password file's byte-order mark, which release 0.1.0 included in the passphrase."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Work:
 SAFE: Final = Work(argon2id.OPSLIMIT_MODERATE, argon2id.MEMLIMIT_MODERATE)
 """About 0.7 s and 256 MiB a guess."""
 QUICK: Final = Work(argon2id.OPSLIMIT_MIN, argon2id.MEMLIMIT_MIN)
-"""For devnets and tests, whose keys guard nothing."""
+"""For devnets and tests, whose keys protect nothing."""
 
 
 def _header(work: Work, salt: bytes, nonce: bytes, tag: bytes) -> bytes:
@@ -59,7 +59,7 @@ def _key(passphrase: bytes, work: Work, salt: bytes) -> bytes:
 def seal(
     plain: bytes, passphrase: bytes, tag: bytes, random_bytes: RandomBytes, work: Work = SAFE
 ) -> bytes:
-    """Return the bytes of a sealed file; `tag` is readable and authenticated."""
+    """Return the bytes of an encrypted file. `tag` is authenticated but not encrypted."""
     salt, nonce = random_bytes(argon2id.SALTBYTES), random_bytes(_NONCE_SIZE)
     header = _header(work, salt, nonce, tag)
     box = sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(
@@ -69,28 +69,28 @@ def seal(
 
 
 def unseal(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, bytes]:
-    """Return (plain, tag) of a sealed file.
+    """Decrypt a file and return (plain, tag).
 
     Raises:
-        KeyFileError: not a sealed file, damaged, or the passphrase is wrong.
+        KeyFileError: not an encrypted key file, damaged, or the passphrase is wrong.
     """
     try:
         header, box = msgpack.unpackb(raw)
         label, version, operations, memory, salt, nonce, tag = msgpack.unpackb(header)
         if label != _LABEL or version != _VERSION:
             raise ValueError("another format")
-        if not (0 < operations <= _MOST_OPERATIONS and 0 < memory <= _MOST_MEMORY):
-            raise ValueError("unreasonable work")
+        if not (0 < operations <= _MAX_OPERATIONS and 0 < memory <= _MAX_MEMORY):
+            raise ValueError("its key derivation cost is out of range")
         key = _key(passphrase, Work(operations, memory), salt)
     except (ValueError, TypeError, msgpack.UnpackException, CryptoError) as error:
         raise KeyFileError(
-            f"not a sealed key file: {error}", where=where, remedy="restore it from a backup"
+            f"not an encrypted key file: {error}", where=where, remedy="restore it from a backup"
         ) from error
     try:
         plain = sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key)
     except (CryptoError, TypeError, ValueError) as error:
-        if not passphrase.startswith(_MARK):
-            return unseal(raw, _MARK + passphrase, where)
+        if not passphrase.startswith(_BOM):
+            return unseal(raw, _BOM + passphrase, where)
         raise KeyFileError(
             "the passphrase is wrong or the file is damaged",
             where=where,
@@ -100,22 +100,24 @@ def unseal(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, bytes
 
 
 def write_new(path: Path, raw: bytes) -> None:
-    """Write a file of mode 0600 that appears complete or not at all, and is on disk after.
+    """Atomically and durably create a file with mode 0600.
 
     Raises:
-        KeyFileError: something is there already, or the folder cannot be written.
+        KeyFileError: the path already exists, or the folder cannot be written.
     """
-    aside = path.with_name(f".{path.name}.{token_hex(4)}")  # in a container each life has one pid
+    temporary = path.with_name(
+        f".{path.name}.{token_hex(4)}"
+    )  # pids repeat across container restarts
     try:
-        handle = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             with os.fdopen(handle, "wb") as file:
                 file.write(raw)
                 file.flush()
                 os.fsync(file.fileno())
-            os.link(aside, path)
+            os.link(temporary, path)
         finally:
-            aside.unlink()
+            temporary.unlink()
         folder = os.open(path.parent, os.O_RDONLY)
         try:
             os.fsync(folder)
@@ -150,10 +152,10 @@ def read_private(path: Path) -> bytes:
 def save_key_share(
     path: Path, share: KeyShare, passphrase: bytes, random_bytes: RandomBytes, work: Work = SAFE
 ) -> None:
-    """Seal a key share into a new file.
+    """Encrypt a key share into a new file.
 
     Raises:
-        KeyFileError: a file is there already.
+        KeyFileError: the file already exists.
     """
     fields = [share.identifier, share.signing_share.reveal(), share.group.encode()]
     plain = bytes(msgpack.packb(fields))
@@ -161,7 +163,7 @@ def save_key_share(
 
 
 def load_key_share(path: Path, passphrase: bytes) -> KeyShare:
-    """Open a sealed key share; it is checked against its group key.
+    """Decrypt a key share and check it against its group key.
 
     Raises:
         KeyFileError: missing, readable by others, damaged, or the passphrase is wrong.

@@ -1,11 +1,11 @@
-"""What a committee holds: the public group key, and each member's secret key share.
+"""A committee's public group key and each member's secret key share.
 
     GroupKey   public   t of n, the verifying key P, one verifying share Y_i = s_i·G per member
     KeyShare   secret   identifier i and signing share s_i
 
-`min_signers` is the agreement's quorum: with fewer, two conflicting seals could exist. The group
-key is a value; two members compare `GroupKey.digest()`. A key share never prints its secret, and is
-stored only by `p2p.frost.keyfile`.
+`min_signers` is the consensus quorum, because with fewer signers two conflicting seals could exist.
+Members compare group keys by `GroupKey.digest()`. A key share never prints its secret, and only
+`p2p.frost.keyfile` stores it.
 """
 
 import hashlib
@@ -20,7 +20,7 @@ from p2p.frost.secret import Secret
 from p2p.frost.suite import SUITES, Identifier, Suite
 
 MAX_SIGNERS = 128
-"""Above this the adaptive-corruption bounds of the DKG are not argued for (BIP445)."""
+"""The DKG's security against adaptive corruption is only argued up to this size (BIP445)."""
 _VERSION = 1
 
 

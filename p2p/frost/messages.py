@@ -1,6 +1,6 @@
-"""What signers say to each other, and its bytes: canonical msgpack, strict in.
+"""The messages of threshold signing and their strict, canonical msgpack encoding.
 
-    frame = [version, tag, field, …]    tags 32…, so frames share a road with the agreement's (1…)
+    frame = [version, tag, field, …]    tags start at 32, above those of consensus messages
 
     signer → coordinator   Nonces           points published ahead
     coordinator → signer   SignRequest      "sign the root of your final block of this view"
@@ -9,8 +9,8 @@
     coordinator → signer   WantNonces       nothing left to spend
     coordinator → all      Seal             the signature
 
-A value of these types is well formed: points are on the curve, scalars canonical, counts bounded.
-Who sent it is what the authenticated link says; nothing here names its own sender.
+A value of these types is well formed: points are on the curve, scalars are canonical and counts are
+bounded. The authenticated link identifies the sender, so no message names it.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ Points = tuple[tuple[Element, Element], ...]
 
 @dataclass(frozen=True, slots=True)
 class Nonces:
-    """Points `first`, `first` + 1, … of the sender's life `boot`, promised to the receiver."""
+    """Commitments `first`, `first` + 1, … of the sender's run `boot`, reserved for the receiver."""
 
     epoch: int
     boot: int
@@ -92,7 +92,7 @@ class SigningRefusal:
 
 @dataclass(frozen=True, slots=True)
 class WantNonces:
-    """The sender has no points of the receiver left."""
+    """A request for nonce commitments, because the sender has used all of the receiver's."""
 
     epoch: int
 
@@ -126,8 +126,8 @@ def _bytes(value: Any, size: int) -> bytes:
     return value
 
 
-def _list(value: Any, least: int, most: int) -> list[Any]:
-    if type(value) is not list or not least <= len(value) <= most:
+def _list(value: Any, minimum: int, maximum: int) -> list[Any]:
+    if type(value) is not list or not minimum <= len(value) <= maximum:
         raise _Bad
     return value
 
@@ -244,7 +244,7 @@ def is_signing_frame(raw: bytes) -> bool:
 
 
 def encode(suite: Suite, message: SigningMessage) -> bytes:
-    """Return the one encoding of a message."""
+    """Return the canonical encoding of a message."""
     tag, pack = _BY_TYPE[type(message)]
     return bytes(msgpack.packb([VERSION, tag, *pack(suite, message)]))
 

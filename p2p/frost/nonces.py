@@ -1,13 +1,13 @@
-"""Nonces ahead of need, so that a seal costs one round trip.
+"""Precomputed nonces, so that a seal takes one round trip.
 
     signer       NoncePool          secret pairs in RAM, each promised to one coordinator
       │  NonceBatch(boot, first, commitments)        published ahead
       ▼
     coordinator  CommitmentBook     public points it may still spend, per signer
 
-A pair is popped before it is used and lives nowhere else: after a crash it is gone, and nothing can
-bring it back. `boot` grows with every start of a signer, so a coordinator drops what an earlier
-life published. Promising a pair to one coordinator keeps two of them from spending the same one.
+A pair exists only in memory and is removed before use, so it cannot be reused after a crash. `boot`
+increases with every start of a signer, so a coordinator drops the commitments of earlier runs. Each
+pair is reserved for one coordinator, so two coordinators never use the same one.
 """
 
 from collections import deque
@@ -24,7 +24,7 @@ MAX_AHEAD = 64
 
 @dataclass(frozen=True, slots=True)
 class NonceHandle:
-    """Names one pair of a signer: which life, and which pair of it."""
+    """Identifies a signer's nonce pair by the signer's run and the pair's counter."""
 
     boot: int
     counter: int
@@ -40,7 +40,7 @@ class PublishedNonce:
 
 @dataclass(frozen=True, slots=True)
 class NonceBatch:
-    """Consecutive pairs `first`, `first` + 1, … of one life of a signer."""
+    """Consecutive pairs `first`, `first` + 1, … of one run of a signer."""
 
     boot: int
     first: int
@@ -72,7 +72,7 @@ class NoncePool:
         return NonceBatch(self.boot, first, commitments)
 
     def take(self, coordinator: Identifier, handle: NonceHandle) -> SigningNonces | None:
-        """Pop a pair, or return None: another life, another coordinator, or spent."""
+        """Pop a pair, or return None if it is spent or of another run or coordinator."""
         if handle.boot != self.boot:
             return None
         return self._pairs.get(coordinator, {}).pop(handle.counter, None)
@@ -108,7 +108,7 @@ class CommitmentBook:
         self._unused: dict[Identifier, deque[PublishedNonce]] = {}
 
     def add(self, identifier: Identifier, batch: NonceBatch) -> bool:
-        """Take a batch; return False if it is of an earlier life or repeats counters."""
+        """Add a batch. Return False if it is from an earlier run or repeats counters."""
         boot = self._boots.get(identifier, -1)
         if batch.boot < boot:
             return False
@@ -129,7 +129,7 @@ class CommitmentBook:
         return unused.popleft() if unused else None
 
     def drop(self, identifier: Identifier) -> None:
-        """Forget all points of a signer that says it no longer has them."""
+        """Drop all commitments of a signer that reports having lost their nonces."""
         if identifier in self._unused:
             self._unused[identifier].clear()
 

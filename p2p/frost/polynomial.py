@@ -1,9 +1,9 @@
-"""Polynomials in the exponent: what a dealer commits to, and what its shares are checked against.
+"""Polynomials in the exponent: a dealer's commitment, against which its shares are checked.
 
     F(x) = Σ φ_k·x^k with φ_k = a_k·G        f(x)·G = F(x) for every honest share
 
-A sum of commitments may be the identity when a dealer aims at it, so a coefficient is an element or
-None, the identity; everything here is public and variable time.
+A malicious dealer can make a sum of commitments the identity, so a coefficient is an element or
+None (the identity). All values here are public, and all operations take variable time.
 """
 
 from collections.abc import Sequence

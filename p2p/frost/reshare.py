@@ -1,11 +1,11 @@
-"""Within an epoch: new shares of the same key; a change of committee is a new key, never this.
+"""Deal new shares of the same key within an epoch. A new committee always gets a new key.
 
     t old members deal polynomials with f(0) = λ_i·s_i to any new set and threshold
     (Desmedt–Jajodia, Wong–Wing): replaces a dead keeper, or gives one its lost share back
 
-The group key never changes, so unbonded members who keep old shares of a *reshared* key could sign
-for ever: what leaves the committee must take its key along. Every dealt value is committed to, so
-each check names who lied; the caller encrypts and authenticates, as for the key generation.
+Resharing keeps the group key, so members that unbond could sign forever with their old shares. That
+is why a committee change needs a new key. Every dealt value is committed to, so each check
+identifies the faulty dealer. The caller encrypts and authenticates, as in key generation.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ from p2p.frost.suite import Identifier
 
 @dataclass(frozen=True, slots=True)
 class Dealing:
-    """What one dealer hands out: a public commitment, and a secret share per receiver."""
+    """One dealer's output: a public commitment and a secret share for each receiver."""
 
     dealer: Identifier
     commitment: tuple[Element, ...]
@@ -55,13 +55,13 @@ def accept_reshare(
     commitments: Mapping[Identifier, Sequence[Element]],
     shares: Mapping[Identifier, Secret],
 ) -> KeyShare | Blame:
-    """Return this receiver's share of the old key, or who dealt wrongly.
+    """Return this receiver's share of the old key, or the faulty dealers.
 
     `commitments` are of exactly the dealers that were agreed on, at least `old.min_signers`;
     `shares` are what each of them dealt to `identifier`.
 
     Raises:
-        ValueError: the dealers are too few, or strangers.
+        ValueError: the dealers are too few, or not all are old members.
     """
     dealers = sorted(commitments)
     if len(dealers) < old.min_signers or not set(dealers) <= set(old.verifying_shares):
@@ -151,12 +151,12 @@ class Reshaper:
         return {i: Secret(share.buffer) for i, share in shares if i != self.identifier}
 
     def own_share(self) -> Secret:
-        """Return what a dealer deals to itself."""
+        """Return the share that a dealer deals to itself."""
         assert self._dealing is not None
         return Secret(self._dealing.shares[self.identifier].buffer)
 
     def finalize(self, shares: Mapping[Identifier, Secret]) -> KeyShare | Blame:
-        """Return the new share of the old key, or who dealt wrongly."""
+        """Return the new share of the old key, or the faulty dealers."""
         return accept_reshare(
             self._old,
             self.identifier,
@@ -167,7 +167,7 @@ class Reshaper:
         )
 
     def wipe(self) -> None:
-        """Destroy what was dealt."""
+        """Wipe the dealt shares."""
         if self._dealing is not None:
             for share in self._dealing.shares.values():
                 share.wipe()

@@ -1,14 +1,14 @@
-"""One signature in spite of silent, late and lying signers (ROAST, Ruffing et al. 2022, §4).
+"""Robust signing despite silent, late and Byzantine signers (ROAST, Ruffing et al. 2022, §4).
 
     ready ── open(): t of them ──▶ attempt k ── all shares right ──▶ signature
       ▲                              │  │
       │  share arrived               │  └─ share wrong, or refused ──▶ excluded for good
       └──────────────────────────────┘
-    who has not answered is pending: it enters no other attempt until it does
+    a signer is pending until it answers, and joins no other attempt
 
-A new attempt is opened when the caller has waited long enough, or a culprit is known. Every attempt
-that fails is spoiled by a member that spoils no other, so n − t bad members cost at most n − t + 1
-attempts. Shares are checked one by one only once an attempt is late or its sum is wrong.
+A new attempt opens after the caller's timeout or when a culprit is found. Each failed attempt is
+caused by a member that can disrupt no other, so n − t faulty members cost at most n − t + 1
+attempts. Shares are verified individually only when an attempt is late or its sum is invalid.
 """
 
 from collections.abc import Sequence
@@ -31,7 +31,7 @@ class SigningAttempt:
 
     @property
     def signers(self) -> tuple[Identifier, ...]:
-        """Who is asked for a share."""
+        """The signers that are asked for a share."""
         return tuple(nonce.commitments.identifier for nonce in self.nonces)
 
 
@@ -84,7 +84,7 @@ class Coordinator:
         self.opened += 1
         try:
             session = SigningSession(self._group, package)
-        except ValueError:  # points that cancel out, which takes a signer that aims at it
+        except ValueError:  # a malicious signer made the commitments cancel out
             return None
         self._open[attempt.number] = _Open(attempt, session)
         self._pending.update(ready)
@@ -123,7 +123,7 @@ class Coordinator:
         return result
 
     def refuse(self, number: int, identifier: Identifier) -> bool:
-        """Exclude a signer that says it cannot sign; return whether it was asked to."""
+        """Exclude a signer that refuses, and return whether it had been asked."""
         attempt = self._open.get(number)
         if attempt is None or identifier not in attempt.missing:
             return False
@@ -133,7 +133,7 @@ class Coordinator:
 
     @property
     def waiting(self) -> tuple[tuple[SigningAttempt, tuple[Identifier, ...]], ...]:
-        """Open attempts, and who has not answered each."""
+        """The open attempts, each with the signers that have not answered."""
         return tuple(
             (held.attempt, tuple(i for i in held.missing if i not in self.excluded))
             for held in self._open.values()
@@ -141,7 +141,7 @@ class Coordinator:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether no open attempt can finish any more, so that waiting is in vain."""
+        """Whether every open attempt includes an excluded signer and so cannot finish."""
         return all(
             self.excluded.intersection(held.session.identifiers) for held in self._open.values()
         )

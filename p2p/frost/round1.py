@@ -63,7 +63,7 @@ class SigningNonces:
 
 
 def generate_nonces(share: KeyShare, random_bytes: RandomBytes) -> SigningNonces:
-    """Return a fresh pair, hedged with the signing share against a weak source of chance."""
+    """Return a fresh pair, hedged with the signing share against weak randomness."""
     suite = share.group.suite
     secret = share.signing_share.reveal()
     hiding = suite.h3(random_bytes(32) + secret)

@@ -1,4 +1,4 @@
-"""A secret scalar: bytes in a buffer that can be wiped, and that nothing prints, pickles or copies.
+"""A secret scalar in a buffer that can be wiped and cannot be printed, pickled or copied.
 
 Python integers that hold a secret are neither constant time nor erasable, so a secret lives in one
 `bytearray` and is only ever handed to libsecp256k1 or libsodium (`p2p.frost.group`). Where a C call
@@ -32,7 +32,7 @@ class Secret:
         return self._buffer
 
     def reveal(self) -> bytes:
-        """Return a copy of the bytes, for sealing or sending encrypted."""
+        """Return a copy of the bytes, for encryption."""
         return bytes(self.buffer)
 
     def wipe(self) -> None:

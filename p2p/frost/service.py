@@ -1,9 +1,9 @@
-"""Runs one member's `SealSigner` on trio: one loop, one shape.
+"""Run one member's `SealSigner` on trio.
 
     inbox ─ frames from members, views that became final ─▶ Signer ─▶ effects in order
     PersistLock   the database, before anything later        Sealed ─▶ on_seal
 
-Knows frames and members, no peers: who carries the frames is a `FrameTransport`.
+The service addresses members by index, and a `FrameTransport` delivers the frames.
 """
 
 import math
@@ -33,8 +33,9 @@ from p2p.frost.suite import Suite
 log = structlog.get_logger(__name__)
 
 INBOX = 512
-"""Frames waiting: a few views' worth at 31 members. Final views have as many places again, because
-a dropped frame is sent again and a dropped view is not."""
+"""Maximum queued frames: a few views' worth at 31 members. The same capacity again is reserved for
+final views, because a dropped frame is resent but a dropped view is not.
+"""
 
 
 class FrameTransport(Protocol):
@@ -66,18 +67,18 @@ class FinalView:
 
 
 class SealService:
-    """Seals every final view it is told of."""
+    """Seals every final view that is passed to `offer`."""
 
     def __init__(
         self,
         signer: SealSigner,
         suite: Suite,
         lock: SignLock,
-        road: FrameTransport,
+        transport: FrameTransport,
         on_seal: Callable[[Sealed], None],
         on_fault: Callable[[int, Reason], None],
     ) -> None:
-        self._signer, self._suite, self._lock, self._road = signer, suite, lock, road
+        self._signer, self._suite, self._lock, self._transport = signer, suite, lock, transport
         self._on_seal, self._on_fault = on_seal, on_fault
         self._put, self._take = trio.open_memory_channel[MemberFrame | FinalView](2 * INBOX)
 
@@ -119,9 +120,9 @@ class SealService:
                 case PersistLock(epoch, view, digest):
                     await trio.to_thread.run_sync(self._lock.acquire, epoch, view, digest)
                 case Send(member, message):
-                    self._road.send(member, messages.encode(self._suite, message))
+                    self._transport.send(member, messages.encode(self._suite, message))
                 case Broadcast(message):
-                    self._road.broadcast(messages.encode(self._suite, message))
+                    self._transport.broadcast(messages.encode(self._suite, message))
                 case Sealed():
                     self._on_seal(effect)
                 case ShareRefused(member, reason, detail):

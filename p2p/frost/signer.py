@@ -1,4 +1,4 @@
-"""Seals final views: one member's signer and coordinator, as a pure state machine.
+"""Seal final views: one member's signer and coordinator, as a pure state machine.
 
     start(now)                     → nonces published ahead to every member
     sign_request(now, view, root)  the block of this view is final here
@@ -6,21 +6,21 @@
     tick(now)                      at `deadline`, or later
                   ▼ effects, to be performed in order
     Send, Broadcast     messages           PersistLock   durable before any later effect
-    Sealed              the signature      Refused       who broke which rule
+    Sealed              the signature      ShareRefused  a rejected message
 
         leader(view)                     other members
           │ SignRequest(nonces of t) ─────▶ │ final here? same root? lock, sign
           │ ◀────────── Share + fresh nonce │            one round trip
           │ Seal ──────────────────────────▶│ every member checks the signature
 
-The first of `leaders(view)` coordinates at once, the k-th after k · fallback_s without a seal; each
-runs `p2p.frost.roast`. A nonce is promised to one coordinator, so several may work side by side. A
-leader's first attempt is free. Every retry and takeover spends from one budget, which successful
-seals refund and which otherwise refills slowly, so a backlog does not increase the traffic. A
-member signs only the digest it computes from its own final block, never one from the wire, and only
-what the sign lock allows. Drive it so (`SqliteSignLock` is the lock, members are indices from 0):
+The first of `leaders(view)` coordinates at once, and the k-th takes over after k · fallback_s
+without a seal. Each runs `p2p.frost.roast`. A nonce is reserved for one coordinator, so several can
+work concurrently. A leader's first attempt is free. Every retry and takeover spends from one
+budget, which successful seals refund and which otherwise refills slowly, so a backlog does not
+increase the traffic. A member signs only a digest that it computed from its own final block, and
+only if the sign lock allows it. Usage (members are indices from 0):
 
-    lock = SqliteSignLock(store); signer = Signer(Setup(share, network, epoch, leaders),
+    lock = SqliteSignLock(store); signer = SealSigner(Setup(share, network, epoch, leaders),
         boot=lock.next_boot(), locks=lock.load(epoch), random_bytes=os.urandom)
     perform(signer.start(now))
     perform(signer.sign_request(now, finalized.view, finalized.root))
@@ -54,7 +54,7 @@ from p2p.frost.suite import Identifier
 from p2p.scoring import RateLimiter
 
 WINDOW = 64
-"""Views remembered below the newest: more than a chain of seals that wait for a repair."""
+"""Views kept below the newest: more than the backlog of seals that can await a repair."""
 HELD = 4
 """Requests kept per member for views that are not final here yet."""
 ASKED_PER_S, ASKED_BURST = 4.0, 16.0
@@ -82,7 +82,7 @@ def seal_digest(network: bytes, epoch: int, view: int, root: bytes) -> bytes:
 class SigningTiming:
     """Durations in seconds, and how many nonces each coordinator holds ahead."""
 
-    patience_s: float = 0.3
+    timeout_s: float = 0.3
     """How long an attempt may take before another is opened; about two message bounds."""
     fallback_s: float = 1.0
     """How much longer each next leader waits before it coordinates too."""
@@ -92,7 +92,7 @@ class SigningTiming:
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """Who signs what: this member's key share, the domain, and who coordinates a view."""
+    """This member's key share, the signing domain, and the coordinators of each view."""
 
     share: KeyShare
     network: bytes
@@ -138,7 +138,7 @@ class Sealed:
 
 @dataclass(frozen=True, slots=True)
 class ShareRefused:
-    """A member's message was not taken, or its share was wrong."""
+    """A member's message was rejected, or its share was invalid."""
 
     member: int
     reason: Reason
@@ -160,11 +160,11 @@ class _View:
     spent: int = 0
     """Retries paid for this view; its seal refunds them."""
     coordinator: Coordinator | None = None
-    patience: float = 0.0
+    timeout_s: float = 0.0
     served: dict[int, dict[int, tuple[SignRequest, Share | SigningRefusal]]] = field(
         default_factory=dict
     )
-    """Per coordinator and attempt: what was asked and answered, so a repeat gets the same bytes."""
+    """Request and response by coordinator and attempt, so that a repeat gets the same response."""
 
 
 @dataclass(slots=True)
@@ -213,7 +213,7 @@ class SealSigner:
     # ---- inputs
 
     def start(self, now: Instant) -> tuple[Effect, ...]:
-        """Publish nonces to every member, once; who misses them for want of a link asks again."""
+        """Publish nonces to every member once. A member without a link requests them later."""
         self._now = now
         effects: list[Effect] = []
         for member in self.members:
@@ -225,7 +225,7 @@ class SealSigner:
         return tuple(effects)
 
     def sign_request(self, now: Instant, view: int, root: bytes) -> tuple[Effect, ...]:
-        """Take note that the block of a view is final here, and have it sealed."""
+        """Record that a view's block is final here, and start sealing it."""
         self._now = now
         if view in self._views or view in self._seals or self._is_old(view):
             return ()
@@ -246,7 +246,7 @@ class SealSigner:
     def receive(
         self, member: int, message: SigningMessage, now: Instant | None = None
     ) -> tuple[Effect, ...]:
-        """Take a message of a member; without `now`, time is that of the last call that told it."""
+        """Handle a member's message. Without `now`, the last known time is used."""
         if now is not None:
             self._now = now
         if member not in self.members or member == self.me:
@@ -281,7 +281,7 @@ class SealSigner:
         return Nonces.of(self._setup.epoch, batch)
 
     def _wanted(self, member: int) -> list[Effect]:
-        # however many it was promised: they may be lost, or an earlier life of it had them
+        # Ignore how many it already has: they may have been lost in transit or by its restart.
         if not self._asked[member].take(self._now):
             return [ShareRefused(member, Reason.RATE_LIMITED, "asks for nonces too often")]
         return [Send(member, self._publish(member, self._setup.timing.ahead))]
@@ -314,7 +314,7 @@ class SealSigner:
         made = self._make_share(member, request, state)
         if isinstance(made, ShareRefused):
             return [made]
-        if made is None:  # the coordinator drops all it had of us, and needs a new stock
+        if made is None:  # the coordinator drops all our commitments and needs new ones
             fresh = self._publish(member, self._setup.timing.ahead)
             refusal = SigningRefusal(self._setup.epoch, request.view, request.attempt, fresh)
             served[request.attempt] = request, refusal
@@ -357,7 +357,7 @@ class SealSigner:
     def _stock(self, member: int, nonces: Nonces) -> list[Effect]:
         identifier = Identifier(member + 1)
         if nonces.points and not self._book.add(identifier, nonces.batch(identifier)):
-            return [ShareRefused(member, Reason.STALE, f"nonces of life {nonces.boot}")]
+            return [ShareRefused(member, Reason.STALE, f"nonces of earlier run {nonces.boot}")]
         if nonces.points and self._book.ahead(identifier) == len(nonces.points):
             self._nonce_requests.pop(member, None)
             for state in self._views.values():  # these waited for nonces
@@ -373,7 +373,7 @@ class SealSigner:
                 continue
             pending = self._nonce_requests.get(member)
             if pending is None:
-                backoff_s = self._setup.timing.patience_s
+                backoff_s = self._setup.timing.timeout_s
             elif self._now >= pending.sent_at + pending.backoff_s:
                 backoff_s = min(2 * pending.backoff_s, NONCE_RETRY_MAX_S)
             else:
@@ -401,19 +401,19 @@ class SealSigner:
         return effects
 
     def _coordinate(self, view: int) -> list[Effect]:
-        """Start coordinating a view, or go on with one that takes too long."""
+        """Start coordinating a view, or retry one that timed out."""
         state = self._views[view]
         if state.coordinator is None:
             first = [Identifier(member + 1) for member in (self.me, *self._setup.leaders(view))]
             state.coordinator = Coordinator(self._group, state.digest, self._book, first)
-            state.patience = self._setup.timing.patience_s
+            state.timeout_s = self._setup.timing.timeout_s
             return self._open(view, state)
         opened = state.coordinator.opened
         effects = self._open(view, state)
         if state.coordinator.opened > opened or not state.coordinator.waiting:
             return effects
-        state.patience = min(state.patience * 2, 32 * self._setup.timing.patience_s)
-        state.deadline = Instant(self._now + state.patience)
+        state.timeout_s = min(state.timeout_s * 2, 32 * self._setup.timing.timeout_s)
+        state.deadline = Instant(self._now + state.timeout_s)
         for attempt, missing in state.coordinator.waiting:
             request = self._request(view, state, attempt)
             effects += [Send(i - 1, request) for i in missing if i - 1 != self.me]
@@ -426,7 +426,7 @@ class SealSigner:
         """Open an attempt if t signers are ready; ask those without nonces for more."""
         assert state.coordinator is not None
         attempt = state.coordinator.open()
-        state.deadline = Instant(self._now + state.patience)
+        state.deadline = Instant(self._now + state.timeout_s)
         effects = self._request_nonces()
         if attempt is None:
             return effects
@@ -437,7 +437,7 @@ class SealSigner:
         return effects
 
     def _sign_own(self, view: int, state: _View, request: SignRequest) -> list[Effect]:
-        """Answer one's own request, without the wire."""
+        """Answer this member's own request locally."""
         result: list[Effect] = []
         for effect in self._serve(self.me, request):
             if not isinstance(effect, Send):
@@ -490,7 +490,7 @@ class SealSigner:
     # ---- both
 
     def _oldest(self) -> int:
-        """Return the least view that is still signed or sealed here."""
+        """Return the lowest view that this member still signs or seals."""
         newest = max(max(self._seals, default=0), max(self._views, default=0))
         return max(self._floor, newest - WINDOW)
 
@@ -504,7 +504,7 @@ class SealSigner:
         return [Sealed(seal.epoch, seal.view, seal.root, seal.signature)]
 
     def _done(self, effects: list[Effect]) -> tuple[Effect, ...]:
-        """Forget what is old, retry what is due, and set the deadline."""
+        """Prune old views, retry those that are due, and set the deadline."""
         if len(self._views) + len(self._seals) > WINDOW:
             oldest = self._oldest()
             for kept in (self._views, self._seals, self._locks):

@@ -1,11 +1,11 @@
-"""The sign lock: a view is signed for one digest only, and that is on disk before a share leaves.
+"""The sign lock: durably bind each view to one digest before a signature share is sent.
 
     acquire(epoch, view, digest)    none yet → write, sync     same → nothing     other → refuse
 
-Views below a moving floor are refused whole, so the table stays small (EIP-3076 does the same for
-validators); of an epoch that is over only the floor stays. `next_boot` numbers the lives of a
-signer, for its nonces. A lost file is a lost lock: the keeper then waits until its committee has
-moved past everything it may have signed.
+All views below a moving floor are refused, so the table stays small (as EIP-3076 does for
+validators). For a finished epoch only the floor is kept. `next_boot` numbers the signer's runs, for
+its nonces. If the database is lost, the keeper waits until its committee has moved past everything
+that it may have signed.
 """
 
 import sqlite3
@@ -21,7 +21,7 @@ KEPT = 1024
 
 @dataclass(frozen=True, slots=True)
 class Locks:
-    """What was locked in an epoch: view → digest, and the view below which all is refused."""
+    """An epoch's locks (view → digest), and the floor below which all views are refused."""
 
     digests: dict[int, bytes]
     floor: int
@@ -39,7 +39,7 @@ class SignLock(Protocol):
         ...
 
     def next_boot(self, now: int = 0) -> int:
-        """Return the number of this life, greater than every earlier one."""
+        """Return the number of this run, which is greater than every earlier one."""
         ...
 
 
@@ -96,7 +96,7 @@ class SqliteSignLock:
         floor = max(0, highest - KEPT)
         rows.execute("DELETE FROM frost_lock WHERE epoch = ? AND view < ?", (epoch, floor))
         rows.execute("INSERT OR REPLACE INTO frost_floor VALUES (?, ?)", (epoch, floor))
-        over = (epoch - 1,)  # the one before may still wait for the seal of its last view
+        over = (epoch - 1,)  # the previous epoch may still await the seal of its last view
         rows.execute(
             "INSERT OR REPLACE INTO frost_floor"
             " SELECT epoch, MAX(view) + 1 FROM frost_lock WHERE epoch < ? GROUP BY epoch",
@@ -112,10 +112,10 @@ class SqliteSignLock:
         return Locks(digests, cast(int, floor[0][0]) if floor else 0)
 
     def next_boot(self, now: int = 0) -> int:
-        """Count this life, durably, from unix time `now` on.
+        """Durably assign this run a number that is at least the unix time `now`.
 
-        Others take no nonces of a life older than one they know: after an old backup was put back,
-        only the clock knows a number that is new to them.
+        Peers reject nonces from a run older than one that they know. After an old backup is
+        restored, only the clock yields a number that is new to them.
         """
         with self._store.durable() as rows:
             found = rows.execute("SELECT boot FROM frost_boot").fetchone()

@@ -1,12 +1,12 @@
-"""What a key generation is about, what its members sign, and what is left to recover from.
+"""The terms, signed messages and recovery record of a key generation ceremony.
 
-    Hello = [digest of the Terms, nonce], signed first by every operator
-    session = hash of the terms and all nonces ──▶ inside every later signature: no replay
-    Signed(kind, body, signature by the host key)
+    Hello = [digest of the terms, nonce], signed first by every operator
+    session = hash of the terms and all nonces ──▶ inside every later signature, against replay
+    CeremonyMessage(kind, body, signature by the host key)
     Recovery = terms + every Hello, Commit, Deal and Confirm: public, useless without a host key
 
-Bodies are canonical msgpack, strict in. A frame is [1, 48 + kind, body, signature], so it shares a
-road with the agreement's frames.
+Bodies are canonical msgpack and are decoded strictly. A frame is [1, 48 + kind, body, signature],
+so its tag does not collide with those of consensus frames.
 """
 
 import hashlib
@@ -38,7 +38,7 @@ MAX_FRAME: Final = 64 * 1024
 _DOMAIN: Final = b"flowkeeper/frost/ceremony/1"
 
 
-class WordKind(IntEnum):
+class MessageKind(IntEnum):
     """Steps of the ceremony."""
 
     HELLO = 0
@@ -53,7 +53,7 @@ class WordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class CeremonyTerms:
-    """What every operator agrees to before a secret is made.
+    """The parameters that every operator agrees to before any secret is generated.
 
     Identifier i belongs to `hosts[i − 1]`, a 38-byte Ed25519 peer id.
     """
@@ -66,9 +66,9 @@ class CeremonyTerms:
     config: bytes
     """Digest of whatever else the operators agree on: the committee's config."""
     old: GroupKey | None = None
-    """The key that is dealt anew; None makes a new key."""
+    """The key to reshare, or None to generate a new key."""
     dealers: tuple[int, ...] = ()
-    """Hosts that still hold a share of the old key, ascending; for a new key everybody deals."""
+    """Hosts that still hold a share of the old key, ascending. For a new key, all hosts deal."""
 
     def __post_init__(self) -> None:
         if len(set(self.hosts)) != len(self.hosts) or not all(map(identity.is_peer_id, self.hosts)):
@@ -121,15 +121,17 @@ class CeremonyTerms:
 
 
 @dataclass(frozen=True, slots=True)
-class SignedWord:
-    """One member's word in a ceremony; the author is whose signature it is."""
+class CeremonyMessage:
+    """A ceremony message. Its signature identifies its author."""
 
-    kind: WordKind
+    kind: MessageKind
     body: bytes
     signature: bytes
 
     @classmethod
-    def make(cls, session: bytes, kind: WordKind, body: bytes, host_seed: Secret) -> "SignedWord":
+    def make(
+        cls, session: bytes, kind: MessageKind, body: bytes, host_seed: Secret
+    ) -> "CeremonyMessage":
         """Sign a body for a session."""
         signature = identity.sign(host_seed.reveal(), _preimage(session, kind, body))
         return cls(kind, body, signature)
@@ -143,7 +145,7 @@ class SignedWord:
         return bytes(msgpack.packb([VERSION, FIRST_TAG + self.kind, self.body, self.signature]))
 
     @classmethod
-    def decode(cls, raw: bytes, culprit: str = "peer") -> "SignedWord":
+    def decode(cls, raw: bytes, culprit: str = "peer") -> "CeremonyMessage":
         """Return the message of a frame.
 
         Raises:
@@ -155,7 +157,7 @@ class SignedWord:
             version, tag, body, signature = unpack(raw)
             if version != VERSION or type(body) is not bytes or type(signature) is not bytes:
                 raise ValueError("fields")
-            return cls(WordKind(tag - FIRST_TAG), body, signature)
+            return cls(MessageKind(tag - FIRST_TAG), body, signature)
         except (ValueError, TypeError) as error:
             raise RemoteFault(culprit, Reason.MALFORMED, f"{len(raw)} bytes") from error
 
@@ -165,12 +167,12 @@ def is_ceremony_frame(raw: bytes) -> bool:
     return len(raw) > 2 and FIRST_TAG <= raw[2] <= LAST_TAG
 
 
-def _preimage(session: bytes, kind: WordKind, body: bytes) -> bytes:
+def _preimage(session: bytes, kind: MessageKind, body: bytes) -> bytes:
     return _DOMAIN + session + bytes([kind]) + hashlib.sha256(body).digest()
 
 
 NO_SESSION: Final = bytes(32)
-"""What a Hello is signed for: the session follows from all of them."""
+"""The placeholder session of a Hello, since the real session is derived from all hellos."""
 
 
 def unpack_hello(body: bytes) -> tuple[bytes, bytes]:
@@ -181,7 +183,7 @@ def unpack_hello(body: bytes) -> tuple[bytes, bytes]:
     return digest, nonce
 
 
-def session_of(terms: CeremonyTerms, hellos: Sequence[SignedWord]) -> bytes:
+def session_of(terms: CeremonyTerms, hellos: Sequence[CeremonyMessage]) -> bytes:
     """Return the session of all hosts' hellos, in their order."""
     nonces = b"".join(unpack_hello(hello.body)[1] for hello in hellos)
     return hashlib.sha256(_DOMAIN + b"/session" + terms.digest() + nonces).digest()
@@ -228,7 +230,7 @@ def unpack_deal(terms: CeremonyTerms, body: bytes) -> tuple[bytes, ...]:
 
 
 def unpack_confirm(terms: CeremonyTerms, body: bytes) -> tuple[bytes, ...]:
-    """Return what a member saw of each dealer. Raises ValueError."""
+    """Return a Confirm's digest of each dealer's messages. Raises ValueError."""
     seen = tuple(_bytes(digest) for digest in unpack(body))
     if len(seen) != len(terms.hosts) or any(len(item) != 32 for item in seen):
         raise ValueError("confirm has other digests")
@@ -247,28 +249,30 @@ def _bytes(value: Any) -> bytes:
     return value
 
 
-def pack_words(words: Sequence[SignedWord]) -> list[list[bytes]]:
-    """Return words of one kind, in order of the hosts, for a certificate or a record."""
-    return [[word.body, word.signature] for word in words]
+def pack_messages(signed: Sequence[CeremonyMessage]) -> list[list[bytes]]:
+    """Encode messages of one kind, in host order, for a certificate or a record."""
+    return [[message.body, message.signature] for message in signed]
 
 
-def unpack_words(kind: WordKind, items: Any) -> tuple[SignedWord, ...]:
-    """Return the words of one kind. Raises ValueError."""
+def unpack_messages(kind: MessageKind, items: Any) -> tuple[CeremonyMessage, ...]:
+    """Decode messages of one kind. Raises ValueError."""
     if type(items) is not list or len(items) > MAX_SIGNERS:
-        raise ValueError("not a list of words")
+        raise ValueError("not a list of messages")
     pairs = (_fields(item, 2) for item in items)
-    return tuple(SignedWord(kind, _bytes(body), _bytes(signature)) for body, signature in pairs)
+    return tuple(
+        CeremonyMessage(kind, _bytes(body), _bytes(signature)) for body, signature in pairs
+    )
 
 
-def seen_of(commit: SignedWord, deal: SignedWord) -> bytes:
-    """Return the digest of what one dealer said in public."""
+def seen_of(commit: CeremonyMessage, deal: CeremonyMessage) -> bytes:
+    """Return the digest of one dealer's Commit and Deal."""
     return hashlib.sha256(_DOMAIN + b"/seen" + pack([commit.body, deal.body])).digest()
 
 
 def seen_by(
-    terms: CeremonyTerms, commits: Sequence[SignedWord], deals: Sequence[SignedWord]
+    terms: CeremonyTerms, commits: Sequence[CeremonyMessage], deals: Sequence[CeremonyMessage]
 ) -> list[bytes]:
-    """Return what a Confirm says: one digest per host, zeros for those that do not deal."""
+    """Return the body of a Confirm: one digest per host, with zeros for non-dealers."""
     seen = [bytes(32)] * len(terms.hosts)
     for dealer, commit, deal in zip(terms.dealing, commits, deals, strict=True):
         seen[dealer] = seen_of(commit, deal)
@@ -285,35 +289,37 @@ def open_share(suite: Suite, plain: Secret | None) -> Secret | None:
         return None
 
 
-_KINDS = (WordKind.HELLO, WordKind.COMMIT, WordKind.DEAL, WordKind.CONFIRM)
+_KINDS = (MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL, MessageKind.CONFIRM)
 
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The public record of a finished ceremony: with a host key it gives that member's share back.
+    """The public record of a finished ceremony, from which a host key recovers its share.
 
     The lists are in order of the hosts; commits and deals in order of the dealers.
     """
 
     terms: CeremonyTerms
-    hellos: tuple[SignedWord, ...]
-    commits: tuple[SignedWord, ...]
-    deals: tuple[SignedWord, ...]
-    confirms: tuple[SignedWord, ...]
+    hellos: tuple[CeremonyMessage, ...]
+    commits: tuple[CeremonyMessage, ...]
+    deals: tuple[CeremonyMessage, ...]
+    confirms: tuple[CeremonyMessage, ...]
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
-        words = (self.hellos, self.commits, self.deals, self.confirms)
-        return pack([VERSION, self.terms.encode(), *map(pack_words, words)])
+        signed = (self.hellos, self.commits, self.deals, self.confirms)
+        return pack([VERSION, self.terms.encode(), *map(pack_messages, signed)])
 
     @classmethod
     def decode(cls, raw: bytes) -> "Recovery":
         """Return the record of canonical bytes. Raises ValueError."""
         try:
-            version, terms, *words = _fields(unpack(raw), 6)
+            version, terms, *signed = _fields(unpack(raw), 6)
             if version != VERSION:
                 raise ValueError("another version")
-            lists = [unpack_words(kind, items) for kind, items in zip(_KINDS, words, strict=True)]
+            lists = [
+                unpack_messages(kind, items) for kind, items in zip(_KINDS, signed, strict=True)
+            ]
             return cls(CeremonyTerms.decode(terms), *lists)
         except TypeError as error:
             raise ValueError(f"not a recovery record: {error}") from error
@@ -354,16 +360,16 @@ class Recovery:
             ValueError: the record is incomplete or forged.
         """
         terms = self.terms
-        words = (self.hellos, self.commits, self.deals, self.confirms)
+        signed = (self.hellos, self.commits, self.deals, self.confirms)
         dealers = [terms.hosts[dealer] for dealer in terms.dealing]
         authors = (terms.hosts, dealers, dealers, terms.hosts)
-        if list(map(len, words)) != list(map(len, authors)):
+        if list(map(len, signed)) != list(map(len, authors)):
             raise ValueError("the record is incomplete")
         if any(unpack_hello(hello.body)[0] != terms.digest() for hello in self.hellos):
             raise ValueError("the members agreed on other terms")
         session = session_of(terms, self.hellos)
-        for kind, messages, hosts in zip(_KINDS, words, authors, strict=True):
-            signed_for = NO_SESSION if kind is WordKind.HELLO else session
+        for kind, messages, hosts in zip(_KINDS, signed, authors, strict=True):
+            signed_for = NO_SESSION if kind is MessageKind.HELLO else session
             for host, message in zip(hosts, messages, strict=True):
                 if not message.is_by(host, signed_for):
                     raise ValueError(f"a signature of {identity.peer_id_text(host)} is missing")
@@ -375,11 +381,11 @@ class Recovery:
 def open_all(
     terms: CeremonyTerms,
     index: int,
-    commits: Sequence[SignedWord],
-    deals: Sequence[SignedWord],
+    commits: Sequence[CeremonyMessage],
+    deals: Sequence[CeremonyMessage],
     host_seed: Secret,
 ) -> KeyShare:
-    """Return the key share of one host from what all dealers said. Raises ValueError."""
+    """Return one host's key share from all dealers' messages. Raises ValueError."""
     suite, host = terms.suite, identity.public_key_of(terms.hosts[index])
     commitments, shares = {}, {}
     for dealer, commit, deal in zip(terms.dealing, commits, deals, strict=True):

@@ -1,13 +1,13 @@
-"""Keys derived from a group's: the same holders sign under P moved by public numbers.
+"""Derive keys from the group key by public tweaks, so that the same members can sign for them.
 
     for each tweak t (BIP341, BIP327's x-only tweak)      Q = even(Q) + t·G
     over all of them                                      Q = g·P + T·G            g = ±1
     every share moves by the same constant, as Σλ = 1     s' = g·s + T       Y' = g·Y + T·G
 
-The result is an ordinary `GroupKey` and `KeyShare`, so sessions, nonces and blame stay as they are.
-The challenge and the binding factors hash the tweaked key: nothing signed under one key is worth
-anything under another. That argument wants tweaks that are *hashes*
-(docs/how-to/deposit-bitcoin.md): a signer derives them itself, and never takes one from the wire.
+The result is an ordinary `GroupKey` and `KeyShare`, so sessions, nonces and blame work unchanged.
+The challenge and the binding factors hash the tweaked key, so a signature under one key is useless
+under another. That argument requires tweaks that are *hashes* (docs/how-to/deposit-bitcoin.md), so
+a signer derives them itself and never accepts one from a peer.
 """
 
 from collections.abc import Sequence
@@ -29,12 +29,12 @@ def _moved(suite: Suite, key: Element, tweaks: Sequence[int]) -> tuple[bool, int
 
 
 def tweaked_key(suite: Suite, key: Element, tweaks: Sequence[int]) -> Element:
-    """Return Q alone, which anybody can derive."""
+    """Return the tweaked public key Q, which needs no secret."""
     return _moved(suite, key, tweaks)[2]
 
 
 def tweaked_group(base: GroupKey, tweaks: Sequence[int]) -> GroupKey:
-    """Return the public side under the tweaked key."""
+    """Return the group key and verifying shares under the tweaked key."""
     group = base.suite.group
     negated, total, key = _moved(base.suite, base.verifying_key, tweaks)
     offset = group.base_public(total)

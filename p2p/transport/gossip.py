@@ -1,12 +1,13 @@
-"""The gossip road: gossipsub 1.2 on the wire, lean and guarded inside.
+"""Gossipsub 1.2 with a faster, hardened read loop.
 
     bytes ─► buffered varint cut ─► size ─► parse guard ─► per message, in order, no task spawned:
        topic known? ─► rate of the forwarder ─► origin a keeper? ─► seen? ─► signature ─► inbox
                                                                                    └─► relay
 
-The origin signs (StrictSign); it answers for the content, the forwarder for what it should not have
-forwarded. Stock reads a length one byte at a time, acknowledges every read, re-verifies a signed
-record in every message and tells every peer not to send what it has: 3.7 ms a delivery, here 0.7.
+The origin signs each message (StrictSign) and is accountable for its content. The forwarder is
+accountable for messages that it should have dropped. Stock py-libp2p reads lengths byte by byte,
+acknowledges every read, re-verifies a signed record in every message and sends IDONTWANT to every
+peer. That costs 3.7 ms per delivery, against 0.7 ms here.
 """
 
 import time
@@ -35,20 +36,20 @@ from p2p.transport.links import FLOOD_S
 
 PROTOCOLS = [TProtocol(PROTOCOL_ID_V12), TProtocol(PROTOCOL_ID_V11)]
 DEGREE = 64
-"""At least every keeper of a committee: a smaller degree with back-off partitions the mesh."""
+"""At least the committee size, because a smaller degree with backoff partitions the mesh."""
 IDONTWANT_BYTES = 4096
-"""Below this a duplicate is cheaper than the message that avoids it."""
+"""Below this size, a duplicate costs less than the IDONTWANT that prevents it."""
 SEEN_PER_ORIGIN = 2048
 ORIGINS_HELD = 512
 ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST = 100.0, 400.0
 ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST = 1024.0 * 1024, 4.0 * 1024 * 1024
 RPC_OVERHEAD = 8192
-"""Room for control messages and the signed record of a hello beside one message."""
+"""Allowance for control messages and the hello's signed record, in addition to one message."""
 SEQNO_BYTES = 8
 
 
 class SeenIds:
-    """Message ids seen, bounded per origin, so a flood of one cannot push out another's."""
+    """Seen message ids, bounded per origin so that one origin's flood cannot evict the others."""
 
     def __init__(self) -> None:
         self._origins: OrderedDict[bytes, OrderedDict[bytes, None]] = OrderedDict()
@@ -73,7 +74,7 @@ class SeenIds:
 
 
 class LeanGossipSub(GossipSub):
-    """Guard 9: the router with every trap of its defaults turned off.
+    """Guard 9: the gossipsub router with its costly and unsafe defaults disabled.
 
     A keeper sends its messages to every keeper itself. They are therefore forwarded only to
     followers, and to keepers for which `lacks(peer, origin)` reports no connection to the origin.
@@ -98,7 +99,7 @@ class LeanGossipSub(GossipSub):
 
         self._gate, self._lacks = gate, lacks
         self.knowing: dict[bytes, frozenset[bytes]] = {}
-        """Id of a message of ours that is published now → peers that have what it says."""
+        """For each message being published, by id: the peers that already have its content."""
 
     def _get_peers_to_send(
         self,
@@ -127,7 +128,7 @@ class LeanGossipSub(GossipSub):
         super().send_rpc(peer_id, rpc, priority)
 
     def remove_peer(self, peer_id: ID) -> None:
-        """Forget a peer that went, its back-off too: stock keeps every stranger's for ever."""
+        """Remove a disconnected peer and its backoff entry, which py-libp2p would keep forever."""
         super().remove_peer(peer_id)
         for peers in self.back_off.values():
             peers.pop(peer_id, None)
@@ -136,13 +137,13 @@ class LeanGossipSub(GossipSub):
         return True  # ids are checked in `SeenIds`; stock keeps 1,000 full messages for this
 
     async def publish(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message) -> None:
-        """Relay, and drop the delivery times stock keeps for ever."""
+        """Relay a message, and clear the delivery times that py-libp2p would keep forever."""
         await super().publish(msg_forwarder, pubsub_msg)
         self.recent_message_deliveries.clear()
 
 
 class GuardedPubsub(Pubsub):
-    """Guards 1, 4, 7: our own read loop; starts counting where no earlier run has been."""
+    """Guards 1, 4, 7: a custom read loop, and sequence numbers above those of earlier runs."""
 
     def __init__(self, host: IHost, router: LeanGossipSub, gate: Gate) -> None:
         super().__init__(host, router, allowed_topics=TOPICS, max_subscriptions_per_peer=16)
@@ -154,14 +155,14 @@ class GuardedPubsub(Pubsub):
         self._origins: dict[bytes, tuple[RateLimiter, RateLimiter]] = {}
 
     async def stream_handler(self, stream: INetStream) -> None:
-        """Read one peer's gossip until it ends or breaks a rule."""
+        """Read one peer's gossip until the stream ends or the peer violates the protocol."""
         await self.event_handle_peer_queue_started.wait()
         try:
             await self._read(stream)
         finally:
             peer = stream.muxed_conn.peer_id
             self._handle_dead_peer(peer)
-            if peer not in self.peers:  # it may never have taken a stream of ours
+            if peer not in self.peers:  # it may never have accepted our outbound stream
                 self.router.remove_peer(peer)
 
     async def _read(self, stream: INetStream) -> None:
@@ -183,7 +184,7 @@ class GuardedPubsub(Pubsub):
                 at = start + size
                 while pause := self._gate.wait(peer, size):  # noqa: ASYNC110  # time is what it waits for
                     await trio.sleep(pause)
-                kept = kept and self._gate.may_speak(peer, size, limit)
+                kept = kept and self._gate.admit_message(peer, size, limit)
                 dropped += not kept
                 if kept:
                     await self._handle(stream.muxed_conn.peer_id, bytes(buffer[start:at]))
@@ -196,10 +197,10 @@ class GuardedPubsub(Pubsub):
     async def _handle(self, forwarder: ID, raw: bytes) -> None:
         peer = forwarder.to_bytes()
         rpc = rpc_pb2.RPC()
-        rpc.ParseFromString(raw)  # junk raises; the guard around the handler counts it
+        rpc.ParseFromString(raw)  # raises on malformed input, which `guarded` counts
         rpc.ClearField("senderRecord")  # guard 13: addresses are not learned from gossip
         for index, message in enumerate(rpc.publish):
-            if index == 0 or self._gate.may_speak(peer, 0, 0):
+            if index == 0 or self._gate.admit_message(peer, 0, 0):
                 await self._take(forwarder, message)
         for subscription in rpc.subscriptions[:64]:
             self.handle_subscription(forwarder, subscription)
@@ -256,7 +257,7 @@ class GuardedPubsub(Pubsub):
     async def announce(
         self, topic: str, data: bytes, knowing: frozenset[bytes] = frozenset()
     ) -> None:
-        """Sign and publish one message of ours; not delivered to ourselves, nor to who knows it."""
+        """Sign and publish a message. It is not delivered to this node or to `knowing`."""
         message = rpc_pb2.Message(
             data=data, topicIDs=[topic], from_id=self._gate.me, seqno=self._next_seqno()
         )
@@ -280,7 +281,7 @@ class GuardedPubsub(Pubsub):
 
 
 def signed_bytes(message: rpc_pb2.Message) -> bytes:
-    """Return what the origin of a message signs (libp2p pubsub StrictSign)."""
+    """Return the bytes that the origin of a message signs (libp2p pubsub StrictSign)."""
     bare = rpc_pb2.Message(
         data=message.data,
         topicIDs=message.topicIDs,

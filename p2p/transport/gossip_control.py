@@ -1,12 +1,12 @@
-"""What of a peer's gossip control reaches the router: known topics, few entries, nobody to dial.
+"""Filter and bound a peer's gossip control messages before they reach the router.
 
-    graft, prune   one per topic we have; a prune names no peers to connect to (guard 14)
-    ihave          ids we may want, the first so many
-    iwant          ids to send again, each once: an answer is up to 64 KiB for 46 bytes
-    idontwant      the few that stock keeps
+    graft, prune   one per known topic; peer exchange is removed from prunes (guard 14)
+    ihave          the first `WANTED_MAX` ids
+    iwant          each id once, because a 46-byte id can trigger a 64 KiB response
+    idontwant      only as many ids as py-libp2p stores
 
-Stock keeps a table entry for every topic a stranger invents, dials whom a stranger names, and
-answers an id as often as it is repeated.
+Stock py-libp2p allocates an entry for every topic that a peer names, dials every peer that a prune
+lists, and answers a repeated id every time.
 """
 
 from libp2p.pubsub.pb import rpc_pb2
@@ -15,24 +15,24 @@ from p2p.port import Topic
 
 TOPICS = frozenset(topic.value for topic in Topic)
 ENTRIES_MAX = 64
-"""Entries of all kinds in one message; an honest peer has one of a kind for each of four topics."""
+"""Maximum entries per message. An honest peer sends one of each kind per topic."""
 ID_MAX = 128
 """Length of a message id: 46 bytes, or twice as many hexadecimal digits."""
 WANTED_MAX = 256
-"""Ids of one IHAVE: more than three heartbeats of a committee at its pace."""
+"""Maximum ids in one IHAVE: more than a committee publishes in three heartbeats."""
 RESENT_MAX = 16
 """Ids of all IWANTs of one message; the answer is at most 1 MiB."""
 UNWANTED_MAX = 10
-"""Ids of all IDONTWANTs of one message: as many as stock keeps for a peer."""
+"""Maximum ids in all IDONTWANTs of one message: as many as py-libp2p stores per peer."""
 BACK_OFF_MAX_S = 60
-"""How long a peer may ask not to be grafted again."""
+"""Maximum graft backoff that a peer can request."""
 
 
 def lean(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
     """Return the part of a control message that the router may see.
 
     Raises:
-        ValueError: nobody honest sends so many entries.
+        ValueError: it has more entries than an honest peer sends.
     """
     entries = len(control.ihave) + len(control.iwant) + len(control.idontwant)
     if entries + len(control.graft) + len(control.prune) > ENTRIES_MAX:

@@ -1,10 +1,10 @@
-"""What stock py-libp2p 0.8.1 lacks to be shown to strangers, one guard per hole.
+"""Guards that make py-libp2p 0.8.1 safe to expose to untrusted peers, one per weakness.
 
     TCP accept ─► HalfOpen (newest win, per source) ─► GatedNoise (Noise only; admitted?) ─► yamux
                ─► guarded stream handler (an exception costs the peer, never the process)
 
-Each guard has a regression test that runs the stock part without it and sees it fail. The numbers
-in the docstrings are those of the list in docs/reference/wire-protocol.md.
+Each guard has a regression test that shows the stock library failing without it. The guard numbers
+refer to the list in docs/reference/wire-protocol.md.
 """
 
 import errno
@@ -60,20 +60,20 @@ NETWORK_FAULTS = (
     trio.ClosedResourceError,
     trio.TooSlowError,
 )
-"""Ways a connection ends that are nobody's fault, so they cost no points."""
+"""Connection failures that are not the peer's fault and cost no points."""
 
 Refuse = Callable[[bytes], Reason | None]
 StreamHandler = Callable[[INetStream], Awaitable[None]]
 
 
 class GatedNoise(Noise):
-    """Guard 2: Noise, and nobody gets a muxer or a stream before admission by peer id.
+    """Guard 2: Noise only, with admission by peer id before a muxer or stream is created.
 
-    Stock offers PLAINTEXT and SECIO too, and PLAINTEXT lets anyone pose as anyone.
+    Stock py-libp2p also offers SECIO and PLAINTEXT, and PLAINTEXT allows impersonation.
     """
 
     def __init__(self, key_pair: KeyPair, inbound: Refuse, outbound: Refuse) -> None:
-        """Create the security transport; the two say why a peer may not connect, by who dials."""
+        """Create the transport. `inbound` and `outbound` return the reason to refuse a peer."""
         super().__init__(key_pair, noise_privkey=new_x25519_key_pair().private_key)
         self._inbound, self._outbound = inbound, outbound
 
@@ -105,18 +105,18 @@ class GatedNoise(Noise):
 
 
 def guard_addresses(host: BasicHost) -> None:
-    """Guard 9: remember what we listen on; stock parses it again for every message of gossip."""
+    """Guard 9: cache the listening addresses, which py-libp2p parses for every gossip message."""
     addresses = host.get_addrs()
     setattr(host, "get_addrs", lambda: addresses)  # noqa: B010  # no public switch exists
 
 
 class HalfOpen:
-    """Guards 3 and 5: connections that have not finished their handshake, bounded and fair.
+    """Guards 3 and 5: a bounded, fair set of connections that are still in their handshake.
 
-    Stock holds one of 250 slots per inbound connection until the node ends, so 250 connections in a
-    lifetime, or 250 idle sockets at once, lock everybody out. Here a slot is held for the handshake
-    only; when all are taken, the oldest of the busiest source gives way, and sources where keepers
-    live only after all others: strangers with many addresses do not keep a committee apart.
+    Stock py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
+    sockets, lock out every peer. Here a slot is held only during the handshake. When all slots are
+    taken, the oldest handshake of the busiest source is evicted. The addresses of known keepers are
+    evicted last, so an attacker with many addresses cannot partition the committee.
     """
 
     def __init__(
@@ -140,8 +140,8 @@ class HalfOpen:
     def enter(self, source: str) -> trio.CancelScope:
         """Return the scope of one more handshake; may cancel an older one."""
         if len(self._open) >= HANDSHAKES_AT_ONCE:
-            strange = [other for other in self._open.values() if not self._known(other)]
-            busiest = Counter(strange or self._open.values()).most_common(1)[0][0]
+            unknown = [other for other in self._open.values() if not self._known(other)]
+            busiest = Counter(unknown or self._open.values()).most_common(1)[0][0]
             oldest = next(scope for scope, other in self._open.items() if other == busiest)
             oldest.cancel()
             del self._open[oldest]
@@ -155,32 +155,32 @@ class HalfOpen:
 
 
 class ConnectionWatch(INotifee):
-    """Tells when a peer gains its first or loses its last connection."""
+    """Calls back when a connection to a peer opens or closes."""
 
     def __init__(self, changed: Callable[[bytes], None]) -> None:
         """Create a watch; `changed(peer)` is called after each connection comes or goes."""
         self._changed = changed
 
     async def connected(self, network: INetwork, conn: INetConn) -> None:
-        """A connection came."""
+        """Report a new connection."""
         self._changed(conn.muxed_conn.peer_id.to_bytes())
 
     async def disconnected(self, network: INetwork, conn: INetConn) -> None:
-        """A connection went."""
+        """Report a closed connection."""
         self._changed(conn.muxed_conn.peer_id.to_bytes())
 
     async def opened_stream(self, network: INetwork, stream: INetStream) -> None:
-        """Guard 9: take the lock away that stock waits for before each read and write."""
+        """Guard 9: remove the lock that py-libp2p acquires before each read and write."""
         setattr(stream, "_state_lock", nullcontext())  # noqa: B010  # no public switch exists
 
     async def closed_stream(self, network: INetwork, stream: INetStream) -> None:
-        """Nothing to tell."""
+        """Do nothing."""
 
     async def listen(self, network: INetwork, multiaddr: Any) -> None:
-        """Nothing to tell."""
+        """Do nothing."""
 
     async def listen_close(self, network: INetwork, multiaddr: Any) -> None:
-        """Nothing to tell."""
+        """Do nothing."""
 
 
 def guard_inbound(swarm: Swarm, half_open: HalfOpen, denied: Callable[[Reason], None]) -> None:
@@ -215,7 +215,7 @@ def guard_inbound(swarm: Swarm, half_open: HalfOpen, denied: Callable[[Reason], 
 def guard_muxer(
     swarm: Swarm, fault: Callable[[bytes, Reason], None], cost: Callable[[bytes], float]
 ) -> None:
-    """Guard 5: put our muxer on every connection; stock constructs its own whatever it is given."""
+    """Guard 5: use our muxer on every connection; py-libp2p ignores the configured class."""
     upgrader = swarm.upgrader.muxer_multistream
 
     async def new_conn(conn: ISecureConn, peer_id: ID) -> Muxer:
@@ -226,51 +226,51 @@ def guard_muxer(
 
 
 class NoDialler:
-    """Guard 13: dials nobody and remembers nobody.
+    """Guard 13: a no-op replacement for py-libp2p's automatic connector.
 
-    Stock dials whom it has an address of, whenever there are fewer connections than it likes: the
-    addresses that strangers told it, and our members a second time beside our own links.
+    The stock connector dials any known address while connections are below its target. That
+    includes addresses from untrusted peers, and members to which we already have a link.
     """
 
     async def start(self) -> None:
-        """Nothing to start."""
+        """Do nothing."""
 
     async def stop(self) -> None:
-        """Nothing to stop."""
+        """Do nothing."""
 
     async def run_background_task(self, nursery: trio.Nursery) -> None:
-        """Nothing to run."""
+        """Do nothing."""
 
     async def maybe_connect(self) -> None:
-        """Nobody to connect."""
+        """Do nothing."""
 
     def record_disconnect(self, peer_id: ID) -> None:
-        """Nothing to remember."""
+        """Do nothing."""
 
 
 def guard_dialling(swarm: Swarm) -> None:
-    """Guard 13: whom we dial, our links decide."""
+    """Guard 13: disable automatic dialling, so that only our links dial."""
     setattr(swarm, "auto_connector", NoDialler())  # noqa: B010  # no public switch exists
 
 
 def guard_identify(host: BasicHost) -> None:
-    """Guard 11: answer identify, but neither ask nor take pushes.
+    """Guard 11: answer identify requests, but send none and accept no pushes.
 
-    Stock asks every peer in tasks outside of any nursery, and lets a peer write what it likes of
-    any size into our address store. We learn addresses from signed records instead.
+    Stock py-libp2p queries every peer in tasks outside any nursery, and lets a peer write unbounded
+    data to the address store. Addresses come from signed records instead.
     """
     host.multiselect.handlers.pop(ID_PUSH, None)
 
-    def ask_nobody(peer_id: ID, *, reason: str) -> None:
+    def skip_identify(peer_id: ID, *, reason: str) -> None:
         del peer_id, reason
 
-    setattr(host, "_schedule_identify", ask_nobody)  # noqa: B010  # no public hook exists
+    setattr(host, "_schedule_identify", skip_identify)  # noqa: B010  # no public hook exists
 
 
 def guarded(handler: StreamHandler, fault: Callable[[bytes, Reason], None]) -> StreamHandler:
     """Guard 1: an exception in a stream handler resets the stream and counts against the peer.
 
-    Stock lets it end the swarm, and with it the process.
+    In stock py-libp2p it would stop the swarm and the process.
     """
 
     async def handle(stream: INetStream) -> None:
@@ -281,7 +281,7 @@ def guarded(handler: StreamHandler, fault: Callable[[bytes, Reason], None]) -> S
             fault(stream.muxed_conn.peer_id.to_bytes(), error.reason)
         except NETWORK_FAULTS:
             await reset(stream)
-        except Exception:  # noqa: BLE001  # one peer's message: whatever it breaks, we live on
+        except Exception:  # noqa: BLE001  # a peer's message must not crash the host
             await reset(stream)
             fault(stream.muxed_conn.peer_id.to_bytes(), Reason.MALFORMED)
 
@@ -298,10 +298,10 @@ async def reset(stream: INetStream) -> None:
 
 
 def check_port(host: str, port: int) -> None:
-    """Guard 5: stock binds a port twice without a word; look first.
+    """Guard 5: check that the port is free, because py-libp2p silently binds it twice.
 
     Raises:
-        LocalError: somebody listens there already.
+        LocalError: the address is in use or cannot be bound.
     """
     if port == 0:
         return

@@ -3,9 +3,9 @@
     run ─► supervisor ─► services first, then listen ─┬─ links      one task per member (links.py)
              ▲ restart, 0.2 … 5 s                     ├─ publisher  paced gossip (gossip.py)
              └── a crash inside ◄─────────────────────┼─ exchange   addresses (p2p.addresses)
-                                                      └─ keeper     scores to disk
+                                                      └─ saver      scores to disk
 
-The agent does not fall with it: a crash of the library is counted and the host starts again.
+A crash in the library does not stop the keeper: it is counted and the host restarts.
 """
 
 import logging
@@ -60,22 +60,22 @@ from p2p.transport.hardening import (
 from p2p.transport.links import RELAYING, Link, LinkDown, serve_link
 from p2p.transport.multiaddrs import endpoint, read_address, resolved
 from p2p.transport.relaying import Relaying
-from p2p.transport.request_response import Answerer, ask
+from p2p.transport.request_response import RequestServer, ask
 from p2p.transport.yamux import Muxer
 
 log = structlog.get_logger(__name__)
 
 EXCHANGE_S = 60.0
-"""How often addresses are exchanged with a linked peer, whose own comes with its link …"""
+"""Interval between address exchanges with a linked peer. The first happens when it connects."""
 EXCHANGE_FIRST_S = 1.0
-"""… and how often while the address of some member is not known yet."""
+"""The interval while some member's address is unknown."""
 EXCHANGE_MISSING_S = 5.0
-"""… and how often while some member has no link, since its address may have changed."""
+"""The interval while some member has no link, since its address may have changed."""
 DIAL_S = 3.0
 """Timeout of one name lookup, and of one dial."""
 SAVE_S = 10.0
 BEAT_S = 0.5
-"""How often the gate hears that this process runs."""
+"""Interval between calls of `Gate.beat`, which detects stalls of this process."""
 RESTART_S, RESTART_MAX_S = 0.2, 5.0
 CLOSE_S = 2.0
 
@@ -104,9 +104,9 @@ class Libp2pNetwork:
             listen: multiaddr to listen on, like `/ip4/127.0.0.1/tcp/4001`; port 0 picks one.
             known: bootstrap addresses with their peer, like `/dns4/…/tcp/…/p2p/12D3KooW…`.
             limits: bounds on peers.
-            metrics: this node's instruments.
-            book: where scores survive a restart.
-            announce: addresses to tell others instead of the listening one.
+            metrics: this node's metrics.
+            book: persistent storage for peer scores.
+            announce: addresses to advertise instead of the listening one.
 
         Raises:
             LocalError: an address cannot be read.
@@ -128,7 +128,7 @@ class Libp2pNetwork:
         )
         self.inbox = self.gate.inbox
         self.book = AddressBook(read_address(text) for text in known)
-        self._answerer = Answerer(self.gate)
+        self._answerer = RequestServer(self.gate)
         self._answerer.serve(StreamProtocol.PEERS, self._exchanged)
         self._answerer.serve(StreamProtocol.DIAL_BACK, self._dial_back)
         self._relaying = Relaying(seed, self.gate, self._link, self._metrics)
@@ -148,7 +148,7 @@ class Libp2pNetwork:
             "keeper_p2p_publish_dropped_total", "Own gossip dropped because its queue was full."
         )
 
-    # life
+    # lifecycle
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Carry traffic until cancelled; restarts the host if the library crashes.
@@ -156,7 +156,7 @@ class Libp2pNetwork:
         Raises:
             LocalError: the listening address cannot be used (first start only).
         """
-        # the library warns once per failed dial; our logs and metrics say it once per outcome
+        # The library warns on every failed dial. Our own logs and metrics report the outcome.
         logging.getLogger("libp2p").setLevel(logging.CRITICAL)
         wait, started = RESTART_S, False
 
@@ -207,7 +207,7 @@ class Libp2pNetwork:
         swarm = host.get_network()
         assert isinstance(swarm, Swarm)
         assert isinstance(host, BasicHost)
-        swarm.retry_config = RetryConfig(max_retries=0)  # links retry at their own pace
+        swarm.retry_config = RetryConfig(max_retries=0)  # links have their own backoff
         swarm.register_notifee(ConnectionWatch(self._connection_changed))
         half_open = HalfOpen(self.gate.clock, self.book.lives)
         guard_inbound(swarm, half_open, self.gate.denied)
@@ -216,15 +216,15 @@ class Libp2pNetwork:
         guard_identify(host)
         router = LeanGossipSub(self.gate, self._relaying.state.lacks)
         pubsub = GuardedPubsub(host, router, self.gate)
-        for protocol in PROTOCOLS:
-            host.set_stream_handler(protocol, guarded(pubsub.stream_handler, self._fault))
+        for version in PROTOCOLS:
+            host.set_stream_handler(version, guarded(pubsub.stream_handler, self._fault))
         host.set_stream_handler(
             TProtocol(StreamProtocol.CONSENSUS), guarded(self._serve_link, self._fault)
         )
         host.set_stream_handler(TProtocol(RELAYING), guarded(self._serve_relaying, self._fault))
-        for road in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
-            answer = partial(self._answerer.handle, road)
-            host.set_stream_handler(TProtocol(road), guarded(answer, self._fault))
+        for protocol in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
+            answer = partial(self._answerer.handle, protocol)
+            host.set_stream_handler(TProtocol(protocol), guarded(answer, self._fault))
         swarm.set_stream_handler(guarded(swarm.common_stream_handler, self._fault))
         # guard 4: services first, then listen
         async with (
@@ -286,9 +286,9 @@ class Libp2pNetwork:
     # admission
 
     def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
-        """Set who may connect as what; a peer taken out is cut off at once.
+        """Set the peers' roles. A peer that is removed is disconnected immediately.
 
-        To say the same again costs nothing.
+        Repeating a call with the same sets has no effect.
         """
         before = self.gate.committee, self.gate.bonded
         for peer in self.gate.allow(committee, bonded):
@@ -333,10 +333,10 @@ class Libp2pNetwork:
         """Return the live connections of a peer, oldest first."""
         return [] if self._host is None else self._host.get_network().get_connections(ID(peer))
 
-    # the consensus road
+    # consensus streams
 
     def send(self, peer: bytes, frame: bytes) -> None:
-        """Queue a frame on the consensus road; the newest win when the queue is full."""
+        """Queue a consensus frame. A full queue drops its oldest frame."""
         check_size(len(frame), self.limits.frame_bytes)
         link = self._link(peer)
         if link is None or peer not in self.gate.committee:
@@ -369,7 +369,7 @@ class Libp2pNetwork:
     def _took(self, peer: bytes, body: bytes) -> bool:
         if self.gate.role(peer) is not Role.COMMITTEE:
             self.gate.report(peer, self.gate.not_a_member(peer))
-            return self.gate.may_speak(peer, len(body), self.limits.frame_bytes)
+            return self.gate.admit_message(peer, len(body), self.limits.frame_bytes)
         now = Instant(trio.current_time())
         return self.gate.take(peer, StreamProtocol.CONSENSUS, body, now, self.limits.frame_bytes)
 
@@ -398,7 +398,7 @@ class Libp2pNetwork:
                 await link.keep(self, self._dials_first(link.peer))
 
     def _dials_first(self, peer: bytes) -> bool:
-        # we are on the peer's list of links only if both are members
+        # The peer dials us only if both of us are members.
         return peer not in self.gate.committee or self.me < peer
 
     def is_linked(self, peer: bytes) -> bool:
@@ -447,14 +447,14 @@ class Libp2pNetwork:
         swarm = self._host.get_network()
         assert isinstance(swarm, Swarm)
         for address in self.book.addresses(peer):
-            places: tuple[str, ...] = ()
+            targets: tuple[str, ...] = ()
             with trio.move_on_after(DIAL_S):
-                places = await resolved(address)
-            for place in places:
+                targets = await resolved(address)
+            for target in targets:
                 try:
                     # not `connect`: it waits 250 ms and refuses a peer for 60 s after one failure
                     with trio.fail_after(DIAL_S):
-                        await swarm.dial_addr(Multiaddr(place), ID(peer))
+                        await swarm.dial_addr(Multiaddr(target), ID(peer))
                 except NETWORK_FAULTS:
                     continue
                 return
@@ -469,10 +469,10 @@ class Libp2pNetwork:
             raise LinkDown("not connected")
         return await self._host.new_stream(ID(peer), [TProtocol(one) for one in protocols])
 
-    # the gossip road
+    # gossip
 
     def publish(self, topic: Topic, frame: bytes, knowing: frozenset[bytes] = frozenset()) -> None:
-        """Queue a frame on a topic; it leaves at the pace gossip bears."""
+        """Queue a frame on a topic; it is sent at the gossip rate limit."""
         check_size(len(frame), self.limits.gossip_bytes)
         if knowing and knowing.issuperset(self.gate.connections()):
             return
@@ -490,16 +490,16 @@ class Libp2pNetwork:
             self._published = trio.Event()
             await self._published.wait()
 
-    # the request road
+    # requests
 
-    async def request(self, peer: bytes, road: StreamProtocol, frame: bytes) -> bytes:
-        """Return a peer's answer; the deadline is the caller's cancel scope.
+    async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
+        """Return a peer's response; the deadline is the caller's cancel scope.
 
         Raises:
-            RemoteFault: the peer refused, broke the rules of the road, or went away.
+            RemoteFault: the peer refused, violated the protocol, or disconnected.
         """
         try:
-            stream = await self._open(peer, road)
+            stream = await self._open(peer, protocol)
         except (LinkDown, *NETWORK_FAULTS) as error:
             raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE, repr(error)) from error
         try:
@@ -509,9 +509,9 @@ class Libp2pNetwork:
                 self.gate.report(peer, Reject(fault.reason))
             raise
 
-    def serve(self, road: StreamProtocol, handler: Handler) -> None:
-        """Answer requests of a road."""
-        self._answerer.serve(road, handler)
+    def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
+        """Set the handler of a request protocol."""
+        self._answerer.serve(protocol, handler)
 
     # addresses
 
@@ -522,11 +522,11 @@ class Libp2pNetwork:
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
-    async def _dial_back(self, peer: bytes, question: bytes) -> bytes:
+    async def _dial_back(self, peer: bytes, request: bytes) -> bytes:
         for connection in reversed(self.connections(peer)):
             muxer = connection.muxed_conn
             if isinstance(muxer, Muxer) and (remote := muxer.get_remote_address()):
-                return await dialback.answer(peer, remote[0], question)
+                return await dialback.answer(peer, remote[0], request)
         return b""
 
     def _exchanged(self, peer: bytes, frame: bytes) -> bytes:
@@ -538,7 +538,7 @@ class Libp2pNetwork:
         try:
             for record in unpack_records(frame):
                 if record.peer == self.me and self.book.learn(record):
-                    self._learn_own(record.counter)  # of an earlier life whose clock was ahead
+                    self._learn_own(record.counter)  # from an earlier run with a fast clock
                 elif record.peer in keepers and self.book.learn(record):
                     self.gate.traffic(record.peer).addresses = record.addresses
                     self._kick(record.peer)
@@ -574,15 +574,15 @@ class Libp2pNetwork:
     # verdicts
 
     def report(self, peer: bytes, verdict: Verdict) -> None:
-        """Tell what a frame of this peer was worth."""
+        """Record the verdict on a peer's frame."""
         self.gate.report(peer, verdict)
 
     def late(self, peer: bytes, seconds: float) -> None:
-        """Tell how late a vote of this peer came."""
+        """Record how late a peer's vote arrived."""
         self.gate.late(peer, seconds)
 
     def distance(self, peer: bytes) -> float | None:
-        """Return the least of the recent round trips in seconds, or None if not measured."""
+        """Return the minimum recent round trip in seconds, or None if not measured."""
         return self.gate.distance(peer)
 
     def peers(self) -> tuple[PeerView, ...]:

@@ -39,19 +39,19 @@ DIAL_GRACE_S = 0.5
 LENGTH_BYTES = 4
 READ_BYTES = 65536
 WRITE_BYTES = 60_000
-"""Frames written in one go; below the muxer's largest frame."""
+"""Bytes of frames batched into one write; below the muxer's largest frame."""
 PING_BYTES = 8
 HEAD_START_S = 1.0
 """How long the higher peer id waits for the lower one to dial."""
 FRAMES_IN_A_ROW = 32
 """Frames handled before other tasks get their turn."""
 FLOOD_S = 0.05
-"""How long we do not read from a peer that went over its rate."""
+"""Pause in reading from a peer that exceeded its rate limit."""
 OVERHEAD = LENGTH_BYTES + 1
 
 
 class Dialler(Protocol):
-    """What a link needs of its host."""
+    """The host operations that a link uses."""
 
     def is_connected(self, peer: bytes) -> bool:
         """Return whether a live connection exists."""
@@ -66,7 +66,7 @@ class Dialler(Protocol):
         ...
 
     async def open_link(self, peer: bytes) -> INetStream:
-        """Open a stream of the consensus road, or raise `LinkDown`."""
+        """Open a consensus stream, or raise `LinkDown`."""
         ...
 
     def connections(self, peer: bytes) -> Sequence[INetConn]:
@@ -79,7 +79,7 @@ class Dialler(Protocol):
 
 
 class LinkDown(Exception):
-    """The link cannot be made or went away; nobody's fault."""
+    """The link could not be established or was lost. The peer is not penalized."""
 
 
 def first_fault(group: BaseExceptionGroup[RemoteFault]) -> RemoteFault:
@@ -94,7 +94,7 @@ def frame(kind: int, body: bytes) -> bytes:
 
 
 class FrameReader:
-    """Cuts a stream into frames; holds at most one frame and one read."""
+    """Splits a stream into frames, buffering at most one frame and one read."""
 
     def __init__(self, limit: int) -> None:
         """Create a reader; `limit` is the largest body in bytes."""
@@ -166,7 +166,7 @@ class Link:
         self._wake.set()
 
     def kick(self) -> None:
-        """Try at once: an address was learned, or the peer connected to us."""
+        """Retry now, because an address was learned or the peer connected to us."""
         self._kicked.set()
 
     async def keep(self, dialler: Dialler, dials_first: bool) -> None:
@@ -185,7 +185,7 @@ class Link:
                 self._gate.report(self.peer, Reject(first_fault(faults).reason))
             finally:
                 self.up = self.relays = False
-                if self.went_up.is_set():  # else somebody still waits for this very event
+                if self.went_up.is_set():  # otherwise a task still waits for this event
                     self.went_up = trio.Event()
                 self._queue.clear()
                 self._forwarded.clear()
@@ -232,9 +232,9 @@ class Link:
             await reset(stream)
 
     async def _watch(self) -> None:
-        """Ring when a ping is due, and see to it that the peer reads.
+        """Wake the writer when a ping is due, and detect a peer that has stopped reading.
 
-        A timer of its own for each write would cost more than the write.
+        A timeout on each write would cost more than the write.
         """
         while True:
             now, until = trio.current_time(), self._next_ping
@@ -249,7 +249,9 @@ class Link:
         count = random.getrandbits(32)
         while True:
             now = trio.current_time()
-            if now - self._next_ping > self._limits.keep_alive_s:  # we stood still: a pong may wait
+            if (
+                now - self._next_ping > self._limits.keep_alive_s
+            ):  # we stalled; a pong may be unread
                 self._heard = now
             if now - self._heard > self._limits.dead_s:
                 raise LinkDown("no pong")
@@ -261,7 +263,7 @@ class Link:
                 out += frame(PING, token)
                 self._next_ping = (
                     now + 2 * self._limits.keep_alive_s
-                )  # earlier where a message goes
+                )  # sent earlier if it can accompany a message
             if self.relays and self._reported != self._report:
                 self._reported = self._report
                 out += self._report
@@ -311,12 +313,12 @@ async def serve_link(
 
     On a link of version 2, `take_relay(peer, kind, body)` gets the two additional kinds.
 
-    A member that is over its rate is read as slowly as its rate allows: its window fills, and the
-    rest waits at its source. Of anybody else `take` says so by returning False, and the rest of
-    what was read is dropped in one go.
+    A member over its rate limit is throttled: its window fills, and the remaining frames wait at
+    the sender. For any other peer over its limit, `take` returns False and the remaining frames
+    of that read are dropped.
 
     Raises:
-        RemoteFault: a frame broke the rules.
+        RemoteFault: a frame violated the protocol.
     """
     peer = stream.muxed_conn.peer_id.to_bytes()
     limits = gate.limits
@@ -340,7 +342,7 @@ async def serve_link(
             elif kind in (ENVELOPE, CONNECTIONS) and take_relay is not None:
                 kept = take_relay(peer, kind, body)
             elif kind == PING and len(body) == PING_BYTES:
-                kept = gate.may_speak(peer, PING_BYTES, PING_BYTES)
+                kept = gate.admit_message(peer, PING_BYTES, PING_BYTES)
                 pongs += frame(PONG, body) if kept else b""
             else:
                 raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, f"frame kind {kind}")

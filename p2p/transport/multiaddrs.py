@@ -1,8 +1,8 @@
-"""Where a peer is, as people write it: multiaddrs of TCP, with a number or a name.
+"""Parse and resolve TCP multiaddrs with an IP address or a DNS name.
 
     /dns4/keeper.example/tcp/4001/p2p/12D3KooW… ─▶ peer, address ─▶ /ip4/192.0.2.7/tcp/4001
 
-Names are looked up at every dial: who moves keeps its name.
+Names are resolved on every dial, so a peer can change its IP address.
 """
 
 import re
@@ -87,9 +87,10 @@ def _is_host(kind: str, host: str) -> bool:
 
 
 async def resolved(address: str) -> tuple[str, ...]:
-    """Return the numeric multiaddrs of an address: none if its name is not known now.
+    """Resolve an address to numeric multiaddrs.
 
-    None, too, of what is no address: peers say of themselves where they are.
+    The result is empty if the name does not resolve or the address is invalid, which can happen
+    because peers supply their own addresses.
     """
     try:
         host, port = endpoint(address)
@@ -99,12 +100,12 @@ async def resolved(address: str) -> tuple[str, ...]:
         found = await trio.socket.getaddrinfo(
             host, port, family=_NAMED[kind], type=socket.SOCK_STREAM
         )
-    except (OSError, ValueError, LocalError):  # a name may have no encoding
+    except (OSError, ValueError, LocalError):  # ValueError: the name cannot be encoded
         return ()
     names = {socket.AF_INET: "ip4", socket.AF_INET6: "ip6"}
     return tuple(
-        f"/{names[family]}/{place[0]}/tcp/{place[1]}"
-        for family, *_, place in found
+        f"/{names[family]}/{sockaddr[0]}/tcp/{sockaddr[1]}"
+        for family, *_, sockaddr in found
         if family in names
     )
 

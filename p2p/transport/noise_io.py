@@ -1,11 +1,10 @@
-"""Guard 3: a socket and its Noise packets, read and written without waiting for nothing.
+"""Guard 3: read and write Noise packets with few system calls and task switches.
 
     muxer ─► SecureSession ─► Packets: length ‖ ciphertext ─► Socket ─► kernel
 
-Stock asks the kernel twice for every packet, through six layers, and lets every other task run
-after each read and write, whether it had to wait or not: half of what a message costs. It reads
-an ended socket a hundred times more before it believes it: 5 ms of our time for each connection
-that a stranger opens and drops.
+Stock py-libp2p makes two reads per packet through six layers, and yields to the scheduler after
+every read and write even if it did not block. That is half the cost of a message. It also retries a
+closed socket 100 times, which costs 5 ms for each connection that a peer opens and drops.
 """
 
 import os
@@ -22,8 +21,8 @@ READ_BYTES = 65536
 LENGTH_BYTES = 2
 
 
-class _ending:  # noqa: N801  # read as a word
-    """What a socket says that ended, here or there, is one error."""
+class _SocketErrors:
+    """Converts the errors of a socket that either side closed to `ConnectionClosedError`."""
 
     def __enter__(self) -> None:
         return
@@ -34,7 +33,7 @@ class _ending:  # noqa: N801  # read as a word
 
 
 class Socket(ReadWriteCloser):
-    """A socket whose end is an error, at once; it has one reader, and one writer at a time."""
+    """A socket that raises as soon as it is closed. Allows one reader and one writer at a time."""
 
     def __init__(self, inner: TrioTCPStream) -> None:
         self._inner, self._socket, self._held = inner, inner.stream.socket, bytearray()
@@ -43,17 +42,17 @@ class Socket(ReadWriteCloser):
         """Return data.
 
         Raises:
-            ConnectionClosedError: there will be none.
+            ConnectionClosedError: the connection is closed.
         """
         if not self._held and n != 0:
             await self._receive()
         return self._taken(len(self._held) if n is None else n)
 
     async def packet(self) -> bytes:
-        """Return what follows two bytes of length.
+        """Return the next packet, which is prefixed with a two-byte length.
 
         Raises:
-            ConnectionClosedError: it never came.
+            ConnectionClosedError: the connection closed first.
         """
         held, size = self._held, LENGTH_BYTES
         while len(held) < size:
@@ -70,7 +69,7 @@ class Socket(ReadWriteCloser):
 
     async def _receive(self) -> None:
         got = b""
-        with _ending():
+        with _SocketErrors():
             while True:
                 try:
                     got = os.read(self._socket.fileno(), READ_BYTES)
@@ -80,17 +79,17 @@ class Socket(ReadWriteCloser):
         if not got:
             raise ConnectionClosedError("the connection ended")
         self._held += got
-        if len(got) == READ_BYTES:  # there is more: others get their turn
+        if len(got) == READ_BYTES:  # more data is waiting, so yield to other tasks
             await trio.lowlevel.checkpoint()
 
     async def write(self, data: bytes) -> None:
         """Send data.
 
         Raises:
-            ConnectionClosedError: it cannot be sent any more.
+            ConnectionClosedError: the connection is closed.
         """
         rest = memoryview(data)
-        with _ending():
+        with _SocketErrors():
             while rest:
                 try:
                     rest = rest[os.write(self._socket.fileno(), rest) :]
@@ -115,7 +114,7 @@ class Packets(NoiseTransportReadWriter):
 
     async def read_msg(self, prefix_encoded: bool = False) -> bytes:
         """Return the next message."""
-        del prefix_encoded  # of handshakes only
+        del prefix_encoded  # only used in handshakes
         return self.decrypt(await self._socket.packet())
 
     async def write_msg(self, msg: bytes, prefix_encoded: bool = False) -> None:
@@ -123,6 +122,6 @@ class Packets(NoiseTransportReadWriter):
         del prefix_encoded
         out = bytearray()
         for at in range(0, len(msg), MAX_PLAINTEXT_LENGTH):
-            sealed = self.encrypt(msg[at : at + MAX_PLAINTEXT_LENGTH])
-            out += len(sealed).to_bytes(LENGTH_BYTES, "big") + sealed
+            encrypted = self.encrypt(msg[at : at + MAX_PLAINTEXT_LENGTH])
+            out += len(encrypted).to_bytes(LENGTH_BYTES, "big") + encrypted
         await self._socket.write(bytes(out))

@@ -57,7 +57,7 @@ class Relaying:
             RemoteFault: it is malformed or not signed by its origin.
         """
         gate = self._gate
-        if not gate.may_speak(peer, len(body), gate.limits.frame_bytes + HEADER_BYTES):
+        if not gate.admit_message(peer, len(body), gate.limits.frame_bytes + HEADER_BYTES):
             return False
         try:
             if kind == CONNECTIONS:

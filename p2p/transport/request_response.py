@@ -1,10 +1,11 @@
-"""The request road: one stream, one question, one answer, then it is gone.
+"""The request-response protocols: each stream carries one request and one response.
 
-    asker ── 4 bytes length ‖ question ──►  rate, size, ≤ 4 at once per peer ─► handler
-          ◄── 1 byte status ‖ 4 bytes length ‖ answer ──
+    client ── 4 bytes length ‖ request ──►  rate, size, ≤ 4 at once per peer ─► handler
+           ◄── 1 byte status ‖ 4 bytes length ‖ response ──
 
-Status 0 is an answer, 1 a refusal (no handler, too many, too fast). Both sides read under a size
-limit; the server also under a deadline, so a slow writer holds a slot for five seconds at most.
+Status 0 is a response and 1 is a refusal (no handler, too many requests, rate limit). Both sides
+enforce a size limit. The server also has a read timeout, so a slow client holds a slot for at most
+five seconds.
 """
 
 import inspect
@@ -53,7 +54,7 @@ async def read_sized(stream: INetStream, buffer: bytearray, limit: int, culprit:
 
 
 async def ask(stream: INetStream, peer: bytes, frame: bytes, limit: int) -> bytes:
-    """Send a question on a fresh stream and return the answer.
+    """Send a request on a new stream and return the response.
 
     Raises:
         RemoteFault: refused, too large, or the peer went away.
@@ -65,18 +66,18 @@ async def ask(stream: INetStream, peer: bytes, frame: bytes, limit: int) -> byte
         answer = await read_sized(stream, buffer, limit, peer)
     except (EOFError, *NETWORK_FAULTS) as error:
         raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE, repr(error)) from error
-    finally:  # not `close`: a peer that never ends its side could fill ours, question by question
+    finally:  # not `close`: a peer that never closes its side would make us leak streams
         await reset(stream)
     if status != ANSWER:
         raise RemoteFault(peer_id_text(peer), Reason.REFUSED, answer.decode("ascii", "replace"))
     return answer
 
 
-class Answerer:
-    """The serving side of every request road.
+class RequestServer:
+    """The server for all request protocols.
 
     Invariants: at most `requests_at_once` handlers run for one peer, and at most
-    `follower_requests_at_once` for all followers: an answer may be 1 MiB that nobody reads.
+    `follower_requests_at_once` for all followers, because each may hold an unread 1 MiB response.
     """
 
     def __init__(self, gate: Gate) -> None:
@@ -84,30 +85,30 @@ class Answerer:
         self._handlers: dict[StreamProtocol, Handler] = {}
         self._running: Counter[bytes] = Counter()
 
-    def serve(self, road: StreamProtocol, handler: Handler) -> None:
-        """Set the handler of a road."""
-        self._handlers[road] = handler
+    def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
+        """Set the handler of a protocol."""
+        self._handlers[protocol] = handler
 
-    async def handle(self, road: StreamProtocol, stream: INetStream) -> None:
-        """Answer one question.
+    async def handle(self, protocol: StreamProtocol, stream: INetStream) -> None:
+        """Serve one request.
 
         Raises:
-            RemoteFault: the question broke the rules of the road.
+            RemoteFault: the request violated the protocol.
         """
         peer = stream.muxed_conn.peer_id.to_bytes()
         limits = self._gate.limits
-        handler = self._handlers.get(road)
+        handler = self._handlers.get(protocol)
         if handler is None or self._is_busy(peer):
             await self._reply(stream, REFUSAL, b"busy")
             return
-        if not self._gate.may_ask(peer):
+        if not self._gate.admit_request(peer):
             await self._reply(stream, REFUSAL, b"rate")
             return
         self._running[peer] += 1
         try:
             with trio.fail_after(limits.request_read_s):
-                question = await read_sized(stream, bytearray(), limits.request_bytes, peer)
-            result = handler(peer, question)
+                request = await read_sized(stream, bytearray(), limits.request_bytes, peer)
+            result = handler(peer, request)
             answer = await result if inspect.isawaitable(result) else result
             if len(answer) > limits.response_bytes:
                 await self._reply(stream, REFUSAL, b"large")
@@ -119,17 +120,17 @@ class Answerer:
                 del self._running[peer]
 
     def _is_busy(self, peer: bytes) -> bool:
-        """Return whether a peer, or all followers together, have their share of handlers."""
+        """Return whether a peer, or all followers together, reached the concurrency limit."""
         if self._running[peer] >= self._gate.limits.requests_at_once:
             return True
         if self._gate.role(peer) is not Role.FOLLOWER:
             return False
-        strangers = (
+        followers = (
             count
             for other, count in self._running.items()
             if self._gate.role(other) is Role.FOLLOWER
         )
-        return sum(strangers) >= self._gate.limits.follower_requests_at_once
+        return sum(followers) >= self._gate.limits.follower_requests_at_once
 
     async def _reply(self, stream: INetStream, status: bytes, body: bytes) -> None:
         with trio.fail_after(self._gate.limits.request_read_s):

@@ -1,13 +1,13 @@
-"""Yamux that keeps its own rules: windows enforced, streams bounded, few frames.
+"""A yamux implementation that enforces receive windows and limits streams and frames.
 
     read loop ─┬─ DATA ─────► stream buffer, at most one window; beyond it the connection ends
-               ├─ WINDOW ───► room to send; FIN and RST end a stream
+               ├─ WINDOW ───► send window; FIN and RST end a stream
                ├─ SYN ──────► a new stream, unless the peer has its share: then RST
                └─ PING ─────► answered
 
-Stock buffers whatever a peer sends beyond its window (guard 5), opens streams without bound,
-acknowledges every read with a window update, and polls for room. Here a window update goes out when
-half the window was read, and writers wait for an event. Source: hashicorp/yamux spec.md.
+Stock py-libp2p buffers data beyond the window (guard 5), accepts unlimited streams, sends a window
+update for every read, and polls for send capacity. Here an update is sent once half the window has
+been read, and writers wait on an event. Source: hashicorp/yamux spec.md.
 """
 
 import itertools
@@ -41,8 +41,9 @@ WINDOW_BYTES = 256 * 1024
 """The window the specification fixes for a fresh stream; we never grow it."""
 FRAME_BYTES = 64 * 1024
 STREAMS_INBOUND = 24
-"""Streams a peer may have open to us: a few long ones and four requests at a time. Each may hold a
-window, and its reader a frame: half a MiB."""
+"""Maximum inbound streams per peer: a few long-lived ones and four concurrent requests. Each can
+buffer a window, and its reader a frame of half a MiB.
+"""
 STREAMS_PER_S, STREAMS_BURST = 20.0, 64.0
 """Streams a peer may open: negotiating one costs milliseconds, a request takes one."""
 FRAMES_PER_S, FRAMES_BURST = 2_000.0, 5_000.0
@@ -52,11 +53,11 @@ PINGS_PER_S, PINGS_BURST = 5.0, 50.0
 FRAMES_IN_A_ROW = 64
 """Frames handled before other tasks get their turn."""
 IDLE_S = 10.0
-"""After this much silence we ping; after three times as much the peer is gone."""
+"""Ping after this much silence, and close the connection after three times as much."""
 BODY_S = 10.0
-"""A frame that began must end within this, or the peer is a slow writer holding our buffer."""
+"""Timeout for the rest of a started frame, so that a slow writer cannot hold our buffer."""
 WRITE_S = 10.0
-"""A write that the peer's TCP window does not take within this ends the connection."""
+"""A write that blocks for this long closes the connection."""
 NORMAL, PROTOCOL_ERROR = 0, 1
 
 CONNECTION_FAULTS = (
@@ -71,7 +72,7 @@ CONNECTION_FAULTS = (
 
 
 class Misbehaviour(Exception):
-    """The peer broke the rules of yamux; ends the connection and counts against the peer."""
+    """A yamux protocol violation. It closes the connection and counts against the peer."""
 
     def __init__(self, reason: Reason, detail: str) -> None:
         super().__init__(detail)
@@ -79,7 +80,7 @@ class Misbehaviour(Exception):
 
 
 class FastLock:
-    """A lock. One that is free is taken at once: trio's lets every other task run first."""
+    """A lock that does not yield when it is free, unlike `trio.Lock`."""
 
     def __init__(self) -> None:
         self._taken, self._waiting = False, trio.lowlevel.ParkingLot()
@@ -98,7 +99,7 @@ class FastLock:
 
 @types.coroutine
 def promptly(work: Coroutine[Any, Any, None], seconds: float) -> Generator[Any, Any, None]:
-    """Await what hardly ever waits; a limit is set only when it does, since that costs more.
+    """Await a coroutine that rarely blocks, and create the costly timeout only if it does.
 
     `work` must not open a cancel scope before it waits for the first time.
 
@@ -113,7 +114,7 @@ def promptly(work: Coroutine[Any, Any, None], seconds: float) -> Generator[Any, 
         while True:
             try:
                 got = yield wanted
-            except BaseException as error:  # noqa: BLE001  # a cancellation is the work's, too
+            except BaseException as error:  # noqa: BLE001  # forward cancellations too
                 step = partial(work.throw, error)
             else:
                 step = partial(work.send, got)
@@ -140,16 +141,16 @@ class Stream(IMuxedStream):
 
     @property
     def is_closed(self) -> bool:
-        """Return whether neither side will say more."""
+        """Return whether the stream was reset or both sides have closed it."""
         return self.was_reset or (self.sent_fin and self.got_fin)
 
     def wake(self) -> None:
-        """Let whoever waits for data or room look again."""
+        """Wake the tasks that wait for data or send capacity."""
         self.changed.set()
         self.changed = trio.Event()
 
     def fed(self, body: bytes) -> None:
-        """Take data off the wire.
+        """Append received data to the buffer.
 
         Raises:
             Misbehaviour: it is more than the window we gave.
@@ -163,7 +164,7 @@ class Stream(IMuxedStream):
         """Return up to `n` bytes as soon as there are any.
 
         Raises:
-            MuxedStreamEOF: the peer said all it will say.
+            MuxedStreamEOF: the peer closed its side.
             MuxedStreamReset: the stream was reset.
         """
         while not self.buffer:
@@ -207,7 +208,7 @@ class Stream(IMuxedStream):
                 view = view[len(part) :]
 
     async def close(self) -> None:
-        """Say we have said all; the peer may still speak."""
+        """Close our direction of the stream; the peer can still send."""
         if not self.sent_fin and not self.was_reset:
             self.sent_fin = True
             await self.muxer.write_frame(WINDOW, FIN, self.number, 0)
@@ -244,9 +245,9 @@ class Stream(IMuxedStream):
 
 
 class Muxer(IMuxedConn):
-    """One connection's streams.
+    """The streams of one connection.
 
-    Invariants: at most `STREAMS_INBOUND` over `cost` streams the peer opened; nothing is written
+    Invariants: the peer has at most `STREAMS_INBOUND / cost()` open streams, and nothing is written
     after `event_closed`.
     """
 
@@ -260,11 +261,10 @@ class Muxer(IMuxedConn):
         """Take over a secured connection.
 
         Args:
-            conn: the connection, handshake done.
-            peer_id: who is at the other end.
-            fault: told of the peer and the rule it broke.
-            cost: tokens that a frame or a stream of this peer takes now; it has so many fewer
-                streams.
+            conn: the connection, after its handshake.
+            peer_id: the remote peer.
+            fault: called with the peer and the reason after a protocol violation.
+            cost: the current token cost of a frame or stream; it also divides the stream limit.
         """
         self._cost = cost
         self.secured_conn, self.peer_id, self._fault = conn, peer_id, fault
@@ -276,13 +276,13 @@ class Muxer(IMuxedConn):
         self._writing = FastLock()
         self._buffer = bytearray()
         self._scope = trio.CancelScope()
-        self._heard = trio.current_time()
+        self._last_received = trio.current_time()
         self._opens = RateLimiter(STREAMS_PER_S, STREAMS_BURST)
         self._frames = RateLimiter(FRAMES_PER_S, FRAMES_BURST)
         self._pings = RateLimiter(PINGS_PER_S, PINGS_BURST)
         self.event_started, self.event_closed = trio.Event(), trio.Event()
 
-    # life
+    # lifecycle
 
     async def start(self) -> None:
         """Carry streams until the connection ends; never raises for what the peer does."""
@@ -296,8 +296,8 @@ class Muxer(IMuxedConn):
         except* Misbehaviour as errors:
             reason = _first(errors).reason
             self._fault(self.peer_id.to_bytes(), reason)
-            await self._say_goodbye(PROTOCOL_ERROR)
-        except* Exception:  # noqa: BLE001  # one connection's bytes: it ends, nothing else does
+            await self._send_go_away(PROTOCOL_ERROR)
+        except* Exception:  # noqa: BLE001  # only this connection is closed
             self._scope.cancel()
         finally:
             with trio.CancelScope(shield=True):
@@ -306,7 +306,7 @@ class Muxer(IMuxedConn):
     async def _ping_when_idle(self) -> None:
         while True:
             await trio.sleep(IDLE_S)
-            silent = trio.current_time() - self._heard
+            silent = trio.current_time() - self._last_received
             if silent > 3 * IDLE_S:
                 raise EOFError("silent for too long")
             if silent > IDLE_S:
@@ -314,10 +314,10 @@ class Muxer(IMuxedConn):
 
     async def close(self) -> None:
         """End the connection."""
-        await self._say_goodbye(NORMAL)
+        await self._send_go_away(NORMAL)
         await self._end()
 
-    async def _say_goodbye(self, code: int) -> None:
+    async def _send_go_away(self, code: int) -> None:
         with trio.move_on_after(0.5), suppress(*CONNECTION_FAULTS):
             await self.write_frame(GO_AWAY, 0, 0, code)
 
@@ -390,7 +390,7 @@ class Muxer(IMuxedConn):
             raise MuxedConnUnavailable("connection closed") from error
 
     def forget_closed(self, stream: Stream) -> None:
-        """Drop the books of a stream that both sides ended."""
+        """Release a stream that both sides have closed."""
         if stream.is_closed and self._streams.pop(stream.number, None) is not None:
             self._inbound -= self._is_theirs(stream.number)
 
@@ -402,7 +402,7 @@ class Muxer(IMuxedConn):
     async def write_frame(
         self, kind: int, flags: int, number: int, length: int, body: bytes | memoryview = b""
     ) -> None:
-        """Write one frame; a peer that does not take it in time loses the connection.
+        """Write one frame, and close the connection if the write times out.
 
         Raises:
             MuxedStreamReset: the connection ended.
@@ -422,7 +422,7 @@ class Muxer(IMuxedConn):
                     self._scope.cancel()
 
     async def _hold(self, size: int) -> None:
-        """Read on until so many bytes are here."""
+        """Read until the buffer holds `size` bytes."""
         while len(self._buffer) < size:
             chunk = await self.secured_conn.read()
             if not chunk:
@@ -438,8 +438,8 @@ class Muxer(IMuxedConn):
         for count in itertools.count(1):
             await self._hold(HEADER.size)
             version, kind, flags, number, length = HEADER.unpack(self._taken(HEADER.size))
-            self._heard = trio.current_time()
-            if not self._frames.take(self._heard, self._cost()):
+            self._last_received = trio.current_time()
+            if not self._frames.take(self._last_received, self._cost()):
                 raise Misbehaviour(Reason.RATE_LIMITED, "too many frames")
             if count % FRAMES_IN_A_ROW == 0:
                 await trio.lowlevel.checkpoint()
@@ -455,7 +455,7 @@ class Muxer(IMuxedConn):
             elif kind == WINDOW:
                 await self._on_stream(flags, number, b"", length)
             elif kind == PING:
-                if not self._pings.take(self._heard):
+                if not self._pings.take(self._last_received):
                     raise Misbehaviour(Reason.RATE_LIMITED, "too many pings")
                 if flags & SYN:
                     await self.write_frame(PING, ACK, 0, length)

@@ -60,7 +60,7 @@ async def test_js_pings_gossips_and_follows(js: JsNode) -> None:
             await follow(js, network)
             js.tell(publish=b"a bid".hex(), topic=Topic.BIDS)
             (item,) = await take(network, 1, within=20)
-        assert (item.peer, item.road, item.frame) == (id_of(JS), Topic.BIDS, b"a bid")
+        assert (item.peer, item.protocol, item.frame) == (id_of(JS), Topic.BIDS, b"a bid")
         nursery.cancel_scope.cancel()
 
 

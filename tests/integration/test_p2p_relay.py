@@ -43,7 +43,11 @@ async def arrival(host, send):
 async def test_frames_and_gossip_pass_between_two_hosts_that_cannot_dial_each_other():
     async with hosts() as (public, left, right):
         item = await arrival(right, lambda: left.send(right.me, b"vote"))
-        assert (item.peer, item.road, item.frame) == (left.me, StreamProtocol.CONSENSUS, b"vote")
+        assert (item.peer, item.protocol, item.frame) == (
+            left.me,
+            StreamProtocol.CONSENSUS,
+            b"vote",
+        )
         assert public.inbox.receive_nowait() is None
         (row,) = [row for row in left.peers() if row.peer == right.me]
         assert (row.connected, row.relayed) == (False, True)

@@ -11,7 +11,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import Instant
 from p2p.frost.batch import (
     MAX_DIGESTS,
-    PATIENCE_S,
+    TIMEOUT_S,
     BatchSigner,
     Effect,
     Item,
@@ -102,7 +102,7 @@ def test_offers_of_the_dead_are_asked_for_again() -> None:
         members.all[at].want(job)
     now = Instant(0.0)
     assert members.play(0, members.all[0].lead(now, job.name), now) is None
-    now = Instant(PATIENCE_S)
+    now = Instant(TIMEOUT_S)
     done = members.play(0, members.all[0].tick(now), now)
     assert done is not None
     members.check(job, done)
@@ -118,7 +118,7 @@ def test_nobody_signs_what_it_does_not_want() -> None:
     assert members.all[0].lead(now, other.name) == ()
     # another digest under the same name: its shares fit nothing, and name who gave them
     members.all[2].want(SigningJob(job.name, other.items))
-    assert members.play(0, members.all[0].tick(Instant(PATIENCE_S)), Instant(PATIENCE_S)) is None
+    assert members.play(0, members.all[0].tick(Instant(TIMEOUT_S)), Instant(TIMEOUT_S)) is None
     assert Refused(2, Reason.BAD_SHARE) in members.refused
     members.all[3].want(job)
     now = Instant(60.0)
@@ -152,7 +152,7 @@ def test_a_bad_member_costs_one_attempt(sin: str) -> None:
     for _ in range(2):
         done = members.play(0, effects, now) or done
         if done is None:
-            now = Instant(now + PATIENCE_S)
+            now = Instant(now + TIMEOUT_S)
             effects = members.all[0].tick(now)
     assert done is not None
     members.check(job, done)

@@ -6,13 +6,13 @@ import pytest
 
 from keeper.common.units import Instant
 from p2p.frost.aggregate import Signature, aggregate, verify
-from p2p.frost.ceremony import MOST_RESTARTS, Ceremony
+from p2p.frost.ceremony import MAX_RESTARTS, Ceremony
 from p2p.frost.dkg import CeremonyFault
 from p2p.frost.keys import KeyShare
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.suite import SUITES
-from p2p.frost.transcript import Recovery, SignedWord, WordKind, pack, pack_package, unpack
+from p2p.frost.transcript import CeremonyMessage, MessageKind, Recovery, pack, pack_package, unpack
 from tests.support.frost import seeded
 from tests.support.frost_ceremony import Ceremonies, Wire
 
@@ -39,8 +39,8 @@ def test_honest_members_get_one_key(t: int, n: int, name: str) -> None:
 
 def test_loss_and_repetition_do_not_matter() -> None:
     def lossy(
-        net: Ceremonies, sender: int, receiver: int, word: SignedWord
-    ) -> Sequence[SignedWord]:
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
         return (word,) * net.chance.choice((0, 1, 1, 2))
 
     for seed in range(3):
@@ -85,19 +85,23 @@ def test_missing_members_are_named() -> None:
         assert net.outcomes[i].faults == ((2, CeremonyFault.MISSING), (5, CeremonyFault.MISSING))  # type: ignore[union-attr]  # a Completed would fail the test
 
 
-@pytest.mark.parametrize("kind", [WordKind.COMMIT, WordKind.DEAL, WordKind.CONFIRM])
-def test_a_member_that_falls_silent_is_named(kind: WordKind) -> None:
-    def wire(net: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
+@pytest.mark.parametrize("kind", [MessageKind.COMMIT, MessageKind.DEAL, MessageKind.CONFIRM])
+def test_a_member_that_falls_silent_is_named(kind: MessageKind) -> None:
+    def wire(
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
         return () if sender == 1 and word.kind >= kind else (word,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.MISSING)
 
 
-def restarting(times: int, after: WordKind) -> Wire:
+def restarting(times: int, after: MessageKind) -> Wire:
     """Let member 3 lose everything whenever another one has said a word, so many times."""
     lives = 0
 
-    def wire(net: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
+    def wire(
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
         nonlocal lives
         if (sender, receiver, word.kind) == (0, 3, after) and lives < times:
             lives += 1
@@ -109,14 +113,14 @@ def restarting(times: int, after: WordKind) -> Wire:
     return wire
 
 
-@pytest.mark.parametrize("after", [WordKind.HELLO, WordKind.COMMIT, WordKind.DEAL])
-def test_a_member_that_restarts_takes_its_place_again(after: WordKind) -> None:
+@pytest.mark.parametrize("after", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL])
+def test_a_member_that_restarts_takes_its_place_again(after: MessageKind) -> None:
     net = Ceremonies(3, 4, wire=restarting(1, after)).run(25.0)
     check_key_works(net.shares())
 
 
 def test_a_member_that_restarts_again_and_again_is_named() -> None:
-    net = Ceremonies(3, 4, wire=restarting(2 * MOST_RESTARTS, WordKind.COMMIT)).run()
+    net = Ceremonies(3, 4, wire=restarting(2 * MAX_RESTARTS, MessageKind.COMMIT)).run()
     net.blamed(3, CeremonyFault.RESTARTED)
 
 
@@ -124,9 +128,9 @@ def test_thirteen_members_that_take_turns_on_a_busy_machine_make_a_key() -> None
     """Each word takes seconds to be made, and some processes stand still longer than a step."""
 
     class Starved(Ceremonies):
-        def post(self, sender: int, receiver: int, word: SignedWord) -> None:
+        def post(self, sender: int, receiver: int, word: CeremonyMessage) -> None:
             before = self.now
-            self.now += 1.4 * sender if word.kind is not WordKind.HELLO else 0.0
+            self.now += 1.4 * sender if word.kind is not MessageKind.HELLO else 0.0
             super().post(sender, receiver, word)
             self.now = before
 
@@ -140,10 +144,12 @@ def test_another_configuration_is_named() -> None:
     net.blamed(3, CeremonyFault.WRONG_CONFIG)
 
 
-def altered(kind: WordKind, change: object, only_to: int | None = None) -> object:
+def altered(kind: MessageKind, change: object, only_to: int | None = None) -> object:
     """A wire on which member 1 signs something else in one step."""
 
-    def wire(net: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
+    def wire(
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
         if sender != 1 or word.kind is not kind or only_to not in (None, receiver):
             return (word,)
         if forged.get(word.body) is None:
@@ -154,10 +160,10 @@ def altered(kind: WordKind, change: object, only_to: int | None = None) -> objec
             forged[forged[word.body].body] = forged[word.body]
         net.liars = {1}
         if only_to is None:
-            net.members[1]._words[kind, 1] = forged[word.body]
+            net.members[1]._messages[kind, 1] = forged[word.body]
         return (forged[word.body],)
 
-    forged: dict[bytes, SignedWord] = {}
+    forged: dict[bytes, CeremonyMessage] = {}
     return wire
 
 
@@ -177,7 +183,7 @@ def lower_threshold(net: Ceremonies, body: bytes) -> bytes:
 
 def rogue_key(net: Ceremonies, body: bytes) -> bytes | None:
     """Wait for somebody else's constant term, and claim it with their proof."""
-    said = net.members[1]._words.get((WordKind.COMMIT, 0))
+    said = net.members[1]._messages.get((MessageKind.COMMIT, 0))
     return said.body if said is not None else None
 
 
@@ -204,14 +210,14 @@ def identity_point(net: Ceremonies, body: bytes) -> bytes:
     ],
 )
 def test_a_bad_commitment_is_named(change: object, fault: CeremonyFault) -> None:
-    net = Ceremonies(3, 4, wire=altered(WordKind.COMMIT, change))  # type: ignore[arg-type]  # a wire
+    net = Ceremonies(3, 4, wire=altered(MessageKind.COMMIT, change))  # type: ignore[arg-type]  # a wire
     net.run().blamed(1, fault)
 
 
 @pytest.mark.parametrize("only_to", [0, 2])
-@pytest.mark.parametrize("kind", [WordKind.COMMIT, WordKind.DEAL])
-def test_an_equivocating_member_is_named_by_all(kind: WordKind, only_to: int) -> None:
-    changes = {WordKind.COMMIT: other_proof, WordKind.DEAL: other_box}
+@pytest.mark.parametrize("kind", [MessageKind.COMMIT, MessageKind.DEAL])
+def test_an_equivocating_member_is_named_by_all(kind: MessageKind, only_to: int) -> None:
+    changes = {MessageKind.COMMIT: other_proof, MessageKind.DEAL: other_box}
     wire = altered(kind, changes[kind], only_to)
     net = Ceremonies(3, 4, wire=wire).run()  # type: ignore[arg-type]  # a wire
     honest = [net.outcomes[i] for i in (0, 2, 3)]
@@ -222,12 +228,12 @@ def test_an_equivocating_member_is_named_by_all(kind: WordKind, only_to: int) ->
 
 @pytest.mark.parametrize("only_to", [0, 2])
 def test_a_false_confirm_to_one_member_does_not_part_it_from_the_others(only_to: int) -> None:
-    wire = altered(WordKind.CONFIRM, other_digest, only_to)
+    wire = altered(MessageKind.CONFIRM, other_digest, only_to)
     check_key_works(Ceremonies(3, 4, wire=wire).run().shares())  # type: ignore[arg-type]  # a wire
 
 
 def test_a_false_confirm_to_all_is_named() -> None:
-    net = Ceremonies(3, 4, wire=altered(WordKind.CONFIRM, other_digest))  # type: ignore[arg-type]  # a wire
+    net = Ceremonies(3, 4, wire=altered(MessageKind.CONFIRM, other_digest))  # type: ignore[arg-type]  # a wire
     net.run().blamed(1, CeremonyFault.FALSE_CONFIRM)
 
 
@@ -248,53 +254,68 @@ def box_of_another_share(net: Ceremonies, body: bytes) -> bytes:
 
 @pytest.mark.parametrize("change", [other_box, box_of_another_share])
 def test_a_dealer_of_bad_shares_is_named(change: object) -> None:
-    net = Ceremonies(3, 4, wire=altered(WordKind.DEAL, change))  # type: ignore[arg-type]  # a wire
+    net = Ceremonies(3, 4, wire=altered(MessageKind.DEAL, change))  # type: ignore[arg-type]  # a wire
     net.run().blamed(1)
 
 
 def test_a_dealer_that_does_not_answer_a_complaint_is_named() -> None:
-    lie = altered(WordKind.DEAL, other_box)
+    lie = altered(MessageKind.DEAL, other_box)
 
-    def wire(net: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
-        silent = sender == 1 and word.kind not in (WordKind.HELLO, WordKind.COMMIT, WordKind.DEAL)
+    def wire(
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
+        silent = sender == 1 and word.kind not in (
+            MessageKind.HELLO,
+            MessageKind.COMMIT,
+            MessageKind.DEAL,
+        )
         return () if silent else lie(net, sender, receiver, word)  # type: ignore[operator]  # a wire
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.BAD_SHARE)
 
 
 def test_a_false_accuser_is_named() -> None:
-    def wire(net: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
-        if sender == 1 and word.kind is WordKind.CONFIRM:
+    def wire(
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
+        if sender == 1 and word.kind is MessageKind.CONFIRM:
             body = net.members[1]._copies(2)
             session = net.members[1]._session
-            return (SignedWord.make(session, WordKind.COMPLAINT, body, net.seeds[1]),)
+            return (CeremonyMessage.make(session, MessageKind.COMPLAINT, body, net.seeds[1]),)
         return (word,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.FALSE_COMPLAINT)
 
 
 def test_framing_with_forged_words_names_the_framer() -> None:
-    def wire(net: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
-        if sender == 1 and word.kind is WordKind.CONFIRM:
-            shown = net.members[1]._words[WordKind.COMMIT, 2]
+    def wire(
+        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
+        if sender == 1 and word.kind is MessageKind.CONFIRM:
+            shown = net.members[1]._messages[MessageKind.COMMIT, 2]
             body = pack([2, 1, raise_threshold(net, shown.body), shown.signature])
             session = net.members[1]._session
-            return (SignedWord.make(session, WordKind.EXPOSE, body, net.seeds[1]),)
+            return (CeremonyMessage.make(session, MessageKind.EXPOSE, body, net.seeds[1]),)
         return (word,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.BAD_MESSAGE)
 
 
-@pytest.mark.parametrize("kind", [WordKind.HELLO, WordKind.COMMIT, WordKind.DEAL, WordKind.CONFIRM])
+@pytest.mark.parametrize(
+    "kind", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL, MessageKind.CONFIRM]
+)
 def test_every_flipped_byte_of_a_signed_body_names_its_author_or_changes_nothing(
-    kind: WordKind,
+    kind: MessageKind,
 ) -> None:
-    size = {WordKind.HELLO: 69, WordKind.COMMIT: 174, WordKind.DEAL: 329, WordKind.CONFIRM: 137}[
-        kind
-    ]
+    size = {
+        MessageKind.HELLO: 69,
+        MessageKind.COMMIT: 174,
+        MessageKind.DEAL: 329,
+        MessageKind.CONFIRM: 137,
+    }[kind]
     for at in range(0, size, 11):
         net = Ceremonies(3, 4, wire=altered(kind, flip(at)))  # type: ignore[arg-type]  # a wire
-        if kind is WordKind.HELLO:
+        if kind is MessageKind.HELLO:
             net.members[1]._session = bytes(32)
         net.run(60.0)
         for i in (0, 2, 3):
@@ -307,7 +328,7 @@ def test_a_word_not_signed_by_its_sender_is_ignored() -> None:
     net = Ceremonies(3, 4)
     for member in net.members:
         member.start(0.0)  # type: ignore[arg-type]  # an Instant
-    hello = net.members[2]._words[WordKind.HELLO, 2]
+    hello = net.members[2]._messages[MessageKind.HELLO, 2]
     assert net.members[0].receive(1, hello) == ()
     assert net.members[0].receive(7, hello) == ()
     assert 1 in net.members[0].missing
@@ -348,14 +369,14 @@ def test_a_reshare_to_a_larger_committee() -> None:
 @pytest.mark.parametrize(
     ("kind", "change"),
     [
-        (WordKind.COMMIT, other_proof),
-        (WordKind.COMMIT, raise_threshold),
-        (WordKind.COMMIT, rogue_key),
-        (WordKind.DEAL, other_box),
-        (WordKind.DEAL, box_of_another_share),
+        (MessageKind.COMMIT, other_proof),
+        (MessageKind.COMMIT, raise_threshold),
+        (MessageKind.COMMIT, rogue_key),
+        (MessageKind.DEAL, other_box),
+        (MessageKind.DEAL, box_of_another_share),
     ],
 )
-def test_a_lying_dealer_of_a_reshare_is_named(kind: WordKind, change: object) -> None:
+def test_a_lying_dealer_of_a_reshare_is_named(kind: MessageKind, change: object) -> None:
     wire = altered(kind, change)
     net = Ceremonies(3, 4, seed=6, old=old_shares(), dealers=(0, 1, 2), wire=wire)  # type: ignore[arg-type]  # a wire
     net.run().blamed(1)
@@ -369,10 +390,12 @@ def test_a_dealer_of_another_share_is_named() -> None:
     other = Ceremonies(3, 4, seed=6, old=strange, dealers=(0, 1, 2))
     package = pack_package(other.members[1]._new_participant().round1())
 
-    def wire(_: Ceremonies, sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
-        if sender == 1 and word.kind is WordKind.COMMIT:
-            net.members[1]._words[WordKind.COMMIT, 1] = net.forge(1, word, package)
-            return (net.members[1]._words[WordKind.COMMIT, 1],)
+    def wire(
+        _: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+    ) -> Sequence[CeremonyMessage]:
+        if sender == 1 and word.kind is MessageKind.COMMIT:
+            net.members[1]._messages[MessageKind.COMMIT, 1] = net.forge(1, word, package)
+            return (net.members[1]._messages[MessageKind.COMMIT, 1],)
         return (word,)
 
     net.wire, net.liars = wire, {1}

@@ -4,7 +4,7 @@ import pytest
 
 from p2p.frost.ceremony import Failed
 from p2p.frost.dkg import CeremonyFault
-from p2p.frost.transcript import NO_SESSION, SignedWord, WordKind, pack
+from p2p.frost.transcript import NO_SESSION, CeremonyMessage, MessageKind, pack
 from tests.support.frost_ceremony import Ceremonies
 
 CHEAT, VICTIM = 3, 0
@@ -12,12 +12,12 @@ CHEAT, VICTIM = 3, 0
 
 def hello(net, author, number, terms=None):
     body = pack([terms or net.terms.digest(), number.to_bytes(8, "big") + bytes(24)])
-    return SignedWord.make(NO_SESSION, WordKind.HELLO, body, net.seeds[author])
+    return CeremonyMessage.make(NO_SESSION, MessageKind.HELLO, body, net.seeds[author])
 
 
 def second_hello(number):
     def wire(net, sender, receiver, word):
-        if (sender, receiver, word.kind) == (CHEAT, VICTIM, WordKind.HELLO):
+        if (sender, receiver, word.kind) == (CHEAT, VICTIM, MessageKind.HELLO):
             return (hello(net, CHEAT, number),)
         return (word,)
 
@@ -46,7 +46,7 @@ def test_a_newer_hello_shown_to_one_member_blames_only_its_author():
     assert blamed(Ceremonies(3, 4, wire=second_hello(6), hello_number=5).run()) == {CHEAT}
 
 
-@pytest.mark.parametrize("withheld", [WordKind.HELLO, WordKind.COMMIT, WordKind.DEAL])
+@pytest.mark.parametrize("withheld", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL])
 def test_a_message_withheld_from_one_member_is_relayed(withheld):
     def wire(net, sender, receiver, word):
         return () if (sender, receiver, word.kind) == (CHEAT, VICTIM, withheld) else (word,)

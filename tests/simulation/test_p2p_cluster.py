@@ -113,7 +113,7 @@ def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed:
 def test_decides_in_bad_weather(seed: int) -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(15)
-        cluster.world.set_weather(loss=0.0, duplicate=0.0, reorder=0.0)
+        cluster.world.set_faults(loss=0.0, duplicate=0.0, reorder=0.0)
         await trio.sleep(10)
         assert cluster.check_one_chain() >= 10
         assert all(max(cluster.finals[i]) >= 10 for i in range(SIZE))

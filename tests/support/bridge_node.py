@@ -97,7 +97,7 @@ def executor_of(store: Store, chains: dict[ChainId, Chain], key: bytes) -> Execu
 async def serve(network: Libp2pNetwork, couriers: BridgeRelayers) -> None:
     while True:
         item = await network.inbox.receive()
-        if item.road == Topic.MESSAGES:
+        if item.protocol == Topic.MESSAGES:
             network.report(item.peer, couriers.take(item.peer, item.frame))
 
 

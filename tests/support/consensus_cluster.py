@@ -214,7 +214,7 @@ class Weather:
 class Shameless(Consensus):
     """The core of a liar: votes of its own key that its log does not know do not stop it."""
 
-    def _recognize(self, vote: Vote) -> None:
+    def _check_own_vote(self, vote: Vote) -> None:
         pass
 
 

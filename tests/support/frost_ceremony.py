@@ -13,14 +13,16 @@ from p2p.frost.dkg import CeremonyFault
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
 from p2p.frost.suite import TR, Suite
-from p2p.frost.transcript import CeremonyTerms, Recovery, SignedWord
+from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
 from tests.support.frost import seeded
 
-Wire = Callable[["Ceremonies", int, int, SignedWord], Sequence[SignedWord]]
+Wire = Callable[["Ceremonies", int, int, CeremonyMessage], Sequence[CeremonyMessage]]
 """(net, from, to, word) → what really arrives."""
 
 
-def honest(net: "Ceremonies", sender: int, receiver: int, word: SignedWord) -> Sequence[SignedWord]:
+def honest(
+    net: "Ceremonies", sender: int, receiver: int, word: CeremonyMessage
+) -> Sequence[CeremonyMessage]:
     """Deliver as said."""
     return (word,)
 
@@ -88,7 +90,7 @@ class Ceremonies:
                     assert member not in self.outcomes
                     self.outcomes[member] = effect
 
-    def post(self, sender: int, receiver: int, word: SignedWord) -> None:
+    def post(self, sender: int, receiver: int, word: CeremonyMessage) -> None:
         """Queue what the wire makes of a word."""
         for altered in self.wire(self, sender, receiver, word):
             self.count += 1
@@ -119,7 +121,7 @@ class Ceremonies:
                 _, _, sender, receiver, frame = heapq.heappop(self.queue)
                 started = receiver not in self.down and all(w[1] != receiver for w in waiting)
                 if started:
-                    word = SignedWord.decode(frame)
+                    word = CeremonyMessage.decode(frame)
                     try:
                         self.perform(receiver, self.members[receiver].receive(sender, word))
                     except ValueError:
@@ -129,9 +131,11 @@ class Ceremonies:
                 _, i = min(due)
                 self.perform(i, self.members[i].tick(Instant(self.now)))
 
-    def forge(self, member: int, word: SignedWord, body: bytes) -> SignedWord:
+    def forge(self, member: int, word: CeremonyMessage, body: bytes) -> CeremonyMessage:
         """Return a word with another body, properly signed by its author."""
-        return SignedWord.make(self.members[member]._session, word.kind, body, self.seeds[member])
+        return CeremonyMessage.make(
+            self.members[member]._session, word.kind, body, self.seeds[member]
+        )
 
     def shares(self) -> list[KeyShare]:
         """Return all key shares of a ceremony that everybody completed."""

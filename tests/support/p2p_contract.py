@@ -145,7 +145,11 @@ async def broadcast_reaches_every_other_member_once(cluster: Cluster) -> None:
     nodes[0].broadcast(b"to all")
     for node in nodes[1:]:
         (item,) = await take(node, 1)
-        assert (item.peer, item.road, item.frame) == (id_of(0), StreamProtocol.CONSENSUS, b"to all")
+        assert (item.peer, item.protocol, item.frame) == (
+            id_of(0),
+            StreamProtocol.CONSENSUS,
+            b"to all",
+        )
     await trio.sleep(0.2)
     assert all(empty(node) for node in nodes)
 
@@ -171,7 +175,7 @@ async def publish_reaches_everybody_once_but_not_us(cluster: Cluster) -> None:
     for index in (0, 1, 3):
         items = await take(nodes[index], 30)
         assert {item.peer for item in items} == {id_of(2)}
-        assert {item.road for item in items} == {Topic.BIDS}
+        assert {item.protocol for item in items} == {Topic.BIDS}
         assert sorted(item.frame for item in items) == [bytes([n]) for n in range(30)]
     await trio.sleep(0.3)
     assert all(empty(node) for node in nodes)

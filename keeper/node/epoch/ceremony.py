@@ -30,7 +30,7 @@ from p2p.frost.keyfile import SAFE, Work, load_key_share
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
 from p2p.frost.suite import TR
-from p2p.frost.transcript import CeremonyTerms, Recovery, SignedWord
+from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, StreamProtocol
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
@@ -82,7 +82,7 @@ class KeyCeremony:
         self._machine = Ceremony(
             terms_of(committee), Secret(keys.identity), random_bytes=os.urandom, hello_number=number
         )
-        self._put, self._take = trio.open_memory_channel[tuple[int, SignedWord]](FRAMES)
+        self._put, self._take = trio.open_memory_channel[tuple[int, CeremonyMessage]](FRAMES)
         self.made: Made | None = None
         self.done = trio.Event()
 
@@ -93,7 +93,7 @@ class KeyCeremony:
                 Reason.NOT_A_MEMBER
             )  # called to another, of which it has not heard the end
         try:
-            message = SignedWord.decode(frame)
+            message = CeremonyMessage.decode(frame)
             self._put.send_nowait((self._peers.index(peer), message))
         except (RemoteFault, ValueError):
             return Reject(Reason.MALFORMED)
@@ -198,7 +198,7 @@ async def make_key(
 
 def ceremony_frame(item: Inbound) -> bytes | None:
     """Return the ceremony's frame inside an inbound one, or None when it is for somebody else."""
-    if item.road != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((Channel.CEREMONY,)):
+    if item.protocol != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((Channel.CEREMONY,)):
         return None
     return item.frame[1:]
 

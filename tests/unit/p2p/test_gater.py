@@ -11,9 +11,9 @@ from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import Instant
 from p2p.gater import (
+    BURST_FRAME_COST,
     CATCH_UP_S,
     FOLLOWER_FRAME_BYTES,
-    HURRIED,
     MEMBER_REFUSAL_S,
     Gate,
     ScoreStore,
@@ -96,24 +96,24 @@ def test_bytes_are_limited_beside_frames() -> None:
     limits = Limits(bytes_per_s=100, bytes_burst=150)
     gate = Gate(ME, limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
     gate.allow(frozenset({MEMBER}), frozenset())
-    assert gate.may_speak(MEMBER, 100, 1000)
-    assert not gate.may_speak(MEMBER, 100, 1000)
+    assert gate.admit_message(MEMBER, 100, 1000)
+    assert not gate.admit_message(MEMBER, 100, 1000)
 
 
 def test_requests_have_their_own_rate() -> None:
     bench = Bench()
-    asked = sum(bench.gate.may_ask(MEMBER) for _ in range(1000))
+    asked = sum(bench.gate.admit_request(MEMBER) for _ in range(1000))
     assert asked == LIMITS.requests_burst
 
 
 def test_a_follower_gets_a_share_of_every_rate() -> None:
     bench = Bench()
-    spoken = sum(bench.gate.may_speak(STRANGER, 1, 10) for _ in range(2000))
+    spoken = sum(bench.gate.admit_message(STRANGER, 1, 10) for _ in range(2000))
     assert spoken == int(LIMITS.frames_burst * LIMITS.follower_share)
     other = peer_id_of(bytes([77]) * 32)
-    asked = sum(bench.gate.may_ask(other) for _ in range(1000))
+    asked = sum(bench.gate.admit_request(other) for _ in range(1000))
     assert asked == LIMITS.requests_burst * LIMITS.follower_share
-    assert sum(bench.gate.may_speak(BONDED, 1, 10) for _ in range(2000)) == LIMITS.frames_burst
+    assert sum(bench.gate.admit_message(BONDED, 1, 10) for _ in range(2000)) == LIMITS.frames_burst
 
 
 def test_an_offender_is_cut_once_named_and_silenced() -> None:
@@ -155,7 +155,7 @@ def test_a_member_over_its_rate_is_read_later_not_less() -> None:
         bench.now += bench.gate.wait(MEMBER, 1) + 1e-9
         taken += bench.take(MEMBER)
     assert taken == 100
-    assert bench.now == pytest.approx(97 * HURRIED / LIMITS.frames_per_s, rel=0.01)
+    assert bench.now == pytest.approx(97 * BURST_FRAME_COST / LIMITS.frames_per_s, rel=0.01)
     assert bench.gate.wait(BONDED, 1) == 0
 
 
@@ -177,7 +177,7 @@ async def test_two_streams_of_a_member_lose_nothing_either(autojump_clock: objec
 
     def take(peer: bytes, body: bytes) -> bool:
         nonlocal kept
-        spoke = gate.may_speak(peer, len(body), 1)
+        spoke = gate.admit_message(peer, len(body), 1)
         kept += spoke
         return spoke
 
@@ -269,7 +269,7 @@ def test_strangers_share_one_name_in_metrics() -> None:
     bench = Bench()
     for number in range(50):
         stranger = peer_id_of(number.to_bytes(32, "big"))
-        bench.gate.may_speak(stranger, 1, 10)
+        bench.gate.admit_message(stranger, 1, 10)
         bench.gate.report(stranger, Reject(Reason.MALFORMED))
         bench.gate.round_trip(stranger, 0.1)
     bench.gate.report(MEMBER, Reject(Reason.MALFORMED))
@@ -283,5 +283,5 @@ def test_strangers_share_one_name_in_metrics() -> None:
 def test_counters_of_strangers_are_bounded() -> None:
     bench = Bench()
     for number in range(2000):
-        bench.gate.may_speak(peer_id_of(number.to_bytes(32, "big")), 1, 10)
+        bench.gate.admit_message(peer_id_of(number.to_bytes(32, "big")), 1, 10)
     assert len(bench.gate.peers()) <= 4 * LIMITS.connections + 2

@@ -18,7 +18,7 @@ from p2p.identity import (
     public_key_of,
     sign,
 )
-from p2p.import_stubs import SPARED
+from p2p.import_stubs import STUBBED
 
 SEED = bytes(range(32))
 
@@ -63,6 +63,6 @@ def test_what_no_keeper_uses_of_the_library_is_there_and_not_loaded() -> None:
     check = f"import sys, p2p.transport.host; print(*sorted({spared} & {{*sys.modules}}))"
     loaded = subprocess.run([sys.executable, "-c", check], check=True, capture_output=True)
     assert loaded.stdout.split() == []
-    for name, parts in SPARED.items():
+    for name, parts in STUBBED.items():
         source = (Path(libp2p.__file__).parents[1] / name.replace(".", "/")).with_suffix(".py")
         assert all(re.search(rf"\b{part}\b", source.read_text()) for part in parts)

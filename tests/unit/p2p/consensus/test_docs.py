@@ -11,7 +11,9 @@ from p2p.consensus import core, voting
 PAGE = Path(__file__).parents[4] / "docs" / "explanation/consensus.md"
 
 
-@pytest.mark.parametrize(("name", "draw"), [("rules", core.drawn), ("votes", voting.drawn)])
+@pytest.mark.parametrize(
+    ("name", "draw"), [("rules", core.rules_table), ("votes", voting.voting_table)]
+)
 def test_the_page_shows_the_rules_of_the_code(
     name: str, draw: Callable[[], str], request: pytest.FixtureRequest
 ) -> None:

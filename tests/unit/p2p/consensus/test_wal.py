@@ -214,7 +214,7 @@ def test_a_damaged_row_is_not_taken_for_a_vote(tmp_path: Path) -> None:
     log.write((vote(Kind.NOTARIZE, 5),))
     with store.durable() as rows:
         rows.execute("UPDATE agreement_votes SET raw = X'00'")
-    with pytest.raises(StoreError, match="holds no Vote"):
+    with pytest.raises(StoreError, match="expected a Vote"):
         log.votes(1, 5)
     store.close()
 

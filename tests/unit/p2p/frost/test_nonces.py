@@ -81,7 +81,7 @@ def test_who_missed_the_first_nonces_asks_for_more() -> None:
     assert net.queue == []
     links_are_up = True
     net.final(1, bytes(32))
-    net.run(net.timing.patience_s)
+    net.run(net.timing.timeout_s)
     assert 1 in net.sealed(0)
     asked = [message for _, _, message in net.sent if isinstance(message, WantNonces)]
     assert asked

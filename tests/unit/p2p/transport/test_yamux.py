@@ -17,7 +17,7 @@ from keeper.common.reasons import Reason
 from p2p.gater import Gate
 from p2p.port import Limits, StreamProtocol
 from p2p.transport.hardening import guarded
-from p2p.transport.request_response import Answerer, ask
+from p2p.transport.request_response import RequestServer, ask
 from p2p.transport.yamux import (
     ACK,
     BODY_S,
@@ -246,7 +246,7 @@ class Question:
 async def test_half_a_question_holds_its_place_for_a_while_only(autojump_clock: MockClock) -> None:
     limits = Limits()
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
-    answerer, faults = Answerer(gate), list[Reason]()
+    answerer, faults = RequestServer(gate), list[Reason]()
     answerer.serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
 
     async def handle(stream: Any) -> None:
@@ -265,7 +265,7 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
     limits = Limits()
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
     gate.allow(frozenset({id_of(1)}), frozenset())
-    answerer = Answerer(gate)
+    answerer = RequestServer(gate)
     answers: list[int] = []
 
     async def never(_peer: bytes, _frame: bytes) -> bytes:
