@@ -8,7 +8,13 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 SOURCES = ("keeper", "p2p", "policies", "scripts")
 NAMED = re.compile(r"[\w./-]*\w\.py\b")
-ELSEWHERE = {"web3.py", "half_close/half_close.py", "first_trade.py", "keen_bidder.py"}
+ELSEWHERE = {
+    "web3.py",
+    "restock.py",
+    "half_close/half_close.py",
+    "first_trade.py",
+    "keen_bidder.py",
+}
 """A library, and the files that readers of the docs create."""
 
 
