@@ -206,7 +206,9 @@ def _claim(draft: _Draft, source: FundingSource) -> int:
     """Return the amount that an account would take from a source with an unlimited reserve."""
     usage, allowed = draft.account.usage, draft.remaining_limit
     if source.method is RescueMethod.BRING:
-        if usage.incoming:
+        safe_ppm = draft.trigger + draft.account.state.rule.step_ppm
+        # A transfer is not worth its fee if this round's funds already restore a full step.
+        if usage.incoming or (draft.actions and not _missing(draft, source, safe_ppm)):
             return 0
         repaying = sum(one.amount for one in draft.actions if one.source.method is CASH.method)
         allowed -= max(usage.unused - repaying, 0)

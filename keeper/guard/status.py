@@ -87,19 +87,18 @@ class GuardMetrics:
     """The guard's Prometheus instruments."""
 
     def __init__(self, metrics: Metrics) -> None:
-        labels = "account", "venue"
         self._health = metrics.gauge(
-            "keeper_guard_health", "Health factor of a guarded account.", labels
+            "keeper_guard_health", "Health factor of a guarded account.", ("account", "venue")
         )
         self._covered = metrics.gauge(
             "keeper_guard_covered_fall",
             "Price fall that a guarded account survives with the usable funds, from 0 to 1.",
-            labels,
+            ("account", "venue"),
         )
         self._state = metrics.gauge(
             "keeper_guard_protection",
             "1 for the protection state of a guarded account.",
-            (*labels, "state"),
+            ("account", "venue", "state"),
         )
         self.rescues = metrics.counter(
             "keeper_guard_rescues_total", "Rescues by method and by outcome.", ("way", "end")

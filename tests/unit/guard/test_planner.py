@@ -80,6 +80,8 @@ def test_decisions(health, sources, usage, expected, why):
 def test_local_funds_and_a_transfer_share_one_need():
     decision = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 1_000 * USD})
     assert actions(decision) == [("here", 1_000), ("far", 1_500)]
+    nearly = decide(1_200_000, [HERE, FAR], reserves=RICH | {"here": 2_400 * USD})
+    assert actions(nearly) == [("here", 2_400)], "no transfer for the last $100"
 
 
 @pytest.mark.parametrize(
