@@ -62,6 +62,15 @@ event Claimable:
 event Swept:
     amount: uint256
 
+event Bound:
+    awards: indexed(address)
+
+event NoShowReported:
+    task: indexed(bytes32)
+    keeper: indexed(address)
+    amount: uint256
+    reporter: address
+
 event LeafUsed:
     leaf: indexed(bytes32)
 
@@ -112,6 +121,8 @@ lock_taken: HashMap[bytes32, bool]
 punished: public(HashMap[bytes32, bool])  # keccak(task, keeper)
 claimable: public(HashMap[address, uint256])
 insurance: public(uint256)
+awards: public(address)  # the only caller of `no_show`, or empty
+deployer: address  # empty after `bind`
 
 
 @deploy
@@ -144,6 +155,19 @@ def __init__(
     JAIL = jail
     LOCK_LIFE = lock_life
     REWARD_PPM = reward_ppm
+    self.deployer = msg.sender
+
+
+@external
+def bind(awards: address):
+    """
+    @notice Name the contract that may call `no_show`. Optional; only the deployer, and only once.
+    """
+    assert msg.sender == self.deployer, "bonds: not the deployer"
+    assert awards != empty(address), "bonds: no awards"
+    self.deployer = empty(address)
+    self.awards = awards
+    log Bound(awards=awards)
 
 
 # ------------------------------------------------------------------ stake
@@ -357,6 +381,17 @@ def unlock(task: bytes32):
 
 
 # ------------------------------------------------------------------ slashing
+
+
+@external
+def no_show(task: bytes32, keeper: address, amount: uint256, reporter: address):
+    """
+    @notice Log that a fallback executed an awarded task. Only the bound Awards contract.
+    @dev The report takes no bond, because a seal alone can create an award. The members decide
+        the penalty, which `penalise` applies.
+    """
+    assert msg.sender == self.awards, "bonds: only awards"
+    log NoShowReported(task=task, keeper=keeper, amount=amount, reporter=reporter)
 
 
 @external

@@ -405,3 +405,16 @@ def test_the_insurance_is_swept_to_its_address_only(bonds: World) -> None:
     assert native_balance(bonds, bonds.actor("insurance")) - before == ETHER // 2
     with bonds.reverts("bonds: nothing to claim"):
         bonds.call("Bonds", "claim", bonds.actor("thief"), sender="thief")
+
+
+def test_a_no_show_report_of_the_bound_contract_takes_no_bond(bonds: World) -> None:
+    keeper, awards = bonds.actor("keeper 0"), bonds.actor("keeper 1")
+    report = ("Bonds", "no_show", ONE, keeper, ETHER, awards)
+    with bonds.reverts("bonds: not the deployer"):
+        bonds.call("Bonds", "bind", awards, sender="keeper 1")
+    bonds.call("Bonds", "bind", awards, sender="deployer")
+    with bonds.reverts("bonds: only awards"):
+        bonds.call(*report, sender="deployer")
+    before = stake(bonds)
+    assert bonds.events(bonds.call(*report, sender="keeper 1"), "Bonds", "NoShowReported")
+    assert stake(bonds) == before
