@@ -28,7 +28,9 @@ OWN_CODE = (
     "raw_call(self, action, max_outsize=32, is_delegate_call=True)",
 )
 """`Close` keeps no funds, and may clone and delegate to its own code only."""
-ONCE = {"Committee": "genesis"} | dict.fromkeys(("Bonds", "Escrow", "Intents", "Perps", "Vault"), "bind")
+ONCE = {"Committee": "genesis"} | dict.fromkeys(
+    ("Bonds", "Escrow", "Intents", "Perps", "Vault"), "bind"
+)
 """The deployer's only calls; each works once."""
 
 

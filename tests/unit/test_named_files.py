@@ -27,7 +27,7 @@ def heads() -> Iterator[str]:
 
 
 def missing(text: str, files: set[str]) -> set[str]:
-    named = {name for name in NAMED.findall(text) if "NAME" not in name} - ELSEWHERE
+    named = {name.lstrip("./") for name in NAMED.findall(text) if "NAME" not in name} - ELSEWHERE
     return {name for name in named if not any(f"/{file}".endswith(f"/{name}") for file in files)}
 
 

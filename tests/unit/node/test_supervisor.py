@@ -20,7 +20,7 @@ from keeper.node import node, standalone, startup, supervisor
 from keeper.node.log_writer import QUEUE, LogWriter
 from keeper.settings import config
 from keeper.settings.keys import Keys
-from keeper.settings.sections import Http, Notify
+from keeper.settings.sections import Http, NodeSection, Notify
 from keeper.web import client
 from tests.support.clearing_model import NETWORK, World
 from tests.support.p2p_ports import free_ports
@@ -54,7 +54,7 @@ class Settings:
 
     def __init__(self, home: Path, port: int) -> None:
         self.home, self.store_file, self.notify = home, home / "keeper.db", Notify()
-        self.http = Http(host="127.0.0.1", port=port)
+        self.http, self.node = Http(host="127.0.0.1", port=port), NodeSection(mode="shadow")
 
 
 async def test_a_node_waits_while_another_program_writes(
