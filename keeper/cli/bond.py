@@ -33,7 +33,6 @@ from keeper.transactions.request import SenderRole
 app = typer.Typer(no_args_is_help=True, help="Bonds on the hub chain.")
 
 AdminKey = Annotated[Path, typer.Option(help="File with the admin's private key in hex.")]
-GAS = 500_000
 BOND = "100"
 """What a devnet's keepers put at stake."""
 
@@ -69,7 +68,7 @@ class _Bonds:
 
     def send(self, secret: bytes, function: str, *args: object, value: int = 0) -> str:
         """Send one transaction and return its hash."""
-        one = BatchCall(self.contract, encode_call("Bonds", function, *args), value, gas=GAS)
+        one = BatchCall(self.contract, encode_call("Bonds", function, *args), value)
         return send(self.settings, self.spec.hub, secret, [one])[0]
 
     def ask(self, function: str, *args: object) -> Any:
@@ -155,7 +154,7 @@ def fund_senders(home: Path, amount: str) -> None:
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
         held = trio.run(over, bonds.settings.endpoints[chain], chain, balances)
         sends = [
-            BatchCall(account, value=wanted - balance, gas=GAS)
+            BatchCall(account, value=wanted - balance)
             for account, balance in zip(accounts, held, strict=True)
             if 2 * balance < wanted
         ]

@@ -24,7 +24,6 @@ from keeper.snapshot.seals import leaves_of, seal_tuple
 from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer()
-GAS = 500_000
 
 
 async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
@@ -82,7 +81,7 @@ def challenge(
             seal_tuple(archived),
             raw,
         )
-        one = BatchCall(call.to, call.data, gas=GAS)
+        one = BatchCall(call.to, call.data)
         value["transaction"] = send(settings, call.chain, read_secret(key), [one])[0]
     if as_json:
         print_json(value)

@@ -30,7 +30,6 @@ from p2p.types import Committee, Kind, Vote
 app = typer.Typer(no_args_is_help=True, help="Proof that a member said two things.")
 
 Number = Annotated[int, typer.Argument(help="Number of the pair, as `list` shows it.")]
-_GAS = 400_000
 
 
 def _open(home: Path) -> tuple[tuple[Evidence, ...], dict[bytes, Committee]]:
@@ -183,7 +182,7 @@ def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> No
         raise ConfigError("the hub has no Bonds contract", where=str(settings.network_file))
     opened = keys.load(settings.keys, settings.password())
 
-    call = BatchCall(contract, slash_call(pair), 0, gas=_GAS)
+    call = BatchCall(contract, slash_call(pair), 0)
     (sent,) = send(settings, spec.hub, opened.operator, [call])
     rows = {"slashed": "0x" + (culprit or b"").hex(), "transaction": sent}
     print_value("Evidence", rows, as_json=as_json)

@@ -46,7 +46,7 @@ app = typer.Typer(no_args_is_help=True, help="A chain's vault, and how another o
 
 Chain = Annotated[int, typer.Option("--chain", help="Which chain.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the key that pays and signs.")]
-GAS, LEAST_GAS = 500_000, 200_000
+LEAST_GAS = 200_000
 """The vote that decides costs half as much again as an estimate made before the others came."""
 AT_ONCE = 20
 """Balances moved in one go: about 2 million gas."""
@@ -137,7 +137,7 @@ class _Place:
 
     def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
-        one = BatchCall(to, encode_call(name, function, *args), gas=GAS, least=LEAST_GAS)
+        one = BatchCall(to, encode_call(name, function, *args), least=LEAST_GAS)
         return send(self.settings, self.id, key, [one])[0]
 
 
@@ -267,7 +267,7 @@ def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False)
     """Move what still lies in vaults that have handed over. Anyone may, for everybody."""
     place, secret = _Place(home, chain), read_secret(key)
     left = [(vault.vault, *balance) for vault in place.vaults[:-1] for balance in vault.held]
-    sends = [BatchCall(at, encode_call("Vault", "move", *rest), gas=GAS) for at, *rest in left]
+    sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in left]
     done: list[str] = []
     for first in range(0, len(sends), AT_ONCE):
         done += send(place.settings, place.id, secret, sends[first : first + AT_ONCE])

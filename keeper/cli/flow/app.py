@@ -56,7 +56,6 @@ app.command("check")(check.check)
 File = Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")]
 OUTCOMES = ("waiting", "commit", "abort")
 HELD = (PLEDGED, LOCKED)
-GAS = 600_000
 
 
 def _epoch(settings: config.Config, spec: NetworkSpec) -> int:
@@ -147,10 +146,10 @@ def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) ->
             continue
         due = (leg.due if wanted == LOCKED else 0) + (0 if stage else leg.deposit)
         enter = encode_call("Escrow", function, *flow.entry(index))
-        calls = [BatchCall(leg.escrow, enter, gas=GAS)]
+        calls = [BatchCall(leg.escrow, enter)]
         if due:
             approve = encode_call("DevToken", "approve", leg.escrow, due)
-            calls.insert(0, BatchCall(leg.token, approve, gas=200_000))
+            calls.insert(0, BatchCall(leg.token, approve))
         sent += send(settings, leg.chain, secret, calls)
     if not mine:
         raise ConfigError(
@@ -312,7 +311,7 @@ def pay(
     sent, refused = list[str](), list[tuple[ChainId, str]]()
     for call in payments(state.spec, state.tables, flow["flow"]):
         try:
-            sent += send(settings, call.chain, secret, [BatchCall(call.to, call.data, gas=GAS)])
+            sent += send(settings, call.chain, secret, [BatchCall(call.to, call.data)])
         except LocalError as error:  # one that nobody can be paid keeps nobody else waiting
             refused.append((call.chain, str(error)))
     if as_json:
@@ -345,5 +344,5 @@ def escape(
     for leg in flow.legs:
         if leg.payer == payer and _stage(settings, flow, leg.index) in HELD:
             data = encode_call("Escrow", "escape", flow.id, leg.struct)
-            sent += send(settings, leg.chain, secret, [BatchCall(leg.escrow, data, gas=GAS)])
+            sent += send(settings, leg.chain, secret, [BatchCall(leg.escrow, data)])
     _print_flow(flow, sent, as_json)

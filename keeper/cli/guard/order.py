@@ -47,7 +47,6 @@ from keeper.venues.close_contract import DEPLOYER
 from keeper.venues.port import outputs
 from keeper.venues.settings import venues_of
 
-DEPLOY_GAS = 2_500_000
 DAYS = 30
 DRAFT = "unwind-order-{owner}.json"
 """Holds the values of a printed order that could change before its signature comes back."""
@@ -307,7 +306,7 @@ def deploy_helper(
 
     found, balances = _on_chain(guard, chain, look)
     calls = [
-        BatchCall(DEPLOYER, data, gas=DEPLOY_GAS)
+        BatchCall(DEPLOYER, data)
         for (_, data), output in zip(helpers.values(), found, strict=True)
         if not output
     ]

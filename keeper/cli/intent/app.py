@@ -51,8 +51,6 @@ for command in (
 app.command("sign")(gasless.sign)
 app.command("open-for")(gasless.open_for)
 
-GAS = 600_000
-
 
 @app.command("open")
 def open_order(
@@ -123,9 +121,8 @@ def _calls(settler: bytes, order: Order, asked: OnchainOrder) -> list[BatchCall]
         BatchCall(
             order.input_token,
             encode_call("DevToken", "approve", settler, order.input_amount),
-            gas=200_000,
         ),
-        BatchCall(settler, _opening(asked), gas=800_000),
+        BatchCall(settler, _opening(asked)),
     ]
 
 
@@ -184,9 +181,7 @@ def escape(
             f"{len(found)} orders begin with {name!r}", where="ORDER", remedy="keeper intent status"
         )
     origin = state.spec.chain(found[0]["origin"])
-    call = BatchCall(
-        settler_of(origin), encode_call("Intents", "escape", found[0]["order"]), gas=GAS
-    )
+    call = BatchCall(settler_of(origin), encode_call("Intents", "escape", found[0]["order"]))
     _sent(send(config.load(home.resolve()), origin.id, read_secret(key), [call]), as_json)
 
 
@@ -215,7 +210,7 @@ def collect(
         return
     if not owed:
         raise ConfigError("nothing is owed", where=f"chain {chain}")
-    call = BatchCall(settler, encode_call("Intents", "collect", owner, asset), gas=GAS)
+    call = BatchCall(settler, encode_call("Intents", "collect", owner, asset))
     _sent(send(settings, spec.id, read_secret(key), [call]), as_json)
 
 

@@ -26,7 +26,6 @@ from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 
-GAS = 800_000
 _NUMBERS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
 _BYTES = ("origin_settler", "user", "order_data", "order_data_type")
 
@@ -121,9 +120,7 @@ def open_for(
             remedy="the user approves the settler once",
         )
     data = encode_call("Intents", "openFor", _struct(order), signature, b"")
-    sent = send(
-        settings, origin.id, read_secret(key), [BatchCall(order.origin_settler, data, gas=GAS)]
-    )
+    sent = send(settings, origin.id, read_secret(key), [BatchCall(order.origin_settler, data)])
     print_order(_resolved(spec, order), sent, as_json)
 
 

@@ -35,8 +35,6 @@ from keeper.snapshot.seals import SealedView, voted_view
 from keeper.transactions.batch_sender import BatchCall
 from p2p.consensus.wal import StoreLog
 
-GAS = 1_500_000
-
 
 def waiting(archive: Archive) -> list[Decision]:
     """Return what is decided, and not yet seen on its chain."""
@@ -79,7 +77,7 @@ def bring(
             remedy="wait for it: keeper status",
         )
     call = call_of(spec, decision, view)
-    calls = [BatchCall(call.to, call.data, gas=GAS)]
+    calls = [BatchCall(call.to, call.data)]
     snapshots = spec.chain(call.chain).contract("Snapshots")
     if view.votes is not None and snapshots is not None and not needs_votes(spec, decision):
         store = BatchCall(snapshots, encode_call("Snapshots", "ensure_votes", *view.votes))
