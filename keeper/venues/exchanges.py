@@ -55,19 +55,28 @@ class ExchangeClient:
         kind: a key of `KINDS`.
         key: `api_key`, `secret`, and for OKX `password`.
         url: replaces scheme and host of all of the exchange's URLs.
+        withdraws: whether it will be asked to withdraw.
 
     Raises:
         ConfigError: ccxt is not installed.
     """
 
-    def __init__(self, venue: str, kind: str, key: Mapping[str, str], url: str = "") -> None:
+    def __init__(
+        self,
+        venue: str,
+        kind: str,
+        key: Mapping[str, str],
+        url: str = "",
+        *,
+        withdraws: bool = False,
+    ) -> None:
         try:
             self._ccxt = importlib.import_module("ccxt")
         except ImportError as error:
             remedy = 'pip install "flowkeeper[exchanges]"'
             raise ConfigError(f"{kind} needs the package ccxt", remedy=remedy) from error
         self.venue, self.kind = venue, kind
-        options = {"defaultType": "swap", "defaultSubType": "linear", "fetchCurrencies": False}
+        options = {"defaultType": "swap", "defaultSubType": "linear"}
         markets = {"types": ["swap" if kind == "okx" else "linear"]}
         self.api = getattr(self._ccxt, KINDS[kind].client)(
             {
@@ -78,6 +87,8 @@ class ExchangeClient:
                 "options": options | {"fetchMarkets": markets},
             }
         )
+        # Only withdrawals need the list of currencies, and a trade-only key may not read it.
+        self.api.has["fetchCurrencies"] = withdraws
         if url:
             self.api.urls["api"] = {
                 name: url.rstrip("/") + urlsplit(old).path
@@ -115,6 +126,14 @@ class ExchangeClient:
             return "Withdraw" in answer["result"]["permissions"].get("Wallet", ())
         return "withdraw" in (await self.call("privateGetAccountConfig"))["data"][0]["perm"]
 
+    async def funding_wallet(self) -> Mapping[str, Any]:
+        """Return by currency the free balance of the wallet that receives deposits."""
+        # Without a subtype, ccxt's futures client at Binance returns the futures balance.
+        subtype = {"subType": "spot"} if self.kind == "binance" else {}
+        balance = await self.call("fetch_balance", {"type": KINDS[self.kind].funding, **subtype})
+        free: Mapping[str, Any] = balance["free"]
+        return free
+
     async def accounts(self) -> list[MarginAccount]:
         """Return the cross accounts and the isolated positions.
 
@@ -123,6 +142,8 @@ class ExchangeClient:
         """
         try:
             positions = await self.call("fetch_positions")
+            if self.kind == "bybit":  # it lists one settlement currency at a time, USDT by default
+                positions += await self.call("fetch_positions", None, {"settleCoin": "USDC"})
             balance = await self.call("fetch_balance")
             return accounts_of(self.venue, self.kind, positions, balance["info"], self.api.markets)
         except (LookupError, TypeError, ValueError, ArithmeticError) as error:
@@ -205,9 +226,15 @@ def accounts_of(
             )
         )
     for (name, equity, free), holdings in crossed.items():
-        if kind == "bybit" and holdings and not info["result"]["list"][0]["totalMarginBalance"]:
-            raise ValueError("Bybit's isolated margin mode is not supported")
+        other = ZERO
+        if kind == "bybit" and holdings:
+            total = info["result"]["list"][0]["totalMaintenanceMargin"]
+            if not total:
+                raise ValueError("Bybit's isolated margin mode is not supported")
+            other = max(decimal_of(total) - sum(one.margin()[0] for one in holdings), ZERO)
         found.append(
-            MarginAccount(venue, name, tuple(holdings), equity, ZERO, free, unsupported=unsupported)
+            MarginAccount(
+                venue, name, tuple(holdings), equity, other, free, unsupported=unsupported
+            )
         )
     return [account.checked() for account in found]

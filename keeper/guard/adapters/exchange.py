@@ -52,7 +52,11 @@ class ExchangeVenue(base.MarginVenue):
         self._kind = KINDS[section.kind]
         path = context.home / Path(section.api_key_file).expanduser()
         self._client = client or ExchangeClient(
-            self.name, section.kind, read_api_key(path), section.url
+            self.name,
+            section.kind,
+            read_api_key(path),
+            section.url,
+            withdraws=bool(section.move_profit),
         )
         self._wallet: dict[str, int] = {}
         self._wallet_at = self._checked_at = float("-inf")
@@ -88,9 +92,7 @@ class ExchangeVenue(base.MarginVenue):
         if self.clock() - self._wallet_at >= WALLET_S:
             self._wallet_at = self.clock()
             try:
-                free = (await self._client.call("fetch_balance", {"type": self._kind.funding}))[
-                    "free"
-                ]
+                free = await self._client.funding_wallet()
                 self._wallet = {
                     name: micro(decimal_of(free.get(name) or 0)) for name in ("USDT", "USDC")
                 }

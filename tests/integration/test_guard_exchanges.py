@@ -1,0 +1,98 @@
+"""The adapter for Binance, Bybit and OKX, with real ccxt against loopback servers."""
+
+from decimal import Decimal
+
+import pytest
+
+from keeper.common.errors import RemoteFault
+from keeper.devnet.hyperliquid.server import serve
+from keeper.guard.adapters.exchange import ExchangeVenue
+from keeper.guard.formatting import USD
+from keeper.guard.port import Phase
+from keeper.guard.rescue import Rescue
+from tests.support.cached_packages import CCXT, installed
+from tests.support.exchanges import CentralExchange
+from tests.support.guard_pairs import SHORT, PairWorld
+from tests.support.hyperliquid import now
+
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::ResourceWarning")]
+
+
+@pytest.fixture(params=["binance", "bybit", "okx"])
+def stage(request, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
+    kind, world = request.param, PairWorld()
+    exchange, key = CentralExchange(kind), tmp_path / "api.toml"
+    key.write_text('api_key = "a"\nsecret = "b"\npassword = "c"\n')
+    key.chmod(0o600)
+
+    def started():
+        venue = ExchangeVenue(world.context(name=kind))
+        venue._client.api.enableRateLimit = False
+        return venue
+
+    with serve(exchange.handle) as url:
+        world.section = {"kind": kind, "url": url, "api_key_file": str(key)}
+        yield exchange, started, world.guard(SHORT, kind)
+    world.store.database.close()
+
+
+async def read(venue, account, *rescues):
+    reading = await venue.read([account], rescues, urgent=False)
+    return reading.accounts[account.key], reading
+
+
+async def prepared(venue, account, source, dollars):
+    draft = Rescue(
+        b"\xab" * 32,
+        account.key,
+        source.method,
+        dollars * USD,
+        0,
+        "",
+        int(now()),
+        3,
+        source=source.id,
+    )
+    (rescue,) = await venue.prepare([draft])
+    assert isinstance(rescue, Rescue), rescue
+    return rescue
+
+
+async def test_a_cross_account_is_read_and_topped_up_from_the_funding_wallet(stage):
+    exchange, started, account = stage
+    exchange.wallet, venue = Decimal(3_000), started()
+    found, reading = await read(venue, account)
+    margin, (source,) = found.state.account, found.sources
+    assert (margin.size_of("ETH"), margin.equity, margin.mismatch) == (-50, 5_000, "")
+    assert round(margin.liquidation_price(margin.holdings[0])) == 2_079
+    assert (source.unusable, reading.reserves[source.reserve].value) == ("", 3_000 * USD)
+    rescue = await prepared(venue, account, source, 1_000)
+    await venue.execute(rescue)
+    found, reading = await read(venue, account, rescue)
+    assert (reading.progress[rescue.id].phase, found.state.account.equity) == (Phase.DONE, 6_000)
+
+
+async def test_an_order_whose_answer_is_lost_is_looked_up_and_never_repeated(stage):
+    exchange, started, account = stage
+    exchange.loses_answers, venue = True, started()
+    found, _ = await read(venue, account)
+    rescue = await prepared(venue, account, found.reductions[0], 20_000)
+    with pytest.raises(RemoteFault):
+        await venue.execute(rescue)
+    await venue.execute(rescue)
+    restarted = started()
+    await restarted.execute(rescue)
+    found, reading = await read(restarted, account, rescue)
+    progress = reading.progress[rescue.id]
+    assert (progress.phase, progress.rescue.amount) == (Phase.DONE, 20_000 * USD)
+    assert (len(exchange.writes), found.state.account.size_of("ETH")) == (1, -40)
+
+
+async def test_a_key_that_can_withdraw_is_refused(stage):
+    exchange, started, account = stage
+    exchange.can_withdraw, venue = True, started()
+    (check,) = await venue.check_keys([account])
+    assert (check.fatal, check.text) == (True, "the API key can withdraw")
+    found, _ = await read(venue, account)
+    assert all("can withdraw" in one.unusable for one in (*found.sources, *found.reductions))

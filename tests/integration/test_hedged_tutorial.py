@@ -1,0 +1,101 @@
+"""Run docs/tutorials/guard-a-hedged-position.md command by command, and the scenario `basis`."""
+
+import json
+import re
+import shlex
+from contextlib import AsyncExitStack
+from decimal import Decimal
+from pathlib import Path
+from string import Template
+
+import pytest
+import trio
+from typer.testing import CliRunner
+
+from keeper.cli.main import app
+from keeper.devnet.scenarios import basis
+from keeper.web.client import request
+from tests.support.lending import CACHE
+from tests.support.waiting import fail_after
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+PAGE = Path(__file__).parents[2] / "docs/tutorials/guard-a-hedged-position.md"
+
+
+async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, monkeypatch):
+    blocks = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    lines = [line for block in blocks for line in block.splitlines()]
+    async with AsyncExitStack() as stack:
+        stage, keeper = await basis.open_stage(stack, tmp_path, CACHE.parent)
+        monkeypatch.setenv("KEEPER_HOME", str(keeper.home))
+        monkeypatch.setenv("COLUMNS", "400")
+        trader = stage.address(basis.GUARDED)
+        values = {"TRADER": trader, "AAVE": "aave0"}
+
+        async def run(*words):
+            return await trio.to_thread.run_sync(CliRunner().invoke, app, words)
+
+        async def step(expected, *more):
+            line = lines.pop(0)
+            assert line.startswith(f"keeper {expected}")
+            done = await run(*shlex.split(Template(line).substitute(values))[1:], *more)
+            assert done.exit_code == 0, (line, done.output, done.exception)
+            return done.stdout
+
+        # The home points both venues at loopback.
+        table = await step("portfolio", "--home", str(keeper.home), "--venue", "aave0")
+        for text in ("2,254.90 (+12.7%)", "1,686.75 (-15.7%)", "net delta: +0 ETH"):
+            assert text in table
+        assert "12.7% to liquidation" in await step("guard add")
+        await step("guard add")
+        key = json.loads(await step("guard key"))
+        values |= {"NONCE": key["nonce"], "APPROVAL": basis.signed(stage, key["approval"])}
+        await step("guard key")
+        for words, message in (
+            (("add", key["agent"], "--venue", "hyperliquid"), f"use its owner's address, {trader}"),
+            (
+                ("pair", "aave0:ETH", "hyperliquid:EHT"),
+                "no guarded account at hyperliquid holds EHT",
+            ),
+        ):
+            assert message in str((await run("guard", *words)).exception)
+        assert "it has no unwind order" in await step("guard pair")
+        await step("mode live")
+        await step("guard deploy-helper")
+        typed = json.loads(await step("guard order"))
+        values |= {name.upper(): basis.signed(stage, typed[name]) for name in ("order", "permit")}
+        values["UNTIL"] = typed["until"]
+        await step("guard order")
+        assert "matched" in await step("guard pairs")
+
+        assert lines.pop(0) == "keeper run"
+        await stage.town.price(2_195)
+        with stage.lock:
+            stage.exchange.set_mark("ETH", Decimal(2_195))
+        nursery = await stack.enter_async_context(trio.open_nursery())
+        nursery.start_soon(stage.forward)
+        await keeper.start()
+        try:
+            with fail_after(60):
+                while (
+                    not stage.deposits
+                    or max(await stage.sizes()) > 9.9
+                    or await stage.delta() > basis.BAND
+                ):  # noqa: ASYNC110 polls another process
+                    await trio.sleep(0.2)
+            page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
+            assert len(page.json()["portfolio"]["accounts"]) == 2
+        finally:
+            with trio.CancelScope(shield=True):
+                await keeper.stop()
+        assert "to match the other leg" in await step("guard history")
+        assert "aave0:ETH / hyperliquid:ETH" in await step("guard explain")
+        assert not lines
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+async def test_the_guarded_pair_survives_a_rise_and_a_crash_and_its_twin_does_not(tmp_path):
+    report = await basis.run(tmp_path, CACHE.parent, print)
+    print(report)
+    assert report["ok"], report

@@ -1,0 +1,48 @@
+"""The portfolio's readers against the real contracts of Aave v3 and Morpho Blue."""
+
+import pytest
+
+from keeper.devnet.hyperliquid.server import serve
+from keeper.devnet.morpho import deploy_morpho
+from keeper.guard.portfolio import PortfolioOptions, fetch_portfolio, loans
+from tests.support.anvil import anvil_binary
+from tests.support.lending import CACHE, ETHER, USD, lending
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+
+
+async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
+    anvil_binary, monkeypatch
+):
+    async with lending(anvil_binary) as world:
+        anvil, aave, owner = world.shop.anvil, world.aave, world.shop.people[1]
+        morpho = await deploy_morpho(world.shop, world.usdc, world.weth, 1_000_000 * USD, CACHE)
+        await morpho.price(ETHER, 2_000 * USD)
+        await morpho.borrow(owner, 5 * ETHER, 4_300 * USD)
+        await aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
+        common = {"chain": anvil.chain, "oracle": aave.oracle.address}
+        sections = {
+            "pool": {
+                "kind": "aave_v3",
+                "pool": aave.pool.address,
+                "data": aave.data.address,
+                **common,
+            },
+            "blue": {"kind": "morpho_blue", "blue": morpho.blue.address, **common},
+        }
+        items = [{"market": {"marketId": "0x" + morpho.id.hex()}}]
+        reads, read = [], loans.read
+        monkeypatch.setattr(loans, "read", lambda *row, gas: reads.append(1) or read(*row, gas=gas))
+        with serve(lambda *_: (200, {"data": {"marketPositions": {"items": items}}})) as url:
+            options = PortfolioOptions(
+                list(sections), {"blue": url}, {anvil.chain: [anvil.url]}, sections=sections
+            )
+            found = await fetch_portfolio(owner, options)
+        assert (found.unknown, len(reads)) == ({}, 4)
+        on_aave, on_morpho = found.accounts
+        assert float(1 / (1 - on_aave.distance)) == pytest.approx(await aave.health(owner) / ETHER)
+        assert float(on_morpho.liquidation_price(on_morpho.holdings[0])) == pytest.approx(
+            1_000, 1e-4
+        )
+        assert found.to_json()["net_delta"][0]["size"] == "15"

@@ -1,0 +1,23 @@
+"""Packages that cannot be dependencies of the project, installed once into an ignored cache."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.shared import ROOT
+
+CCXT, HYPERLIQUID_SDK = "ccxt==4.5.98", "hyperliquid-python-sdk==0.24.0"
+
+
+def installed(name: str, *arguments: str) -> Path:
+    """Return a folder with what `pip install` makes of the arguments."""
+    target = ROOT / ".cache" / name
+    if not (target / "complete").exists():
+        shutil.rmtree(target, ignore_errors=True)
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
+        subprocess.run(
+            [*pip, str(target), *arguments], check=True, capture_output=True, timeout=400
+        )
+        (target / "complete").touch()
+    return target

@@ -1,0 +1,76 @@
+from decimal import Decimal
+from importlib.metadata import EntryPoint
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from keeper.guard.margin import directory
+from keeper.guard.margin.venue import MarginVenue
+from keeper.guard.port import AccountReading, VenueReading
+from keeper.node.doctor.finding import Grade
+from keeper.node.doctor.guard import _key_findings
+from keeper.venues.margin_account import Holding, MarginAccount
+from tests.support.guard_pairs import SHORT, PairWorld, alerts
+
+
+class WatchOnly(MarginVenue):
+    async def account_names(self, owner):
+        return ["cross"]
+
+    async def read_accounts(self, accounts, *, urgent):
+        holding = Holding("ETH", "ETH", Decimal(-1), Decimal(2_000))
+        state = self.observe(MarginAccount(self.name, "cross", (holding,), Decimal(60)))
+        return VenueReading({one.key: AccountReading(state, ()) for one in accounts})
+
+
+@pytest.fixture
+def world():
+    made = PairWorld()
+    yield made
+    made.store.database.close()
+
+
+def venues_of(world, **exchanges):
+    config = SimpleNamespace(exchanges=exchanges, venues={}, home=world.home, password=str)
+    context = world.context()
+    return directory.AllVenues(config, context.evm, world.margin, live=True, clock=context.clock)
+
+
+async def test_a_plug_in_venue_is_guarded_through_its_entry_point(autojump_clock, world, monkeypatch):
+    monkeypatch.setattr(directory, "entry_points", lambda group: [EntryPoint("mine", "x:y", group)])
+    monkeypatch.setattr(directory, "kinds", directory.kinds.__wrapped__)
+    monkeypatch.setattr(EntryPoint, "load", lambda _: WatchOnly)
+    venue = venues_of(world).for_account(world.guard(SHORT, "mine"))
+    async with world.running(venue=venue) as guard:
+        await trio.sleep(1)
+        assert alerts(guard) == {"funds"}
+
+
+@pytest.mark.parametrize(
+    ("name", "section", "message"),
+    [
+        ("hyperliquid", {"tesnet": True}, r"\[exchanges.hyperliquid\]: unknown key .tesnet."),
+        ("binance", {}, "api_key_file is missing"),
+        ("other", {}, "the kind must be one of binance, bybit"),
+        ("gmx@arbitrum", {}, r"needs \[chains.42161\]"),
+        (
+            "hyperliquid",
+            {"move_profit": {"daily_limit": 1, "destinations": {"okx": "0x12"}}},
+            "move_profit",
+        ),
+    ],
+)
+def test_a_faulty_section_gets_one_message(world, name, section, message):
+    with pytest.raises(ValueError, match=message):
+        venues_of(world, **{name: section}).exchange(name)
+
+
+@pytest.mark.parametrize(("days", "grade"), [(90, Grade.FINE), (3, Grade.ODD), (-1, Grade.BAD)])
+async def test_doctor_warns_before_an_approval_ends(autojump_clock, world, days, grade):
+    account, venues = world.guard(SHORT), venues_of(world)
+    await world.approve(SHORT, days=days)
+    async with world.running() as guard:
+        venues.exchanges["hyperliquid"] = guard.venues.for_account(account)
+        (finding,) = await _key_findings(SimpleNamespace(venues=venues, accounts=[account]))
+    assert finding.grade is grade
