@@ -30,7 +30,16 @@ from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, published_prices, read_seri
 from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.progress import Progress
-from keeper.devnet.scenarios import flows, founding, guard, liquidation, neutral, quorum, upgrade
+from keeper.devnet.scenarios import (
+    basis,
+    flows,
+    founding,
+    guard,
+    liquidation,
+    neutral,
+    quorum,
+    upgrade,
+)
 
 app = typer.Typer(no_args_is_help=True, help="Start and drive a local network on real chains.")
 
@@ -45,12 +54,13 @@ SCENARIOS = {
     "neutral": "a keeper's basis stays neutral over two venues; its twin drifts, and is liquidated",
     "orders": "keepers bid rebates for orders; a killed winner is slashed, and the next delivers",
     "founding": "operators found a network by the guides; one more joins, wins, and takes a seat",
+    "basis": "a long on Aave v3 and a short on a stand-in Hyperliquid survive a rise and a crash",
     "idle": "start, and do nothing (with --keep)",
 }
 LEAST_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """What a scenario needs beside two chains and the policy that keepers bid by."""
-STANDALONE = ("guard", "founding")
+STANDALONE = ("guard", "founding", "basis")
 """Scenarios that start and stop their own chains."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
 
@@ -124,8 +134,10 @@ def up(
             kept = partial(_keep_running, progress, value, report) if keep else None
             play = partial(guard.run, folder, CACHE, progress.say, skies, script, kept)
             outcome = trio.run(_alone, play, progress, value, report)
-        elif scenario == "founding":
-            play = partial(founding.run, folder, CACHE, progress.say)
+        elif scenario in STANDALONE:
+            play = partial(
+                (basis if scenario == "basis" else founding).run, folder, CACHE, progress.say
+            )
             outcome = trio.run(_alone, play, progress, value, report)
         else:
             outcome = trio.run(

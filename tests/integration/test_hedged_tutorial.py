@@ -81,7 +81,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     not stage.deposits
                     or max(await stage.sizes()) > 9.9
                     or await stage.delta() > basis.BAND
-                ):  # noqa: ASYNC110 polls another process
+                ):
                     await trio.sleep(0.2)
             page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
             assert len(page.json()["portfolio"]["accounts"]) == 2
