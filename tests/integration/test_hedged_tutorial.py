@@ -77,12 +77,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         await keeper.start()
         try:
             with fail_after(60):
-                while (
-                    not stage.deposits
-                    or max(await stage.sizes()) > 9.9
-                    or await stage.delta() > basis.BAND
-                ):
+                matched = False
+                while not (matched and stage.deposits):
                     await trio.sleep(0.2)
+                    matched = max(await stage.sizes()) < 9.9 and await stage.delta() <= basis.BAND
             page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
             assert len(page.json()["portfolio"]["accounts"]) == 2
         finally:

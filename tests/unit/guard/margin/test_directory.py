@@ -37,7 +37,7 @@ def venues_of(world, **exchanges):
     return directory.AllVenues(config, context.evm, world.margin, live=True, clock=context.clock)
 
 
-async def test_a_plug_in_venue_is_guarded_through_its_entry_point(autojump_clock, world, monkeypatch):
+async def test_a_plug_in_is_guarded_through_its_entry_point(autojump_clock, world, monkeypatch):
     monkeypatch.setattr(directory, "entry_points", lambda group: [EntryPoint("mine", "x:y", group)])
     monkeypatch.setattr(directory, "kinds", directory.kinds.__wrapped__)
     monkeypatch.setattr(EntryPoint, "load", lambda _: WatchOnly)

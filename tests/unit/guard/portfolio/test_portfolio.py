@@ -12,7 +12,9 @@ from keeper.devnet.hyperliquid.server import serve
 from keeper.guard.portfolio import read_portfolio
 from keeper.guard.portfolio.loans import loan_account
 from keeper.guard.position import TokenPosition
+from keeper.node.api.status import StatusRoutes
 from keeper.venues.hyperliquid.accounts import read_all
+from tests.support import page
 from tests.support.hyperliquid import LATENCY_S, Wire
 
 OWNER, SUB, AGENT = ("0x" + digits * 20 for digits in ("11", "22", "33"))
@@ -129,26 +131,16 @@ def test_a_loan_is_liquidated_where_its_health_factor_is_one():
     assert account.size_of("ETH") == 100
 
 
-def test_a_networks_accounts_are_read_from_a_keeper():
-    legs = [
-        {
-            "market": "USDC",
-            "underlying": "USD",
-            "kind": "collateral",
-            "size": 10**9,
-            "decimals": 6,
-            "price_e8": 10**8,
-        },
-        {
-            "market": "ETH-USD",
-            "underlying": "ETH",
-            "kind": "perp",
-            "size": -5 * 10**18,
-            "decimals": 18,
-            "price_e8": 2 * 10**11,
-        },
-    ]
-    row = {"number": 0, "legs": legs, "equity_uusd": 10**9, "mmr_uusd": 5 * 10**8}
-    with serve(lambda path, _: (200, [row] if path == f"/accounts?owner={OWNER}" else [])) as url:
-        (account,) = read_portfolio(OWNER, venues=["flowkeeper"], urls={"flowkeeper": url}).accounts
-    assert (account.size_of("ETH"), account.maintenance) == (-5, 500)
+def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
+    shop = page.Shop(tmp_path, traders=1)
+    route = StatusRoutes("live", shop.metrics, list, (), lambda: shop.shown).routes()["/accounts"]
+    with serve(lambda path, _: (200, json.loads(route(path.partition("?")[2]).body))) as url:
+        found = read_portfolio(f"0x{1_000:040x}", venues=["flowkeeper"], urls={"flowkeeper": url})
+    margin, (account,) = shop.shown.sealed.margins[page.trader(0)], found.accounts
+    shop.store.close()
+    assert account.size_of("ETH") == 4
+    assert (account.equity * 10**6, round(account.maintenance * 10**6)) == (
+        margin.equity,
+        margin.mmr,
+    )
+    assert 0 < account.distance < 1
