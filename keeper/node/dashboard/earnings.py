@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from keeper.common.units import ChainId, ceil_div
-from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
 from keeper.node.dashboard.formatting import chain_name, coins, dollars, gas, title
 from keeper.node.monitoring.gas_balance import GWEI, GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
@@ -12,6 +12,17 @@ from policies.lib.view_index import WEI_PRICE
 
 PLENTY = 1_000
 """Transactions beyond which nobody counts."""
+LABELS: dict[str, str] = {
+    EarningKind.LIQUIDATIONS: "Liquidations, after their gas",
+    EarningKind.OTHER_WORK: "Other work",
+    EarningKind.PENALTIES: "Fines",
+    EarningKind.FILL_FEES: "Fees for filling orders",
+    EarningKind.MEMBER_REWARDS: "Member rewards",
+    EarningKind.AWARD_REWARDS: "Rewards for executed awards",
+    EarningKind.GAS_REFUNDS: "Gas refunds",
+    EarningKind.GUARD_BRIDGE_FEES: "Bridge fees of the guard, at most",
+    EarningKind.RPC_CALLS: "RPC calls, at the configured price",
+}
 
 
 class Earnings:
@@ -36,8 +47,13 @@ class Earnings:
     def part(self) -> dict[str, Any]:
         """Return this part of the page."""
         flow: list[dict[str, Any]] = [
-            {"id": what, "what": what, "times": times, "uusd": uusd}
-            for what, times, uusd in self._diary.earned()
+            {
+                "id": VERSION_2_LABELS.get(code, code),
+                "what": LABELS.get(code, code),
+                "times": times,
+                "uusd": uusd,
+            }
+            for code, times, uusd in self._diary.earned()
         ]
         flow += self._gas()
         total = sum(row["uusd"] or 0 for row in flow)

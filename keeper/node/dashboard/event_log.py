@@ -9,6 +9,7 @@ import json
 import sqlite3
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any
 
 from keeper.common.store import Store
@@ -31,6 +32,34 @@ _ALL_EARNED = (
     " SELECT what, chain, times, uusd, gas_gwei FROM earned_before)"
 )
 _COLUMNS = "id, at, state, text, why, uusd, account, facts"
+
+
+class EarningKind(StrEnum):
+    """The stored code of an income or a cost. The dashboard's labels may change; these may not."""
+
+    LIQUIDATIONS = "liquidations"
+    OTHER_WORK = "other_work"
+    PENALTIES = "penalties"
+    FILL_FEES = "fill_fees"
+    MEMBER_REWARDS = "member_rewards"
+    AWARD_REWARDS = "award_rewards"
+    GAS_REFUNDS = "gas_refunds"
+    GUARD_BRIDGE_FEES = "guard_bridge_fees"
+    RPC_CALLS = "rpc_calls"
+
+
+VERSION_2_LABELS: dict[str, str] = {
+    EarningKind.LIQUIDATIONS: "Liquidations, after their gas",
+    EarningKind.OTHER_WORK: "Other work",
+    EarningKind.PENALTIES: "Fines",
+    EarningKind.FILL_FEES: "Fees for filling orders",
+    EarningKind.MEMBER_REWARDS: "Member rewards",
+    EarningKind.AWARD_REWARDS: "Rewards for executed awards",
+    EarningKind.GAS_REFUNDS: "Gas refunds",
+    EarningKind.GUARD_BRIDGE_FEES: "Bridge fees of the guard, at most",
+    EarningKind.RPC_CALLS: "RPC calls, at the configured price",
+}
+"""Tables up to version 2 stored these texts. They remain the row ids in `/overview`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,14 +92,14 @@ class EventLog:
         self._store = store
         store.table(
             "operator",
-            2,
+            3,
             "CREATE TABLE happenings (id INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE,"
             " at INTEGER NOT NULL, state TEXT NOT NULL, text TEXT NOT NULL, why TEXT NOT NULL,"
             " uusd INTEGER, account TEXT, facts TEXT NOT NULL)",
             "CREATE INDEX happenings_account ON happenings (account, id)",
             "CREATE TABLE told (key TEXT PRIMARY KEY, trouble TEXT NOT NULL) WITHOUT ROWID",
             *_EARNED,
-            steps={(1, 2): _number_earned},
+            steps={(1, 2): _number_earned, (2, 3): _replace_labels},
         )
 
     def tell(self, happening: DashboardEvent, at_ms: int) -> bool:
@@ -135,7 +164,9 @@ class EventLog:
 
     # money
 
-    def earn(self, key: bytes, what: str, uusd: int, chain: int = 0, gas_gwei: int = 0) -> None:
+    def earn(
+        self, key: bytes, what: EarningKind, uusd: int, chain: int = 0, gas_gwei: int = 0
+    ) -> None:
         """Book once what a transaction or a fine brought.
 
         Args:
@@ -161,7 +192,7 @@ class EventLog:
             rows.execute(f"DELETE {old}", (BOOKED,))
 
     def earned(self) -> list[tuple[str, int, int]]:
-        """Return (what for, how often, µUSD) of everything booked."""
+        """Return (code, count, µUSD) for each kind of income or cost, largest first."""
         return self._store.read(
             f"SELECT what, sum(times), sum(uusd) FROM {_ALL_EARNED} GROUP BY what"  # noqa: S608 constant text
             " ORDER BY sum(uusd) DESC"
@@ -184,6 +215,12 @@ def _number_earned(rows: sqlite3.Connection) -> None:
     columns = "key, what, uusd, chain, gas_gwei"
     rows.execute(f"INSERT INTO earned ({columns}) SELECT {columns} FROM earned_once")  # noqa: S608 constant text
     rows.execute("DROP TABLE earned_once")
+
+
+def _replace_labels(rows: sqlite3.Connection) -> None:
+    """Migrate to version 3, which stores codes in place of labels."""
+    rows.executemany("UPDATE earned SET what = ? WHERE what = ?", VERSION_2_LABELS.items())
+    rows.executemany("UPDATE earned_before SET what = ? WHERE what = ?", VERSION_2_LABELS.items())
 
 
 def _row(row: tuple[Any, ...]) -> dict[str, Any]:

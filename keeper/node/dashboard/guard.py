@@ -15,7 +15,7 @@ from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
 from keeper.node.dashboard.accounts import LINE
-from keeper.node.dashboard.event_log import DashboardEvent, EventLog
+from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import (
     CHAINS,
     MOST_HEALTH,
@@ -158,7 +158,7 @@ class GuardDashboard:
         if self._events.tell(event, int(at_s * 1000)) and notify:
             self._announce(text, f"{why}\n{self._summary(rescue.account)}", Urgency.SOON)
         if phase is Phase.DONE and rescue.fee:
-            self._events.earn(rescue.id, "Bridge fees of the guard, at most", -rescue.fee)
+            self._events.earn(rescue.id, EarningKind.GUARD_BRIDGE_FEES, -rescue.fee)
 
     def _summary(self, key: bytes) -> str:
         status = self._guard.status_of(key)

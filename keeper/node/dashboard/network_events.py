@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.accounts import NetworkAccounts
-from keeper.node.dashboard.event_log import DashboardEvent, EventLog
+from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
 from keeper.node.dashboard.receipts import book, tell_act
 from keeper.node.monitoring.alerts import Urgency
@@ -110,7 +110,7 @@ class NetworkEvents:
             return
         cost = ceil_div(amount * self._coin(decision.chain), WEI_PRICE)
         if cost:
-            self._diary.earn(decision.leaf, "Fines", -cost)
+            self._diary.earn(decision.leaf, EarningKind.PENALTIES, -cost)
         self._diary.tell(
             DashboardEvent(
                 f"penalty {decision.leaf.hex()}",
@@ -136,7 +136,7 @@ class NetworkEvents:
         if not isinstance(entry, Received):
             return
         if entry.step != "execute":
-            book(self._diary, entry, "Other work")
+            book(self._diary, entry, EarningKind.OTHER_WORK)
             tell_act(self._diary, entry)
             return
         book(self._diary, entry)

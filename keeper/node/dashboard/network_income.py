@@ -6,17 +6,16 @@ from keeper.common.units import PPM
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
-from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.event_log import EarningKind, EventLog
 from keeper.settings.config import Config
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.outstanding import is_expired, is_used
 
 POOLS = {
-    SystemAccount.COMMITTEE: "Member rewards",
-    SystemAccount.CONSISTENCY: "Rewards for executed awards",
-    SystemAccount.PROTOCOL: "Gas refunds",
+    SystemAccount.COMMITTEE: EarningKind.MEMBER_REWARDS,
+    SystemAccount.CONSISTENCY: EarningKind.AWARD_REWARDS,
+    SystemAccount.PROTOCOL: EarningKind.GAS_REFUNDS,
 }
-RPC_ROW = "RPC calls, at the configured price"
 BOOK_RPC_S = 3_600.0
 DAY_S = 86_400
 
@@ -51,7 +50,7 @@ class NetworkIncome:
         elif (elapsed := now - self._rpc_booked_at) >= BOOK_RPC_S:
             self._rpc_booked_at = now
             if cost := round(self._rpc_uusd_a_day() * elapsed / DAY_S):
-                self._log.earn(self._parts.random_bytes(16), RPC_ROW, -cost)
+                self._log.earn(self._parts.random_bytes(16), EarningKind.RPC_CALLS, -cost)
 
     def _book_payouts(self) -> None:
         shown, network = self._shown(), self._parts.network

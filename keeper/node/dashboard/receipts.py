@@ -7,16 +7,14 @@ desk ─▶ record ─▶ Received ─┬▶ earned, after its gas
 import time
 
 from keeper.common.units import ceil_div
-from keeper.node.dashboard.event_log import DashboardEvent, EventLog
+from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import chain_name, dollars, title
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GWEI
 from policies.records.format import Received
 
-LIQUIDATIONS = "Liquidations, after their gas"
 
-
-def book(diary: EventLog, entry: Received, what: str = LIQUIDATIONS) -> None:
+def book(diary: EventLog, entry: Received, what: EarningKind = EarningKind.LIQUIDATIONS) -> None:
     """Book what a transaction brought, and what it paid for gas."""
     paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
     diary.earn(entry.hash, what, entry.realised, entry.chain, paid)

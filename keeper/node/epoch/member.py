@@ -11,7 +11,7 @@ from keeper.common.legs import LegKind
 from keeper.contracts.records.positions import system_accounts
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
-from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.event_log import EarningKind, EventLog
 from keeper.node.duties.activation import Activator
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.awards import AwardRunner
@@ -189,7 +189,7 @@ class MemberWork:
             self.session.me,
             committee.size,
             parts.metrics,
-            earned=partial(EventLog(parts.store).earn, what="Fees for filling orders"),
+            earned=partial(EventLog(parts.store).earn, what=EarningKind.FILL_FEES),
         )
         self.activator = Activator(
             parts.network, parts.watchers, parts.executor, self.session.me, committee.size

@@ -5,7 +5,8 @@ from typing import Any, cast
 
 from keeper.common.store import Store
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
-from keeper.node.dashboard.event_log import BOOKED, KEPT, DashboardEvent, EventLog
+from keeper.node.dashboard.earnings import LABELS, Earnings
+from keeper.node.dashboard.event_log import BOOKED, KEPT, DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.monitoring.alerts import Urgency
 
@@ -37,6 +38,37 @@ def test_what_an_older_release_booked_still_counts() -> None:
     diary.earn(b"\x03", "Work", 1, 8, 3)
     assert diary.earned() == [("Work", 3, 12)]
     assert diary.gas_booked() == {7: (1, 1), 8: (2, 5)}
+
+
+def test_sums_stored_by_label_continue_under_their_codes(monkeypatch) -> None:
+    store = Store(":memory:")
+    store.table(
+        "operator",
+        2,
+        "CREATE TABLE earned (id INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, what TEXT NOT NULL,"
+        " uusd INTEGER NOT NULL, chain INTEGER NOT NULL, gas_gwei INTEGER NOT NULL)",
+        "CREATE TABLE earned_before (what TEXT NOT NULL, chain INTEGER NOT NULL,"
+        " times INTEGER NOT NULL, uusd INTEGER NOT NULL, gas_gwei INTEGER NOT NULL,"
+        " PRIMARY KEY (what, chain)) WITHOUT ROWID",
+        "INSERT INTO earned VALUES (1, X'01', 'Liquidations, after their gas', 50, 7, 1),"
+        " (2, X'02', 'Fines', -4, 0, 0), (3, X'03', 'Other work', 2, 7, 1)",
+        "INSERT INTO earned_before VALUES ('Liquidations, after their gas', 7, 10, 900, 10)",
+    )
+    log = EventLog(store)
+    log.earn(b"\x01", EarningKind.LIQUIDATIONS, 50, 7, 1)  # already stored
+    log.earn(b"\x04", EarningKind.LIQUIDATIONS, 7, 7, 1)
+    assert log.earned() == [("liquidations", 12, 957), ("other_work", 1, 2), ("penalties", 1, -4)]
+    assert log.gas_booked() == {7: (13, 13)}
+
+    monkeypatch.setitem(LABELS, EarningKind.PENALTIES, "A new label")
+    ledger, balances = SimpleNamespace(fees=dict), SimpleNamespace(held={})
+    rows = Earnings(log, cast(Any, ledger), cast(Any, balances), lambda _: 0).part()["flow"]
+    assert rows[2] == {"id": "Fines", "what": "A new label", "times": 1, "uusd": -4}
+    assert rows[-1]["uusd"] == 955
+
+
+def test_every_earning_kind_has_a_label() -> None:
+    assert set(LABELS) == set(EarningKind)
 
 
 def test_a_start_tells_no_old_rescue_as_news() -> None:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from keeper.common.store import Store
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.network_income import RPC_ROW, NetworkIncome
+from keeper.node.dashboard.network_income import NetworkIncome
 from keeper.snapshot.competition.payout import PayoutRule
 from tests.support.clearing_model import NETWORK, USD, A, World
 
@@ -40,12 +40,12 @@ def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires(tmp_path):
         world.bring(decision)
     world.view()
     income.look(0)
-    assert log.earned() == [("Member rewards", 1, 10 * USD)]
+    assert log.earned() == [("member_rewards", 1, 10 * USD)]
 
 
 def test_rpc_calls_are_booked_every_hour(tmp_path):
     income, log = keeper(tmp_path, World(), price=10)
     for now in (0, 3_599, 3_600):
         income.look(now)
-    assert log.earned() == [(RPC_ROW, 1, -20_000)]
+    assert log.earned() == [("rpc_calls", 1, -20_000)]
     assert "48,000 RPC calls a day, about $14.40 a month" in income.rpc_text()
