@@ -39,8 +39,8 @@ SECTIONS: dict[str, dict[str, Command]] = {
         "route": Command("route.app", "Quote cross-chain routes and inspect transfers."),
     },
     "Trade on a network": {
-        "account": Command("account.app", "Inspect a margin account and trade with it."),
-        "intent": Command("intent.app", "Open and track cross-chain orders (ERC-7683)."),
+        "account": Command("account.app", "Deposit, trade and withdraw with a margin account."),
+        "intent": Command("intent.app", "State an outcome across chains, and track it."),
         "flow": Command("flow.app", "Run atomic operations across several chains."),
         "house": Command("house", "Deposit into or withdraw from a venue's liquidity pool."),
         "coins": Command("coins", "Use bitcoin or litecoin as collateral."),

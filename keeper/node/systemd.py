@@ -1,7 +1,6 @@
-"""The systemd unit of a keeper: started at boot, restarted, and shut in.
+"""Generate the systemd unit that starts, restarts and confines a keeper.
 
-It may read the system and write its home, and has no rights besides. `systemd-analyze security`
-judges it; docs/how-to/operate.md has the figure.
+The unit can read the system and write only the home. A test checks it with `systemd-analyze`.
 """
 
 import sys

@@ -1,5 +1,5 @@
 # A keeper with Prometheus and Grafana. From the root of the source:
-#   keeper init ./home …                       # as in docs/how-to/operate.md; the password into ./home/password
+#   keeper init ./home …                       # as in docs/how-to/run-as-a-service.md; the password into ./home/password
 #   docker compose -f scripts/deploy/compose.yml up -d
 # Pages: keeper http://127.0.0.1:9640/   Grafana http://127.0.0.1:3000/
 # In keeper.toml: [p2p] listen = "/ip4/0.0.0.0/tcp/4001", [http] host = "0.0.0.0"; only the ports below are open.

@@ -16,7 +16,7 @@ __all__ = ["anvil_binary"]
 
 async def test_four_lines_lead_to_a_first_decision(anvil_binary: Path, tmp_path: Path) -> None:
     setup, init, add, run = lines()
-    assert setup == "scripts/setup && source .venv/bin/activate"
+    assert setup == "scripts/setup --minimal && source .venv/bin/activate"
     assert run == "keeper run --home ~/keeper"
     async with newcomer(anvil_binary, tmp_path) as somebody:
         anvil, types = somebody.made.shop.anvil, somebody.types

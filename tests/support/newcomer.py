@@ -23,7 +23,7 @@ PLACE, PASSWORD = "aave_v3@base", "alone"
 def lines() -> list[str]:
     """Return what the README lets a newcomer type."""
     text = (ROOT / "README.md").read_text(encoding="utf-8")
-    (block,) = re.findall(r"## A keeper of your own\n.*?```\n(.*?)```", text, re.DOTALL)
+    (block,) = re.findall(r"## Liquidate on Aave\n.*?```\n(.*?)```", text, re.DOTALL)
     return [line.partition("  #")[0].rstrip() for line in block.splitlines()]
 
 

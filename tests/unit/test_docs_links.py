@@ -1,0 +1,23 @@
+"""Every relative link in the docs leads to a file, and the index lists every page."""
+
+import re
+
+from tests.support.shared import ROOT
+
+DOCS = ROOT / "docs"
+
+
+def linked(page):
+    targets = re.findall(r"\]\(([^)#\s]+)[^)]*\)", page.read_text())
+    return {(page.parent / target).resolve() for target in targets if "://" not in target}
+
+
+def test_relative_links_lead_to_files():
+    pages = [*ROOT.glob("*.md"), *DOCS.rglob("*.md")]
+    broken = [(page.name, to.name) for page in pages for to in linked(page) if not to.exists()]
+    assert broken == []
+
+
+def test_the_index_lists_every_page():
+    index = DOCS / "README.md"
+    assert set(DOCS.rglob("*.md")) - linked(index) == {index}
