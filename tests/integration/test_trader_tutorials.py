@@ -1,0 +1,143 @@
+"""The trader's and the policy author's tutorials, run command by command on one kept devnet."""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from keeper.devnet.cluster import patient
+from keeper.flows.client import Client
+from tests.support.anvil import anvil_binary
+from tests.support.shared import ROOT
+
+__all__ = ["anvil_binary"]
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
+USD = 10**6
+DEVNET = "keeper devnet up --scenario idle --keep -n 2 --dir net"
+PAYEE = "0x70997970C51812dc3A010C7d01b50e0d17dc79C8"
+
+
+def until(what, check, seconds=90):
+    deadline = time.monotonic() + patient(seconds)
+    while not (found := check()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.5)
+    return found
+
+
+class Reader:
+    """Types a tutorial's commands in one folder."""
+
+    def __init__(self, folder, stack, started):
+        self.folder, self.stack, self.started = folder, stack, started
+        self.environment = os.environ | {"XDG_STATE_HOME": str(folder / "state")}
+
+    def argv(self, line):
+        program, *words = shlex.split(line)
+        return [sys.executable, *(["-m", "keeper"] if program == "keeper" else []), *words]
+
+    def run(self, line, check=True):
+        done = subprocess.run(
+            self.argv(line), cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL,
+            capture_output=True, text=True, timeout=patient(150), check=False,
+        )  # fmt: skip
+        print(f"{time.strftime('%X')} $ {line}\n{done.stderr}{done.stdout}", flush=True)
+        assert not check or done.returncode == 0, done.stderr
+        return done.stdout
+
+    def json(self, line):
+        return json.loads(self.run(f"{line} --json", check=False) or "{}")
+
+    def start(self, line):
+        """Start a command that keeps running, unless an earlier tutorial has started it."""
+        log = self.folder / f"{line.split()[1]}.log"
+        if line not in self.started:
+            with log.open("w") as out:
+                process = subprocess.Popen(
+                    self.argv(line), cwd=self.folder, env=self.environment, stdout=out, stderr=out
+                )
+            self.stack.callback(process.wait, 60)
+            self.stack.callback(process.terminate)
+            self.started[line] = process
+        if "devnet up" in line:
+            process = self.started[line]
+            until(
+                "the devnet", lambda: process.poll() is not None or "running in" in log.read_text()
+            )
+            assert process.poll() is None, log.read_text()
+
+    def follow(self, name, before_shock=lambda: None):
+        """Run a tutorial, and return the output of each command."""
+        page, output = (ROOT / "docs" / "tutorials" / name).read_text(), {}
+        for file, code in re.findall(r"Save \w+ as `(.+?)`.*?```python\n(.*?)```", page, re.DOTALL):
+            (self.folder / file).write_text(code)
+        for line in "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).splitlines():
+            if line.startswith("export "):
+                self.environment |= dict(pair.split("=") for pair in line.split()[1:])
+                continue
+            if line.startswith(("keeper devnet up", "keeper join")):
+                self.start(line)
+                continue
+            if line.startswith("keeper devnet shock"):
+                before_shock()
+            if line.startswith("keeper status"):
+                until("the joiner's bond", lambda line=line: is_bidding(self.json(line)))
+            if line.startswith("keeper policy tasks"):
+                until("an executed task", lambda line=line: executed(self.json(line)))
+            output[line] = self.run(line)
+        return output
+
+
+def is_bidding(status):
+    return status.get("sealed_view") and all(wait["code"] != "bond" for wait in status["waits"])
+
+
+def executed(tasks):
+    return [task for task in tasks if task["realised"] is not None]
+
+
+def check_trader(reader, output):
+    folder = reader.folder
+    client = Client(folder / "net", folder / "trader.key", state_dir=folder / "state/flowkeeper")
+    intents = client.intents()
+    assert sorted((one.kind, one.state) for one in intents) == [
+        (kind, "completed") for kind in ("deliver", "hold", "protect", "withdraw")
+    ]
+    topped_up = next(one for one in intents if one.kind == "protect").steps[0].result
+    assert 0 < topped_up["deposited_uusd"] <= 20_000 * USD
+    state = client.show()
+    assert [(one.chain, one.size) for one in state.positions] == [(31502, 2 * 10**8)]
+    assert state.health_ppm >= 50 * USD
+    held = state.balances[1].wallet + state.balances[1].deposited
+    assert (102_000 - 260) * USD < held < (102_000 - 250) * USD  # fees are a few dollars
+    assert Client(folder / "net", address=PAYEE).show().balances[0].wallet == 250 * USD
+    assert "withdrawal paid" in output["python first_trade.py"]
+
+
+def check_policy_author(reader):
+    (task, *_) = executed(reader.json("keeper policy tasks net/joiner/records"))
+    story = reader.json(f"keeper policy explain {task['task'][2:]} net/joiner/records")
+    me = reader.json("keeper status --home net/joiner")["address"]
+    assert story["awards"][0]["ranks"][0].lower() == me.lower()
+    assert len(story["awards"][0]["ranks"]) > 1, "the built-in policy must have bid too"
+    assert {decision["why"] for decision in story["decisions"]} == {"a share of the bonus"}
+    assert story["receipts"][-1]["status"]
+
+
+def test_both_tutorials_reach_their_results(tmp_path, anvil_binary):
+    """The two readers work side by side. The price falls only when the trader has finished."""
+    with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
+        started = {}
+        trader, author = (Reader(tmp_path, stack, started) for _ in range(2))
+        trader.start(DEVNET)
+        trading = pool.submit(lambda: check_trader(trader, trader.follow("trade-across-chains.md")))
+        author.follow("write-a-liquidation-policy.md", before_shock=trading.result)
+        check_policy_author(author)
+        assert len(started) == 2, "both tutorials start the same devnet, and one keeper joins"
