@@ -5,6 +5,7 @@ from decimal import Decimal
 
 import pytest
 import trio
+from msgspec import structs
 
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import MAX_READS
@@ -197,6 +198,28 @@ async def test_profit_moves_only_when_configured_and_only_up_to_the_daily_cap(
     transfers = world.sent("sendAsset")
     assert {one["destination"] for one in transfers} == {SHORT}
     assert 2_950 <= sum(Decimal(one["amount"]) for one in transfers) <= 3_000
+
+
+async def test_profit_for_another_venue_is_withdrawn_once_to_the_listed_address(
+    autojump_clock, world, tmp_path
+):
+    await world.open_pair()
+    (pair,) = world.margin.pairs()
+    elsewhere = structs.replace(
+        pair, legs=(pair.legs[0], structs.replace(pair.legs[1], venue="okx"))
+    )
+    world.margin.update_pairs([elsewhere])
+    (tmp_path / "long.key").write_text(LONG_KEY.hex())
+    (tmp_path / "long.key").chmod(0o600)
+    allowed = {"daily_limit": 50_000, "destinations": {"okx": KEEPER}, "key_file": "long.key"}
+    world.home, world.section = tmp_path, {"testnet": True, "move_profit": allowed}
+    world.exchange.deposit(LONG, 12_000)
+    async with world.running() as guard:
+        await trio.sleep(300)
+        assert "rescuing" not in alerts(guard)
+    (sent,) = world.exchange.executed
+    assert (sent["type"], sent["destination"]) == ("withdraw3", KEEPER)
+    assert world.exchange.cross(world.exchange.traders[LONG], "")[0] > 16_000
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,6 @@ The venue accepts each nonce of a signer once, so an action can safely be sent a
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -23,9 +22,9 @@ import trio
 from keeper.bridges.known import CCTP_SERVICE
 from keeper.bridges.services import Fetch, fetch_json
 from keeper.common.errors import FlowkeeperError, RemoteFault
-from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.guard.adapters import hyperliquid_users as reads
+from keeper.guard.adapters.hyperliquid_agents import agent_of, check_approval
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits, built_in_origins
 from keeper.guard.adapters.hyperliquid_outcomes import EXPIRY_S, HyperliquidOutcomes
 from keeper.guard.formatting import NO_DEBT
@@ -62,8 +61,6 @@ from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
 from keeper.venues.underlyings import underlying_of
 
 ACTION_S, BALANCE_S, URGENT_BALANCE_S = 2, 60, 10
-WARN_S = 7 * 86_400
-"""How long before the end of an approval its owner is asked to renew it."""
 ISOLATED = "isolated margin"
 
 
@@ -124,41 +121,16 @@ class HyperliquidVenue(base.MarginVenue):
         return read_secret(path, self.context.password)
 
     async def agent(self, salt: bytes) -> signing.AgentSigner:
-        """Return an agent wallet. It is derived from the operator key, so it is never stored."""
+        """Return the agent wallet of a salt."""
         await self._open_keys()
-        secret = keccak(b"flowkeeper hyperliquid agent" + salt + self._operator)
-        return signing.AgentSigner(secret, mainnet=self.mainnet)
+        return agent_of(self._operator, salt, mainnet=self.mainnet)
 
     async def _approval(self, user: str, *, needed: bool = False) -> KeyCheck:
-        """Check an address's agent wallet; a fatal finding means that it cannot act."""
         command = f"keeper guard key {self.name} --account {user}"
         if (stored := self.context.store.agents(self.name).get(user)) is None:
             return KeyCheck("the guard has no agent wallet for it", command, True)
-        address, until_ms = (await self.agent(stored[1])).address, 0
-        for max_age_s in (reads.APPROVAL_S, reads.RECHECK_S):
-            listed = await self._users.cached("extraAgents", max_age_s, stored[0], needed=needed)
-            if listed is None:
-                return KeyCheck("the approval has not been checked yet")
-            with parsing():
-                ends = [row["validUntil"] for row in listed if row["address"].lower() == address]
-                until_ms = max(
-                    (end or self._users.now_ms() + 2_000 * WARN_S for end in ends), default=0
-                )
-            if until_ms > self._users.now_ms():
-                day = datetime.fromtimestamp(until_ms // 1000, UTC).date()
-                soon = until_ms < self._users.now_ms() + WARN_S * 1000
-                return KeyCheck(
-                    f"the agent wallet is approved until {day}", f"{command} --renew" * soon
-                )
-        if until_ms:
-            return KeyCheck(
-                f"the approval of the agent wallet {address} has expired",
-                f"{command} --renew",
-                True,
-            )
-        return KeyCheck(
-            f"the agent wallet {address} is not approved, or its approval has ended", command, True
-        )
+        agent = await self.agent(stored[1])
+        return await check_approval(self._users, stored[0], agent.address, command, needed=needed)
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check the approvals of the agent wallets, and the key for withdrawals."""

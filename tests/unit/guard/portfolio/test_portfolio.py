@@ -1,3 +1,4 @@
+import asyncio
 import json
 from decimal import Decimal
 
@@ -6,6 +7,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
+from keeper.cli.mcp import server_of
 from keeper.common.errors import ConfigError
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
@@ -13,6 +15,8 @@ from keeper.guard.portfolio import read_portfolio
 from keeper.guard.portfolio.loans import loan_account
 from keeper.guard.position import TokenPosition
 from keeper.node.api.status import StatusRoutes
+from keeper.settings.config import Config
+from keeper.settings.sections import ChainSection, Http, NodeSection
 from keeper.venues.hyperliquid.accounts import read_all
 from tests.support import page
 from tests.support.hyperliquid import LATENCY_S, Wire
@@ -144,3 +148,14 @@ def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
         margin.mmr,
     )
     assert 0 < account.distance < 1
+
+
+def test_an_assistant_gets_the_same_view(venue, tmp_path):
+    chains = {1: ChainSection(("http://127.0.0.1:1",))}
+    settings = Config(
+        home=tmp_path, node=NodeSection("shadow"), http=Http(1), chains=chains,
+        exchanges={"hyperliquid": {"url": venue[1]}},
+    )  # fmt: skip
+    call = server_of(settings).call_tool("portfolio", {"address": OWNER, "venues": ["hyperliquid"]})
+    answer = asyncio.run(call)
+    assert json.loads(answer.content[0].text) == json.loads(run(venue[1], "--json").output)

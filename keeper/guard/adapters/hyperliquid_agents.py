@@ -1,0 +1,54 @@
+"""The guard's agent wallets on Hyperliquid, and the state of their approvals."""
+
+from datetime import UTC, datetime
+
+from keeper.common.hashing import keccak
+from keeper.guard.adapters.hyperliquid_users import APPROVAL_S, RECHECK_S, HyperliquidUsers
+from keeper.guard.margin.venue import KeyCheck
+from keeper.venues.hyperliquid.accounts import parsing
+from keeper.venues.hyperliquid.signing import AgentSigner
+
+WARN_MS = 7 * 86_400_000
+"""How long before the end of an approval its owner is asked to renew it."""
+
+
+def agent_of(operator: bytes, salt: bytes, *, mainnet: bool) -> AgentSigner:
+    """Derive an agent wallet, so that its key is never stored.
+
+    Each wallet has a new salt, because the venue forgets the nonces of an expired wallet, and its
+    old actions could be replayed if its address were approved again.
+    """
+    return AgentSigner(keccak(b"flowkeeper hyperliquid agent" + salt + operator), mainnet=mainnet)
+
+
+async def check_approval(
+    users: HyperliquidUsers, master: str, agent: str, command: str, *, needed: bool
+) -> KeyCheck:
+    """Check that an address has approved an agent wallet; a fatal finding means that it cannot act.
+
+    Args:
+        users: caches the venue's list.
+        master: the address that approves.
+        agent: the agent wallet's address.
+        command: the command that prints an approval.
+        needed: ask even if the rate limit has no headroom.
+    """
+    ends: list[int | None] = []
+    for max_age_s in (APPROVAL_S, RECHECK_S):
+        listed = await users.cached("extraAgents", max_age_s, master, needed=needed)
+        if listed is None:
+            return KeyCheck("the approval has not been checked yet")
+        with parsing():
+            ends = [row["validUntil"] for row in listed if row["address"].lower() == agent]
+            if None in ends:
+                return KeyCheck("the agent wallet is approved")
+            until_ms = max((int(end or 0) for end in ends), default=0)
+            if until_ms > users.now_ms():
+                day = datetime.fromtimestamp(until_ms // 1000, UTC).date()
+                remedy = f"{command} --renew" if until_ms < users.now_ms() + WARN_MS else ""
+                return KeyCheck(f"the agent wallet is approved until {day}", remedy)
+    if ends:
+        text = f"the approval of the agent wallet {agent} has expired"
+        return KeyCheck(text, f"{command} --renew", True)
+    text = f"the agent wallet {agent} is not approved (add --renew if it was approved before)"
+    return KeyCheck(text, command, True)
