@@ -29,7 +29,7 @@ async def inspect(
     config: Config,
     funds: bytes,
     work: Callable[[Guard], Awaitable[T]],
-    changed: Sequence[GuardedAccount] = (),
+    changed: Sequence[GuardedAccount] | None = (),
 ) -> T:
     """Read and plan for all accounts as the running keeper would, and pass the guard to `work`.
 
@@ -37,7 +37,7 @@ async def inspect(
         config: the home.
         funds: the address of the guard's account.
         work: extracts a result.
-        changed: accounts that are added to the stored ones, or replace them.
+        changed: accounts that are added to the stored ones, or replace them. None reads no account.
 
     Raises:
         ConfigError: a bridge section is invalid.
@@ -51,8 +51,9 @@ async def inspect(
             lending = LendingVenues(chains, markets.get, bridges, executor, funds, store)
             venues = AllVenues(config, lending, MarginStore(store.database), live=False)
             guard = Guard(store, venues, Mode(config.node.mode), Metrics())
-            guard.watch(list({one.key: one for one in (*guard.accounts, *changed)}.values()))
-            await guard.inspect()
+            if changed is not None:
+                guard.watch(list({one.key: one for one in (*guard.accounts, *changed)}.values()))
+                await guard.inspect()
             return await work(guard)
 
     found: T = await over_all(config.endpoints, read)

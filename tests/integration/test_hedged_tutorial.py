@@ -89,6 +89,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         assert "to match the other leg" in await step("guard history")
         assert "aave0:ETH / hyperliquid:ETH" in await step("guard explain")
         assert not lines
+        assert not stage.exchange.limited, "the commands and the keeper share one rate limit"
         nursery.cancel_scope.cancel()
 
 

@@ -196,11 +196,13 @@ class GuardContext:
             )
         return found[0]
 
-    def inspect(self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount) -> T:
+    def inspect(
+        self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
+    ) -> T:
         """Read all accounts, with some added or replaced, and return what `work` makes of them."""
         funds = account_of(keys.of(self.settings), SenderRole.SETTLEMENT)
         with self._plain_errors():
-            found: T = trio.run(inspect, self.settings, funds, work, changed)
+            found: T = trio.run(inspect, self.settings, funds, work, changed if read else None)
         return found
 
     def position(self, account: GuardedAccount) -> Position:

@@ -73,7 +73,7 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
         exchange = _exchange(running, section)
         return await exchange.account_names(owner) if isinstance(exchange, MarginVenue) else None
 
-    held = guard.inspect(names)
+    held = guard.inspect(names, read=False)
     if held is None:
         return venue
     found = [one for one in held if name.lower() in ("", one.lower())]
@@ -164,7 +164,7 @@ def key(
             raise ConfigError(f"{venue} refused the approval: {refusal}", where="--signature")
         return found | {"approved": True}
 
-    found = guard.inspect(approve)
+    found = guard.inspect(approve, read=False)
     if as_json:
         print_json(found)
     elif signature:

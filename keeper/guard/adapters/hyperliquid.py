@@ -22,6 +22,7 @@ import trio
 from keeper.bridges.known import CCTP_SERVICE
 from keeper.bridges.services import Fetch, fetch_json
 from keeper.common.errors import FlowkeeperError, RemoteFault
+from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.guard.adapters import hyperliquid_users as reads
 from keeper.guard.adapters.hyperliquid_agents import agent_of, check_approval
@@ -88,7 +89,10 @@ class HyperliquidVenue(base.MarginVenue):
         self.mainnet = not section.testnet
         url = section.url or (MAINNET_URL if self.mainnet else TESTNET_URL)
         self.client = client or HyperliquidClient(url)
-        self._users = reads.HyperliquidUsers(self.client, self.name, self.clock)
+        scope = keccak(url.encode()).hex()[:16]  # a URL can contain credentials
+        self._users = reads.HyperliquidUsers(
+            self.client, self.name, self.clock, context.store, scope
+        )
         self._outcomes = HyperliquidOutcomes(self.client, self._users, self.clock)
         origins = (
             (built_in_origins() if self.mainnet else {})
@@ -155,8 +159,11 @@ class HyperliquidVenue(base.MarginVenue):
         ]
 
     async def master_of(self, user: str) -> str:
-        """Return the address that approves agent wallets for an address."""
-        return await master_of(self.client, user)
+        """Return the address that approves agent wallets for an address, and recheck those."""
+        stored = self.context.store.agents(self.name).get(user)
+        master = stored[0] if stored else await master_of(self.client, user)
+        self._users.forget("extraAgents", master)
+        return master
 
     async def _read_balances(self, *, urgent: bool) -> None:
         if self.clock() - self._balance_at < (URGENT_BALANCE_S if urgent else BALANCE_S):

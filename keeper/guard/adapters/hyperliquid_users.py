@@ -2,6 +2,8 @@
 
 Of the 1,200 weight per minute, 600 go to account states: 15 reads of weight 2 every 3 seconds. The
 rest is for account modes, approvals, markets, the keeper's own balance, look-ups and actions.
+Answers that rarely change are cached in `guard.db`, because commands share the IP address, and
+would otherwise use up the running keeper's limit.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -10,6 +12,7 @@ from decimal import Decimal
 from typing import Any
 
 from keeper.common.errors import RemoteFault
+from keeper.guard.margin.store import MarginStore
 from keeper.venues.hyperliquid import accounts
 from keeper.venues.hyperliquid.accounts import STANDARD, UserState, parsing
 from keeper.venues.hyperliquid.client import HyperliquidClient
@@ -33,9 +36,17 @@ class HyperliquidUser:
 
 
 class HyperliquidUsers:
-    """The reads of one venue."""
+    """The reads of one venue. `scope` separates its cached answers from those of other URLs."""
 
-    def __init__(self, client: HyperliquidClient, venue: str, clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        client: HyperliquidClient,
+        venue: str,
+        clock: Callable[[], float],
+        store: MarginStore,
+        scope: str,
+    ) -> None:
+        self._store, self._scope = store, scope
         self._client, self._venue, self._clock = client, venue, clock
         self._cache: dict[tuple[str, str], tuple[float, Any]] = {}
         self._metas: Any = None
@@ -53,6 +64,10 @@ class HyperliquidUsers:
         self, kind: str, max_age_s: float, user: str = "", *, needed: bool = True
     ) -> Any:
         """Return an answer that rarely changes. It is renewed when the rate limit has headroom."""
+        if (kind, user) not in self._cache:
+            stored = self._store.answer(f"{self._scope} {kind} {user}")
+            if stored is not None and 0 <= self._clock() - stored[0] < max_age_s:
+                self._cache[kind, user] = stored
         at, answer = self._cache.get((kind, user), (None, None))
         due = at is None or self._clock() - at >= max_age_s
         if due and ((at is None and needed) or self._client.has_headroom(kind)):
@@ -63,7 +78,13 @@ class HyperliquidUsers:
                     raise
             else:
                 self._cache[kind, user] = self._clock(), answer
+                self._store.keep_answer(f"{self._scope} {kind} {user}", self._clock(), answer)
         return answer
+
+    def forget(self, kind: str, user: str) -> None:
+        """Let the next reading of any process ask again."""
+        self._cache.pop((kind, user), None)
+        self._store.keep_answer(f"{self._scope} {kind} {user}", 0, None)
 
     async def load_markets(self) -> None:
         """Bring `markets` up to date."""
@@ -82,7 +103,9 @@ class HyperliquidUsers:
     async def reads_for(self, user: str, names: Iterable[str]) -> tuple[str, list[str], int]:
         """Return an address's mode, the dexes that some of its accounts need, and their reads."""
         known = self.users.get(user)
-        doubtful = known is not None and any(one.mismatch for one in known.accounts.values())
+        doubtful = known is not None and any(
+            one.mismatch or one.unsupported for one in known.accounts.values()
+        )
         mode = str(await self.cached("userAbstraction", RECHECK_S if doubtful else MODE_S, user))
         wanted = (dex for dex in map(dex_of, names) if dex in self.markets.collateral)
         dexes = [one for dex in wanted for one in accounts.dexes_sharing(dex, mode, self.markets)]

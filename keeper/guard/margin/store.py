@@ -1,9 +1,12 @@
-"""The tables of `guard.db` for hedged pairs and agent wallets."""
+"""The tables of `guard.db` for hedged pairs, agent wallets, and cached answers of venues."""
 
 from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
 
 import msgspec
 
+from keeper.common.errors import StoreBlockedError
 from keeper.common.store import Store
 from keeper.guard.margin.pairs import Pair
 
@@ -13,6 +16,7 @@ _TABLES = (
         venue TEXT NOT NULL, owner TEXT NOT NULL, master TEXT NOT NULL, salt BLOB NOT NULL,
         PRIMARY KEY (venue, owner))""",
 )
+_ANSWERS = "CREATE TABLE guard_answer (key TEXT PRIMARY KEY, at REAL NOT NULL, body BLOB NOT NULL)"
 
 
 class MarginStore:
@@ -21,6 +25,7 @@ class MarginStore:
     def __init__(self, store: Store) -> None:
         self._store = store
         store.table("guard_margin", 1, *_TABLES)
+        store.table("guard_answers", 1, _ANSWERS)
 
     def pairs(self) -> list[Pair]:
         """Return all pairs."""
@@ -62,3 +67,14 @@ class MarginStore:
                 "UPDATE guard_agent SET salt = ? WHERE venue = ? AND master = ?",
                 (salt, venue, master),
             )
+
+    def answer(self, key: str) -> tuple[float, Any] | None:
+        """Return a venue's cached answer with its unix time."""
+        rows = self._store.read("SELECT at, body FROM guard_answer WHERE key = ?", (key,))
+        return (rows[0][0], msgspec.json.decode(rows[0][1])) if rows else None
+
+    def keep_answer(self, key: str, at: float, answer: Any) -> None:
+        """Cache an answer for other processes. They can ask again, so a failure is ignored."""
+        row = key, at, msgspec.json.encode(answer)
+        with suppress(StoreBlockedError), self._store.cached() as rows:
+            rows.execute("INSERT OR REPLACE INTO guard_answer VALUES (?, ?, ?)", row)
