@@ -17,7 +17,7 @@ from keeper.common.units import symbol_text
 from keeper.flows.certified_state import open_archive
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.order_state import describe
-from keeper.snapshot.competition.state import AwardState, Flying, OpenAward, decode
+from keeper.snapshot.competition.state import AwardState, OpenAward, SealedCharge, decode
 from keeper.snapshot.competition.task import LiquidationTask
 
 app = typer.Typer(no_args_is_help=True, help="The competition for tasks.")
@@ -44,7 +44,7 @@ def _task(task: LiquidationTask) -> dict[str, Any]:
     }
 
 
-def _penalty(one: Flying) -> dict[str, Any]:
+def _penalty(one: SealedCharge) -> dict[str, Any]:
     return {
         "task": one.charge.task,
         "keeper": one.charge.keeper,
@@ -63,7 +63,7 @@ def _award(award: OpenAward) -> dict[str, Any]:
         "step": award.step,
         "open_at": award.open_at,
         "last": award.last,
-        "ill_ever_since": award.ill,
+        "ill_ever_since": award.liable,
         "void_on_its_way": bool(award.voiding),
     }
 
@@ -82,7 +82,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 "tasks": [_task(task) for task in state.tasks],
                 "awards": [_award(award) for award in state.awards],
                 "no_shows": [[miss.keeper, miss.count] for miss in state.missed],
-                "penalties": [_penalty(decision) for decision in state.flying],
+                "penalties": [_penalty(decision) for decision in state.in_flight],
                 "orders": describe(state.orders),
             }
         )
@@ -117,10 +117,10 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
             for row in orders
         ]
         print_table(("order", "state", "keeper", "rebate µUSD"), cells, "Orders")
-    if state.flying:
+    if state.in_flight:
         due = [
             (decision.charge.keeper.hex()[:8], decision.charge.amount, moment(decision.until))
-            for decision in state.flying
+            for decision in state.in_flight
         ]
         print_table(("keeper", "wei", "until"), due, "Penalties on their way")
 

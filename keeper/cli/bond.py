@@ -25,7 +25,7 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.settings import config, keys, network
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.competition.cooldown import Cooldown, rest_of
+from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import SenderRole
@@ -109,7 +109,7 @@ class _Bonds:
         if not self.settings.store_file.exists():
             return None
         held = Archive(Store(self.settings.store_file, read_only=True)).newest_book()
-        return None if held is None else rest_of(self.spec, held[1], keeper, int(time.time()))
+        return None if held is None else cooldown_of(self.spec, held[1], keeper, int(time.time()))
 
 
 @app.command()

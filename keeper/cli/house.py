@@ -30,7 +30,7 @@ from keeper.contracts.records.positions import LEDGER_STATE, accounts, house_acc
 from keeper.flows.certified_state import account_id, load_state
 from keeper.margin.incremental import IncrementalMargins
 from keeper.settings import config, network
-from keeper.snapshot.clearing.pool_value import PoolValue, books, worth
+from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, worth
 from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Lend to the house of a venue, and get out again.")
@@ -59,7 +59,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     state = load_state(home)
     ledger = decode(state.book.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
     legs, engine = accounts(state.spec, state.tables, state.book.rules), state.engine()
-    found = books(state.spec, state.parameters, IncrementalMargins(engine, legs), engine)
+    found = pool_holdings(state.spec, state.parameters, IncrementalMargins(engine, legs), engine)
     account = account_id(state.spec, name, index) if name else b""
     rows = []
     for spec in state.spec.chains:
@@ -72,7 +72,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         rows.append(
             {
                 "chain": spec.id,
-                "worth_uusd": None if value is None else value.least,
+                "worth_uusd": None if value is None else value.low,
                 "at_risk_uusd": perps.at_risk(spec, records),
                 "credit_uusd": lent.limit,
                 "until": moment(lent.expiry),
@@ -101,7 +101,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
 def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
     """Return what a lender's shares are worth, and how much of that waits to be paid."""
     held = shares.lenders.get(account, Lender(0))
-    least, total = max(0, value.least) if value else 0, max(1, shares.total)
+    least, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
         "yours_uusd": least * held.shares // total,
         "leaving_uusd": least * held.leaving // total,

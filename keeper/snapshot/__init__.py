@@ -1,4 +1,5 @@
-"""The state that all keepers agree on, and every rule that changes it.
+"""The replicated state that all keepers agree on, and the rules that change it.
 
-No socket, clock, chance or file of settings: every keeper must get the same bytes.
+This package uses no I/O, clock, randomness or local settings, so every keeper derives the same
+bytes. The field `Snapshot.book` holds this agreed state.
 """

@@ -1,15 +1,15 @@
-"""The margin snapshot as the application of the agreement: propose, validate, adopt.
+"""The consensus application that proposes, validates and adopts margin snapshots.
 
     adopt(digest) ──▶ states[digest] ──▶ derive(parent, observations) ──▶ payload, root
                                               ▲
                  the node's own tables ───────┘   a validator recomputes and compares bytes
 
-Knows nothing of votes, peers or clocks. Derived states are handed to a `StateStorage`, which
-outlives the
-process: chains go on meanwhile, and the inputs of an old block may be gone. A state that could not
-be derived is named in `missing`, for somebody to fetch.
+It has no knowledge of votes, peers or clocks. Derived states are persisted in a `StateStorage`,
+because the chains advance during a restart and an old block's inputs may no longer be available. A
+state that cannot be derived is listed in `missing`, so that the node fetches it from a peer.
 
-    many accounts: Beside ──▶ "not yet", and the same question once more when it is derived
+With many accounts, a `DerivationWorker` derives in the background. The result is then `NotYet`, and
+the consensus core asks again when the derivation has finished.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -35,49 +35,50 @@ from keeper.snapshot.derive import (
     payload_bytes,
 )
 from keeper.snapshot.header import PAYLOAD, Payload, SnapshotHeader
-from keeper.snapshot.state import book_from_bytes
+from keeper.snapshot.state import decode_state
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation
 
 STATES_KEPT = 64
-"""Adopted states kept at once: the 16 views the agreement keeps, their rivals, and a margin. The
-one asked for longest ago goes first, so a parent stays however many views fail on top of it."""
+"""Adopted states kept: the 16 views that consensus keeps, competing blocks, and some headroom. The
+least recently used is evicted, so a parent survives any number of failed views on top of it.
+"""
 BODIES_KEPT = 1024
 """Bid reveals kept for attachment: 31 bidders over the rounds of half a minute."""
 
 
 class StateStorage(Protocol):
-    """Keeps states over restarts; `keeper.snapshot.archive.Archive` is one."""
+    """Persists states across restarts. `keeper.snapshot.archive.Archive` implements it."""
 
     def keep(self, digest: bytes, snapshot: Snapshot) -> None:
         """Store the state after a block."""
         ...
 
     def drop(self, digest: bytes) -> None:
-        """Forget it."""
+        """Delete the state after a block."""
         ...
 
 
-MANY = 200
-"""Accounts from which on a view is derived beside whoever asks: it takes 10 ms and more."""
+BACKGROUND_ACCOUNTS = 200
+"""Account count from which a view is derived in the background: it takes 10 ms or more."""
 
 Derived = tuple[Snapshot, dict[bytes, bytes]] | Lacking
 
 
-class Beside(Protocol):
-    """Derives while other work goes on; `keeper.node.epoch.derivation_thread.Apart` is one."""
+class DerivationWorker(Protocol):
+    """Derives in the background. `keeper.node.epoch.derivation_thread` implements it."""
 
     def ask(self, key: bytes, work: Callable[[], Derived]) -> Derived | None:
-        """Return what this work gave, or None until it is done; then somebody asks again."""
+        """Return the result of `work`, or None while it runs. The caller then retries."""
         ...
 
 
 class SnapshotApplication:
     """One epoch's snapshots, as seen by one keeper.
 
-    Invariants: `states` holds only snapshots that were derived here; a payload is `Valid` only if
-    deriving it gives the very same bytes. What was derived once, to propose it or to judge it, is
-    not derived again.
+    Invariants: `states` holds only snapshots that were derived here. A payload is `Valid` only if
+    deriving it gives identical bytes. A snapshot that was proposed or validated is not derived
+    again.
     """
 
     def __init__(
@@ -85,10 +86,10 @@ class SnapshotApplication:
         setting: Setting,
         tables: Tables,
         shelf: StateStorage | None = None,
-        beside: Beside | None = None,
+        beside: DerivationWorker | None = None,
     ) -> None:
-        """Begin an epoch: the first one at genesis, a later one where `restore` says."""
-        self.setting, self.tables, self._shelf, self._beside = setting, tables, shelf, beside
+        """Start an epoch. The first starts at genesis, and later ones need a call of `restore`."""
+        self.setting, self.tables, self._storage, self._worker = setting, tables, shelf, beside
         self.bodies: dict[bytes, bytes] = {}
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:
@@ -97,7 +98,7 @@ class SnapshotApplication:
         """Certified blocks, by digest, whose state could not be derived here."""
         self._derived: dict[bytes, Snapshot] = {}
         self.waits = False
-        """Whether a question had no answer yet: whoever asks it again clears this first."""
+        """Whether a call lacked a result. The caller clears this before it retries."""
 
     def offer(self, body: bytes) -> bytes:
         """Keep a body (a bid reveal) that a proposal may have to attach; return its hash."""
@@ -108,7 +109,7 @@ class SnapshotApplication:
         return digest
 
     def check_observation(self, signed: SignedObservation) -> Reason | None:
-        """Return why an observation's body is not what its signature covers, or None."""
+        """Return why an observation's body does not match its signed roots, or None."""
         opened = _open(signed.body)
         if opened is None or opened[0].tick != signed.tick:
             return Reason.MALFORMED
@@ -117,7 +118,7 @@ class SnapshotApplication:
         return None
 
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
-        """Return the payload that follows, or None when something for it is not held here."""
+        """Return the next payload, or None if this keeper lacks an input."""
         before = self._state(candidate.parent)
         observed = self._observed(candidate.observations)
         if before is None or observed is None:
@@ -170,27 +171,27 @@ class SnapshotApplication:
         observed: Sequence[AttachedObservation],
         bodies: Mapping[bytes, bytes],
     ) -> Derived | None:
-        """Return what follows from a parent, or None while that is worked out beside us."""
+        """Return the child of a snapshot, or None while it is being derived in the background."""
         place = self.setting, self.tables, before, block.view, block.tick
         work = partial(derive, *place, observed, bodies)
-        if self._beside is None or len(before.book.registry) < MANY:
+        if self._worker is None or len(before.book.registry) < BACKGROUND_ACCOUNTS:
             made: Derived | None = work()
         else:
-            made = self._beside.ask(key, work)
+            made = self._worker.ask(key, work)
         self.waits |= made is None or isinstance(made, Lacking)
         return made
 
     def complete(self, digest: bytes, raw: bytes) -> Snapshot | None:
-        """Return the state after a missing block from the bytes of its book, or None.
+        """Return the snapshot of a missing block from its encoded state, or None.
 
         Raises:
-            ValueError: a quorum certified bytes that are no book.
+            ValueError: a quorum certified bytes that are not a valid state.
         """
         block = self.missing.get(digest)
         if block is None or keccak(raw) != block.header.book_hash:
             return None
         root = merkle_root(decision_leaves(self.setting, block.header, block.decisions))
-        return Snapshot(block.header, book_from_bytes(raw), block.decisions, {}, {}, root)
+        return Snapshot(block.header, decode_state(raw), block.decisions, {}, {}, root)
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after a block under its digest."""
@@ -205,7 +206,7 @@ class SnapshotApplication:
             self._miss(digest, candidate)
 
     def _miss(self, digest: bytes, candidate: Candidate) -> None:
-        """Note a block whose state somebody else must give; the newest ones are enough."""
+        """Record a block whose state must be fetched from a peer. Only the newest are kept."""
         views = {block.header.view: old for old, block in self.missing.items()}
         full = len(views) >= STATES_KEPT
         if full and candidate.view < min(views):
@@ -220,13 +221,13 @@ class SnapshotApplication:
         """Make a state, derived or checked against a certificate, a possible parent."""
         self.missing.pop(digest, None)
         self.states[digest] = snapshot
-        if self._shelf is not None:
-            self._shelf.keep(digest, snapshot)
+        if self._storage is not None:
+            self._storage.keep(digest, snapshot)
         while len(self.states) > STATES_KEPT:
             oldest = next(iter(self.states))
             del self.states[oldest]
-            if self._shelf is not None:
-                self._shelf.drop(oldest)
+            if self._storage is not None:
+                self._storage.drop(oldest)
 
     def restore(self, digest: bytes, snapshot: Snapshot) -> None:
         """Make a final snapshot the one possible parent."""
@@ -234,11 +235,11 @@ class SnapshotApplication:
         self.settle(snapshot.header.view)
 
     def settle(self, view: int) -> None:
-        """Stop missing states up to a final view that is known."""
+        """Drop the missing states up to a final view whose state is known."""
         self.missing = {d: block for d, block in self.missing.items() if block.header.view > view}
 
     def _state(self, digest: bytes) -> Snapshot | None:
-        """Return the state after a block, which is then the last to be forgotten."""
+        """Return the state after a block, and mark it as most recently used."""
         found = self.states.pop(digest, None)
         if found is not None:
             self.states[digest] = found
@@ -265,13 +266,13 @@ class SnapshotApplication:
 
 @lru_cache(maxsize=256)
 def _open(raw: bytes) -> tuple[ObservationBody, tuple[bytes, bytes, bytes]] | None:
-    """Return a body and its roots: each is read at its coming, in a proposal, and when final."""
+    """Decode a body and its roots. Cached, because it is read on arrival, proposal and finality."""
     body = observation.decode(raw)
     return None if body is None else (body, body.roots())
 
 
 def _key(block: Candidate) -> bytes:
-    """Return what names a derivation: everything that it follows from, and what it gave."""
+    """Return the cache key of a derivation: a hash of its inputs and its payload."""
     inputs = [
         keccak(observation.signer.to_bytes(8, "big") + observation.body)
         for observation in block.observations
@@ -282,7 +283,7 @@ def _key(block: Candidate) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Missing:
-    """A certified block without its state: the header names what its book must hash to."""
+    """A certified block whose state is missing. The header contains the state's hash."""
 
     header: SnapshotHeader
     decisions: tuple[Decision, ...]
@@ -292,7 +293,7 @@ def open_payload(payload: bytes) -> Payload | None:
     """Return header, decisions and attached bodies of a payload, or None when malformed."""
     try:
         parts = PAYLOAD.decode(payload)
-        parts[0].hash()  # its fields have the sizes that contracts expect
+        parts[0].hash()  # checks that the fields have the sizes that contracts expect
     except (ValueError, TypeError, OverflowError):
         return None
     return parts
@@ -305,7 +306,7 @@ _FIELDS = {
 
 
 def _difference(payload: bytes, expected: bytes) -> Wrong:
-    """Return which field of a payload is not what follows from the inputs."""
+    """Return a verdict that names the field in which a payload differs from the expected one."""
     given, right = open_payload(payload), open_payload(expected)
     if given is None or right is None:
         return Wrong(Reason.MALFORMED, "payload")

@@ -1,13 +1,13 @@
-"""Final snapshots on disk: what a restart goes on from, and what others are shown.
+"""Store final snapshots on disk, for restarts and for serving them to others.
 
-    view → digest, header, book, decisions, root        seal → (rx, ry, s)        leaf → view
+    view → digest, header, state, decisions, root       seal → (rx, ry, s)       leaf → view
 
-Only the newest final book is kept whole: it is the state. Older headers and decisions stay for
-`HISTORY` views, so seals can be carried late and proofs can be made.
+Only the newest final state is kept in full. Older headers and decisions are kept for `HISTORY`
+views, so that decisions can be relayed late and proofs can be built.
 
-States after blocks that are not final yet are kept too, until they are or cannot be any more. A
-vote for such a block is synced to the same file after its state was written, so whatever stops a
-quorum, those who voted still have the state that the next block needs.
+The states after non-final blocks are kept until the block is final or can no longer become final. A
+vote is synced to the same file after its block's state was written. After any outage of a quorum,
+the voters therefore still have the state that the next block needs.
 """
 
 import sqlite3
@@ -19,7 +19,7 @@ from keeper.common.store import Store
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.header import DECISIONS, HEADER, SnapshotHeader
-from keeper.snapshot.state import SnapshotState, book_from_bytes
+from keeper.snapshot.state import SnapshotState, decode_state
 
 _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FROM snapshots"
 
@@ -51,7 +51,7 @@ class Archived:
         root: decision root.
         seal: (rx, ry, s) of the group signature, or None while there is none here.
         final_ms: unix milliseconds at which it became final here.
-        sealed_ms: at which its seal came, or None.
+        sealed_ms: unix milliseconds at which its seal arrived, or None.
     """
 
     digest: bytes
@@ -69,7 +69,8 @@ class Archive:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._counts: tuple[int, int] | None = None
-        """(final views, seals) held: every look at `/status` asks, and counting reads them all."""
+        """Cached (final views, seals). Every `/status` request needs them, and counting is a scan.
+        """
         store.table(
             "snapshots",
             3,
@@ -88,7 +89,7 @@ class Archive:
         return [_archived(row) for row in rows]
 
     def add(self, digest: bytes, snapshot: Snapshot, now_ms: int) -> None:
-        """Store a snapshot that became final at `now_ms` and make its book the newest."""
+        """Store a snapshot that became final at `now_ms`, and make its state the newest."""
         header = snapshot.header
         oldest = header.view - HISTORY
         with self._store.cached() as rows:
@@ -136,7 +137,7 @@ class Archive:
             )
 
     def drop(self, digest: bytes) -> None:
-        """Forget the state after a block that nothing can follow any more."""
+        """Delete the state after a block that can no longer be a parent."""
         with self._store.cached() as rows:
             rows.execute("DELETE FROM kept_states WHERE digest = ?", (digest,))
 
@@ -150,7 +151,7 @@ class Archive:
                 digest,
                 Snapshot(
                     HEADER.decode(header),
-                    book_from_bytes(book),
+                    decode_state(book),
                     DECISIONS.decode(decisions),
                     {},
                     {},
@@ -221,9 +222,9 @@ class Archive:
         return self._select("WHERE view > ? ORDER BY view", (view,))
 
     def state(self) -> tuple[bytes, Snapshot] | None:
-        """Return (digest, snapshot) of the newest final view with its book: what to go on from.
+        """Return (digest, snapshot) of the newest final view, from which a restart resumes.
 
-        Legs and margins are not kept: they follow from the book at the next cut.
+        Legs and margins are not stored, because the next view derives them again.
         """
         newest, held = self.newest(), self.newest_book()
         if newest is None or held is None or newest.header.view != held[0]:
@@ -241,12 +242,12 @@ class Archive:
         return self._counts
 
     def newest_book(self) -> tuple[int, SnapshotState] | None:
-        """Return (view, book) of the newest final snapshot."""
+        """Return (view, state) of the newest final snapshot."""
         rows = self._store.read("SELECT view, book FROM newest_book")
         if not rows:
             return None
         view, raw = rows[0]
-        return view, book_from_bytes(raw)
+        return view, decode_state(raw)
 
 
 def _decide(rows: sqlite3.Connection, view: int, leaves: Sequence[bytes]) -> None:
@@ -256,7 +257,7 @@ def _decide(rows: sqlite3.Connection, view: int, leaves: Sequence[bytes]) -> Non
 
 
 def _find_decided(rows: sqlite3.Connection) -> None:
-    """Version 2 finds a leaf without reading every view."""
+    """Migrate to version 2, which indexes leaves so that a lookup need not read every view."""
     for statement in _DECIDED:
         rows.execute(statement)
     for view, decisions in rows.execute("SELECT view, decisions FROM snapshots").fetchall():

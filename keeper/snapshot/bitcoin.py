@@ -15,11 +15,11 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import Context
 
 
-def least_payment(spec: ChainSpec) -> int:
+def min_payment(spec: ChainSpec) -> int:
     """Return the amount below which a ledger's payments are not worth their fee."""
     if not spec.ledger:
         return 0
-    from keeper.chain.bitcoin.networks import NETWORKS  # others need not load it
+    from keeper.chain.bitcoin.networks import NETWORKS  # slow import, needed only with Bitcoin
 
     return NETWORKS[spec.ledger].least
 
@@ -28,7 +28,7 @@ def fee_reserve(spec: ChainSpec) -> int:
     """Return the fee of a payment that spends one coin at the ledger's highest fee rate."""
     if not spec.ledger:
         return 0
-    from keeper.chain.bitcoin.ledger import INPUT_VSIZE, SPEND_VSIZE  # others need not load it
+    from keeper.chain.bitcoin.ledger import INPUT_VSIZE, SPEND_VSIZE  # slow import
     from keeper.chain.bitcoin.networks import NETWORKS
 
     return (SPEND_VSIZE + INPUT_VSIZE) * NETWORKS[spec.ledger].stress_rate
@@ -45,7 +45,7 @@ def has_unmoved_coins(context: Context, began_s: int) -> bool:
 
     return any(
         coin.committee != (table.get(spec.vault, VAULT_KEY) or b"")[:32]
-        and coin.value >= least_payment(spec)
+        and coin.value >= min_payment(spec)
         and (coin.owner == NOBODY or coin.time <= began_s)
         for spec, table in context.seen_chains()
         if spec.ledger
@@ -55,19 +55,20 @@ def has_unmoved_coins(context: Context, began_s: int) -> bool:
 
 
 def usual_age_s(spec: ChainSpec) -> int:
-    """Return how old the final state of a ledger is now and then without any trouble.
+    """Return an age that a ledger's final state occasionally reaches in normal operation.
 
-    Of a thousand waits for 6 blocks one takes 16 times the spacing, for 24 blocks 42 times.
+    One wait in a thousand takes 16 times the block spacing for 6 blocks, and 42 times for 24
+    blocks.
     """
     if not spec.ledger:
         return 0
-    from keeper.chain.bitcoin.networks import NETWORKS  # others need not load it
+    from keeper.chain.bitcoin.networks import NETWORKS  # slow import, needed only with Bitcoin
 
     return (2 * spec.finality_depth + 10) * NETWORKS[spec.ledger].spacing_s
 
 
 def age_s(context: Context, chain: ChainId) -> int:
-    """Return how old the agreed state of a chain is, beside what is usual there."""
+    """Return the age of a chain's agreed state in excess of its usual age."""
     usual, block = usual_age_s(context.network.chain(chain)), context.cut[chain]
     return max(0, ceil_div(context.now_ms, 1000) - block.timestamp - usual)
 
@@ -81,7 +82,7 @@ def backed(context: Context, leg: Leg) -> Leg:
     table = context.tables.get(leg.chain)
     if not spec.ledger or leg.kind is not LegKind.COLLATERAL or table is None:
         return leg
-    from keeper.chain.bitcoin.ledger import HELD  # others need not load it
+    from keeper.chain.bitcoin.ledger import HELD  # slow import, needed only with Bitcoin
 
     held = int.from_bytes(table.get(leg.venue, HELD) or b"", "big")
     price, asset = context.prices.get(leg.market), context.parameters.margin.asset_of[leg.market]

@@ -1,11 +1,11 @@
-"""How fast each chain makes blocks, for contracts that count them (clock.py).
+"""Estimate each chain's block rate, for contracts that measure time in blocks (clock.py).
 
     cut of this view ─┐
-    an older cut ─────┴─▶ blocks a second ─▶ head = cut + how long ago it was · pace
+    an older cut ─────┴─▶ blocks per second ─▶ head = cut + age of the cut · block rate
 
-Where finality takes twenty minutes, a life counted from the last final block is over before anybody
-can act; where a block takes a quarter of a second, a hundred of them are no life. Both are read off
-the agreed blocks and their times, so every keeper finds the same.
+If finality takes twenty minutes, a lifetime counted from the last final block ends before anyone
+can act. If a block takes a quarter of a second, a hundred blocks are too short. The estimates use
+only agreed blocks and their timestamps, so every keeper gets the same result.
 """
 
 from collections.abc import Mapping
@@ -16,11 +16,11 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.snapshot.decisions import Context, CutBlock
 
 STATE = "pace"
-"""Name of the state in the book."""
+"""Key of the block rates in the agreed state."""
 SPAN_S = 600
-"""An older cut is at least as old, once the network runs so long: bursts even out."""
+"""Minimum age of the older cut once the network has run that long, so that bursts average out."""
 SHORTEST_S = 30
-"""From less nothing is concluded."""
+"""Shortest span from which a rate is estimated."""
 Mark = tuple[int, int]
 """Number and time of a block."""
 Marks = Mapping[ChainId, Spread[tuple[Mark, Mark]]]
@@ -41,7 +41,7 @@ def advance(state: bytes, cut: Mapping[ChainId, CutBlock]) -> bytes:
 
 
 def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
-    """Return how many blocks a chain makes in a time, rounded up; 0 while nobody knows."""
+    """Return the blocks that a chain produces in a time, rounded up; 0 if the rate is unknown."""
     ref, known = context.cut[chain], _marks(context.pace).get(chain)
     number, at = known[0] if known else (ref.number, ref.timestamp)
     passed = ref.timestamp - at
@@ -49,7 +49,7 @@ def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
 
 
 def seconds_of(context: Context, chain: ChainId, blocks: int) -> int:
-    """Return how long a chain takes for so many blocks, rounded up; 0 while nobody knows."""
+    """Return the seconds that some blocks take, rounded up; 0 if the rate is unknown."""
     ref, known = context.cut[chain], _marks(context.pace).get(chain)
     number, at = known[0] if known else (ref.number, ref.timestamp)
     passed, made = ref.timestamp - at, ref.number - number
@@ -57,10 +57,10 @@ def seconds_of(context: Context, chain: ChainId, blocks: int) -> int:
 
 
 def head(context: Context, chain: ChainId) -> int:
-    """Return about which block a chain is at now.
+    """Estimate a chain's current block number.
 
-    A chain that has not been heard of for the hard age counts for nothing anyway, and may stand
-    still: no more than that is added.
+    The extrapolation is capped at the hard age limit. An older chain may have halted, and its
+    collateral no longer counts anyway.
     """
     ref, limits = context.cut[chain], context.parameters.breakers
     lag = ceil_div(context.now_ms, 1000) - ref.timestamp

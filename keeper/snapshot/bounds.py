@@ -1,8 +1,8 @@
-"""How many decisions of a kind may be in flight, and who is answered first when not all can be.
+"""Limit the decisions in flight per kind, and order requests fairly when not all can be served.
 
-kind ─▶ IN_FLIGHT ─▶ room        each kind has its own, so what one account asks for keeps no
-                                 other kind out, and the sum is less than a book may hold
-requests of strangers ─▶ drawn   by a hash of the view, so that nobody can choose to be first
+Each kind has its own limit in `IN_FLIGHT`, so requests of one kind cannot starve another, and the
+limits sum to less than the agreed state can hold. Untrusted requests are ordered by a hash of the
+view, so no account can choose to be first.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -13,11 +13,11 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.state import MAX_OUTSTANDING
 
 IN_FLIGHT: Mapping[str, int] = {
-    "Transfer": 1_024,  # a venue that clears everybody at once
+    "Transfer": 1_024,  # a venue that settles all its accounts at once
     "Release": 512,
     "Credit": 512,
-    "Award": 512,  # with a life of a minute or two that is several liquidations a second
-    "Attestation": 256,  # awards whose accounts healed
+    "Award": 512,  # several liquidations a second, at a lifetime of a minute or two
+    "Attestation": 256,  # for awards whose accounts became healthy
     "Penalty": 256,
     "FlowOutcome": 256,
     "Filled": 128,
@@ -26,27 +26,28 @@ IN_FLIGHT: Mapping[str, int] = {
     "CommitteeChange": 32,  # one a chain
     "Revocation": 32,  # of a stolen key, one a chain
     "Stop": 64,
-    "Stay": 256,  # who leaves with many accounts at once must not get one through
+    "Stay": 256,  # many simultaneous exits must all be challenged
 }
-"""Kind of a decision → how many may be on their way."""
-LOOKED_AT = 256
-"""Requests of one kind that a view judges: a judgement costs a margin or two, 0.1 ms each."""
-OF_ONE_ACCOUNT = 4
-"""Answers of one kind that may be on their way for one account: who asks again and again waits."""
+"""Maximum decisions in flight, by kind."""
+MAX_EVALUATED = 256
+"""Maximum requests of one kind evaluated per view. Each costs one or two margins, at 0.1 ms each.
+"""
+MAX_PER_ACCOUNT = 4
+"""Maximum decisions of one kind in flight for one account. Its further requests wait."""
 
 Asked = TypeVar("Asked")
 
 
-def room(context: Context, kind: str, most: int) -> int:
-    """Return how many decisions of a kind may be made now, at most `most`."""
-    flying = sum(decision.kind == kind for decision in context.outstanding)
+def free_slots(context: Context, kind: str, limit: int) -> int:
+    """Return how many decisions of a kind may be made now, up to `limit`."""
+    in_flight = sum(decision.kind == kind for decision in context.outstanding)
     free = MAX_OUTSTANDING - len(context.outstanding)
-    return max(0, min(most, IN_FLIGHT[kind] - flying, free))
+    return max(0, min(limit, IN_FLIGHT[kind] - in_flight, free))
 
 
-def drawn(
+def shuffled(
     context: Context, requests: Iterable[Asked], name: Callable[[Asked], bytes]
 ) -> list[Asked]:
-    """Return requests in an order that nobody can choose: each view has another."""
+    """Return the requests in a pseudo-random order that changes with every view."""
     view = context.view.to_bytes(8, "big")
     return sorted(requests, key=lambda one: keccak(view + name(one)))

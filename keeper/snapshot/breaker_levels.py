@@ -1,12 +1,12 @@
-"""How far a breaker holds an action back on a chain: in force there, or decided and on its way.
+"""The circuit breaker level of an action on a chain, from its contract and changes in flight.
 
     Breaker: Graded(scope, action, level, nonce, until) ────────────────┐
              PauseChanged(scope, paused, liquidate_at) ── governance ───┼─▶ level(action, chain, …)
     BreakerChange in flight ────────────────────────────────────────────┘
 
-The scopes that matter are everywhere, the chain itself, and what the caller names: the markets an
-account stands in. A change that tightens counts from the moment it is decided, one that loosens
-from the moment the chain shows it: between the two the stricter holds.
+The relevant scopes are the global one, the chain itself, and those that the caller names, such as
+an account's markets. The stricter level applies while a change is in flight: a tightening counts as
+soon as it is decided, and a loosening only once the chain shows it.
 """
 
 from collections.abc import Iterable, Iterator
@@ -37,12 +37,12 @@ _PAUSED, _GRACE = dict(GRADES[TripRule.PAUSE]), dict(GRACE)
 
 
 def stopped(context: Context, action: Action, chain: ChainId, *scopes: bytes) -> bool:
-    """Return whether an action is refused on a chain, for what the scopes name."""
+    """Return whether an action is stopped on a chain in any of these scopes."""
     return level(context, action, chain, *scopes) >= BreakerLevel.STOP
 
 
 def slowed(context: Context, action: Action, chain: ChainId, *scopes: bytes) -> bool:
-    """Return whether an action goes on, but held back."""
+    """Return whether an action is allowed but slowed."""
     return level(context, action, chain, *scopes) == BreakerLevel.SLOW
 
 
@@ -63,11 +63,11 @@ def level(context: Context, action: Action, chain: ChainId, *scopes: bytes) -> B
 
 
 def countable(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Leg, ...]:
-    """Return legs without what helps an account on chains that nobody can rely on.
+    """Return the legs without the collateral and gains on unreliable chains.
 
-    What a chain that broke its finality holds, or one not heard of for the hard age, secures
-    nothing new elsewhere: neither collateral nor a gain. What is owed there stays owed. Coins
-    count as far as the committee's bonds make them good.
+    A chain is unreliable if it broke finality or its state exceeds the hard age limit. Its
+    collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
+    counts only as far as the committee's bonds cover it.
     """
     hard = context.parameters.breakers.state_hard_age_s
     gone = {
@@ -105,7 +105,7 @@ def _in_force(
     if records is None or at is None or block is None:
         return
     if not (records.pieces(at, GRADED) or records.pieces(at, PAUSE_CHANGED)):
-        return  # it has never held anything back
+        return  # this breaker has never restricted anything
     now = context.network.clock(block.number, block.timestamp)
     for scope in scopes:
         data = records.get(at, GRADED, scope, int(action).to_bytes(32, "big"))

@@ -1,11 +1,11 @@
-"""The clock that contracts go by: what a view writes into their leaves, and reads off their chains.
+"""Convert times to the clock that contracts use: seconds, or blocks in contract generation 1.
 
-    present of the view ─┬─ + life ─▶ until()   expiry of a leaf        seconds
-    its chain's cut ─────┼──────────▶ shown()   what has passed there   blocks in generation 1
-    seconds ─────────────┴──────────▶ spell()   as long on this clock
+    time of the view ── + lifetime ─▶ until()       the expiry of a leaf
+    the chain's cut ────────────────▶ at_cut()      the time that has passed on that chain
+    seconds ────────────────────────▶ duration()    the same duration on this clock
 
-A decision may be forgotten once `shown` is past its expiry: the contract refuses it from then on,
-however far the chain lags. Where contracts count blocks, the present is reckoned (block_rate.py).
+A decision can be dropped once `at_cut` is past its expiry, because the contract rejects it from
+then on, however far the chain lags. In blocks, the current time is an estimate (block_rate.py).
 """
 
 from keeper.common.units import ChainId, ceil_div
@@ -13,53 +13,53 @@ from keeper.settings.network import SECONDS
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Context
 
-LEAST_LIFE_S = 120
-"""A decision must be sealed, sent and mined on a busy day."""
-ERRAND_S = 600
-"""Life of what no parameter gives one: a slow chain makes dozens of blocks in it."""
+MIN_LIFE_S = 120
+"""Minimum lifetime of a decision: enough to seal, send and mine it on a busy day."""
+DEFAULT_LIFE_S = 600
+"""Lifetime of decisions that have no parameter for it. Even a slow chain makes dozens of blocks."""
 TURN_S, TURN_BLOCKS = 4, 3
-"""A keeper's turn at a task, at least: one missed block costs no bond."""
+"""Minimum length of a keeper's turn at a task, so that one missed block does not cost its bond."""
 NEVER = 2**62
-"""Expiry of a decision on a ledger of coins: a transaction that was signed does not expire."""
+"""Expiry of a decision on a Bitcoin-family ledger, where a signed transaction never expires."""
 
 
-def shown(context: Context, chain: ChainId) -> int:
-    """Return the time in a chain's agreed final block, as its contracts told it there."""
+def at_cut(context: Context, chain: ChainId) -> int:
+    """Return the contracts' time in a chain's agreed final block."""
     return context.clocks[chain]
 
 
 def present(context: Context, chain: ChainId) -> int:
-    """Return what a chain's contracts would take for the time now."""
+    """Return the current time on the clock of a chain's contracts."""
     if context.network.generation == SECONDS:
         return ceil_div(context.now_ms, 1000)
     return block_rate.head(context, chain)
 
 
-def spell(context: Context, chain: ChainId, seconds: int) -> int:
-    """Return a number of seconds on this clock, rounded up; 0 while nobody knows."""
+def duration(context: Context, chain: ChainId, seconds: int) -> int:
+    """Convert seconds to this clock, rounded up; 0 if the block rate is unknown."""
     if context.network.generation == SECONDS:
         return seconds
     return block_rate.blocks_in(context, chain, seconds)
 
 
 def until(context: Context, chain: ChainId, life: int) -> int:
-    """Return the expiry of a decision made now that lives so long, on this clock."""
+    """Return the expiry of a decision that is made now with lifetime `life`, on this clock."""
     if context.network.chain(chain).ledger:
         return NEVER
-    return present(context, chain) + max(life, spell(context, chain, LEAST_LIFE_S))
+    return present(context, chain) + max(life, duration(context, chain, MIN_LIFE_S))
 
 
-def errand(context: Context, chain: ChainId, blocks: int) -> int:
-    """Return the expiry of what no parameter gives a life: so many blocks where those count."""
-    life = ERRAND_S if context.network.generation == SECONDS else blocks
+def default_expiry(context: Context, chain: ChainId, blocks: int) -> int:
+    """Return the expiry of a decision without a lifetime parameter; generation 1 uses `blocks`."""
+    life = DEFAULT_LIFE_S if context.network.generation == SECONDS else blocks
     return until(context, chain, life)
 
 
 def turn(context: Context, chain: ChainId) -> int:
-    """Return how long one keeper's turn lasts at least, on this clock."""
+    """Return the minimum length of a keeper's turn, on this clock."""
     if context.network.generation == SECONDS:
         return max(TURN_S, block_rate.seconds_of(context, chain, TURN_BLOCKS))
-    return spell(context, chain, TURN_S)
+    return duration(context, chain, TURN_S)
 
 
 def stalled(context: Context, chain: ChainId, start: int, end: int, turn_s: int) -> bool:

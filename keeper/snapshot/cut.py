@@ -1,14 +1,14 @@
-"""The cut: one finalised block per chain that enough members saw.
+"""Choose the cut: one finalised block per chain that enough members observed.
 
     member 0   ── 7 ── 8 ── 9          8 is named by three and passed by all four;
     member 1   ── 7 ── 8               9 is named by one only:  the cut is 8
     member 2   ── 7 ── 8
     member 3   ──────────── 9
 
-A block is eligible when at least f + 1 members name the same (number, hash, account root,
-timestamp), so an honest one did, and at least a quorum report a height not below it, so a minority
-cannot run ahead. The cut never goes back; where two blocks of one height are both eligible the
-chain has split under us and its cut stays where it was.
+A block is eligible if at least f + 1 members report the same (number, hash, account root,
+timestamp), so one of them is honest, and a quorum reports at least its height, so a minority cannot
+run ahead. The cut never moves back. If two blocks of one height are both eligible, the chain has
+forked and its cut does not advance.
 """
 
 from collections import defaultdict
@@ -27,7 +27,7 @@ def choose_cut(
     faults: int,
     quorum: int,
 ) -> dict[ChainId, CutBlock]:
-    """Return the block per chain; a chain nobody ever cut is absent."""
+    """Return the block per chain. A chain that has never had an eligible block is absent."""
     cut: dict[ChainId, CutBlock] = {}
     for chain in chains:
         best = _choose(chain, parent.get(chain), observed, faults, quorum)

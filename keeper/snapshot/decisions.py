@@ -1,10 +1,10 @@
-"""What a snapshot decides, and the shape of the rules that decide it.
+"""Decisions, and the interface and inputs of the rules that derive them.
 
-    parent's book + agreed observations + agreed chain tables ──▶ rule ──▶ decisions, own new state
+    parent's state + agreed observations + agreed chain tables ─▶ rule ─▶ decisions, its new state
 
-A rule is pure: every keeper derives the same decisions from the same inputs, and a proposal is
-checked by deriving it again. A new kind of decision is a new `DecisionRule`; nothing here or in the
-agreement changes.
+A rule is pure: every keeper derives the same decisions from the same inputs, and validates a
+proposal by deriving it again. A new kind of decision needs only a new `DecisionRule`, with no
+change here or in consensus.
 """
 
 from collections.abc import Iterator, Mapping
@@ -34,7 +34,7 @@ class Decision:
 
     Args:
         kind: the struct name of its leaf ("Credit", "Transfer", ...).
-        chain: chain it is brought to.
+        chain: chain on which it is executed.
         contract: 20-byte address that takes it.
         key: sorts decisions inside a kind; unique inside one snapshot.
         leaf: 32-byte double-keccak leaf.
@@ -90,7 +90,7 @@ class AttachedObservation:
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """Everything a rule may look at; the same for every keeper.
+    """The inputs of the rules, which are the same for every keeper.
 
     Args:
         network: the descriptor.
@@ -98,7 +98,7 @@ class Context:
         governed: state of `keeper.snapshot.governance` after this view.
         pace: state of `keeper.snapshot.block_rate` after this view.
         epoch: committee epoch.
-        rule_set: number of the rules in force; a rule that changed asks it
+        rule_set: number of the rules in force; a rule that changed branches on it
             (docs/explanation/epochs.md).
         view: the view being decided.
         tick: its tick.
@@ -109,12 +109,12 @@ class Context:
         tables: the account table of every chain at its cut.
         prices: agreed price per market.
         legs: the legs of every account that has any, sorted inside.
-        engine: marks any legs as those of this view were, for a what-if.
-        live: the margins, with what else was made of them.
+        engine: values any legs at this view's prices, for what-if calculations.
+        live: the margins, and cached values derived from them.
         observed: the attached observations, by member.
         attachments: bodies the proposal carries for hashes in the observations, by hash.
         outstanding: decisions sealed but not yet seen or expired, rules before this one included.
-        forgery: what is known of decisions that no view made.
+        forgery: the known forged decisions.
         previous_cut: the parent's cut.
         carried: decisions that this view's cut is the first to show as carried out.
     """
@@ -150,12 +150,12 @@ class Context:
 
     @property
     def stakes(self) -> Mapping[bytes, AccountMargin]:
-        """Those of accounts with more than collateral: nobody else has a requirement or owes."""
+        """The margins of accounts with positions or debts. No other account has a requirement."""
         return self.live.stakes
 
     @property
     def clocks(self) -> dict[ChainId, int]:
-        """The time in each chain's agreed block, as the contracts tell it."""
+        """The contracts' time in each chain's agreed block."""
         clock = self.network.clock
         return {chain: clock(at.number, at.timestamp) for chain, at in self.cut.items()}
 
@@ -181,7 +181,7 @@ class Context:
                 yield spec, table
 
     def seen_vaults(self) -> Iterator[tuple[ChainSpec, Table]]:
-        """Yield the same, once for each vault of a chain: one may have handed over to another."""
+        """Yield the same for each vault. A chain has several after a vault was replaced."""
         for spec, table in self.seen_chains():
             for vault in vaults(spec, table):
                 yield vault, table
@@ -192,7 +192,7 @@ class DecisionRule(Protocol):
 
     @property
     def name(self) -> str:
-        """Key of the rule's state in the book; never reused for another meaning."""
+        """Key of the rule's state in the agreed state; never reused for another meaning."""
         ...
 
     def initial(self) -> bytes:

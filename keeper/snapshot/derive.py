@@ -1,11 +1,11 @@
-"""One step of the replicated state: parent's state and agreed inputs → the next snapshot.
+"""Derive the next snapshot from the parent's state and the agreed inputs.
 
     observations ─▶ cut, prices ─▶ tables at the cut ─▶ legs ─▶ margins ─┐
-    parent's book ───────────────────────────────────────────────────────┴─▶ rules ─▶ decisions
+    parent's state ──────────────────────────────────────────────────────┴─▶ rules ─▶ decisions
                                                         header ─▶ Header leaf + decisions ─▶ root
 
-Everything here is a pure function, so a leader that proposes and a member that checks run the very
-same lines and compare bytes.
+Everything here is a pure function, so the leader and the validators run the same code and compare
+bytes.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -44,14 +44,14 @@ from keeper.snapshot.marks import engine_of
 from keeper.snapshot.outstanding import is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 from keeper.snapshot.registry import register, state_tree, without_empty
-from keeper.snapshot.state import EMPTY_BOOK, MAX_OUTSTANDING, SnapshotState
+from keeper.snapshot.state import EMPTY_STATE, MAX_OUTSTANDING, SnapshotState
 
 MAX_DECISIONS = 512
 """Decisions of one view: a proposal with them stays far below the largest frame."""
 
 
 class Tables(Protocol):
-    """Where the account tables come from: the node's own index of final blocks."""
+    """The source of account tables: the node's own index of final blocks."""
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the table after exactly this block, or None when it is not (yet) held."""
@@ -70,7 +70,7 @@ class Setting:
         members: addresses in order.
         faults, quorum: f and q.
         rules: decision rules in the order they derive.
-        is_last: whether a snapshot of this epoch with this book is its last.
+        is_last: whether a snapshot of this epoch with this state is its last.
         rule_set: number of the rules that this epoch decides by.
     """
 
@@ -101,12 +101,12 @@ class Snapshot:
 
     Args:
         header: the agreed header.
-        book: the state handed on.
+        book: the agreed state, which the next snapshot builds on.
         decisions: this view's decisions in order.
         legs, margins: every account that holds something.
         root: decision root, what the committee seals.
-        tree: the state tree; empty where the book was taken from a peer.
-        known: what this was made of; None where the book was taken from a peer.
+        tree: the state tree; empty if the state was fetched from a peer.
+        known: inputs for incremental derivation; None if the state was fetched from a peer.
         failures: one message for each rule that raised in this view and therefore decided nothing.
     """
 
@@ -145,7 +145,7 @@ class Lacking:
 def genesis(setting: Setting) -> Snapshot:
     """Return the state before the first view."""
     rules = {rule.name: rule.initial() for rule in setting.rules} | {governance.STATE: b""}
-    book = replace(EMPTY_BOOK, rules=rules)
+    book = replace(EMPTY_STATE, rules=rules)
     zero = bytes(32)
     header = SnapshotHeader(
         VERSION,
@@ -240,7 +240,7 @@ def _run(
 
 
 def _after_the_last(setting: Setting, parent: Snapshot, view: int, tick: int) -> Snapshot:
-    """Return a snapshot that decides nothing: it only helps the last one to become final."""
+    """Return a snapshot without decisions, which only helps to finalize the epoch's last one."""
     header = replace(parent.header, view=view, tick=tick, previous=parent.header.hash())
     root = merkle_root(decision_leaves(setting, header, ()))
     return replace(parent, header=header, decisions=(), root=root, failures=())
@@ -249,13 +249,13 @@ def _after_the_last(setting: Setting, parent: Snapshot, view: int, tick: int) ->
 def _inherited(
     setting: Setting, parent: Snapshot, tables: Mapping[ChainId, Table]
 ) -> tuple[Decision, ...]:
-    """Return what was in flight after the parent.
+    """Return the decisions that were in flight after the parent.
 
-    Seals of another epoch end with its key, on each chain in its own time.
+    Those of an earlier epoch expire with that epoch's key, at a different time on each chain.
     """
-    epoch, flying = parent.header.epoch, parent.book.outstanding
+    epoch, in_flight = parent.header.epoch, parent.book.outstanding
     if epoch == setting.epoch:
-        return flying
+        return in_flight
     ends = {
         spec.id: last_moment(spec, tables[spec.id], epoch)
         for spec in setting.network.chains
@@ -265,7 +265,7 @@ def _inherited(
         replace(decision, expiry=min(decision.expiry or end, end))
         if (end := ends.get(decision.chain)) is not None
         else decision
-        for decision in flying
+        for decision in in_flight
     )
 
 
@@ -291,7 +291,7 @@ def _context(
     for chain, ref in cut.items():
         table, last = tables.at(ref), parent.cut.get(chain)
         if table is None or (last is not None and last.number < table.complete_after):
-            lacking.append(ref)  # not there yet, or it has forgotten what this parent asks for
+            lacking.append(ref)  # not indexed yet, or already pruned past the parent's cut
         else:
             held[chain] = table if last is None else table.since(last.number)
     if lacking:
@@ -313,9 +313,9 @@ def _context(
         quorum=setting.quorum,
         now_ms=now_ms,
     )
-    before, flying = parent.book.rules, _inherited(setting, parent, held)
+    before, in_flight = parent.book.rules, _inherited(setting, parent, held)
     unspent = before.get(forgery.UNSPENT, b"")
-    ours = concatenate((decision.leaf for decision in flying), forgery.unspent_leaves(unspent))
+    ours = concatenate((decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent))
     forged = forgery.advance(before.get(forgery.STATE, b""), held, ours, now_ms // 1000)
     sources = LegSources(held, before.get(LEDGER_STATE, b""))
     if setting.rule_set >= 2:
@@ -354,7 +354,7 @@ def _context(
     )
     clocks = context.clocks
     if setting.rule_set >= 2:
-        lasting = (one for one in flying if one.kind in forgery.WITHOUT_EXPIRY)
+        lasting = (one for one in in_flight if one.kind in forgery.WITHOUT_EXPIRY)
         unspent = forgery.with_unspent(unspent, [d.leaf for d in lasting if is_expired(d, clocks)])
     optional = {
         forgery.STATE: forged.encode(),
@@ -363,9 +363,9 @@ def _context(
     }
     states = {governance.STATE: state, block_rate.STATE: context.pace}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
-    outstanding = still_outstanding(flying, held, clocks)
+    outstanding = still_outstanding(in_flight, held, clocks)
     left = {decision.leaf for decision in outstanding}
-    carried = tuple(one for one in flying if one.leaf not in left and is_used(one, held))
+    carried = tuple(one for one in in_flight if one.leaf not in left and is_used(one, held))
     return replace(context, outstanding=outstanding, carried=carried), sources, states
 
 
@@ -445,7 +445,7 @@ def _watch_leaf(epoch: int, account: bytes, margin: AccountMargin) -> bytes:
 
 
 Watch = tuple[Mapping[bytes, int], KeptTree]
-"""Account → its place among the leaves, and their tree."""
+"""Each account's index among the leaves, and their Merkle tree."""
 
 
 def watch_root(context: Context) -> bytes:
@@ -474,6 +474,6 @@ def watch_root(context: Context) -> bytes:
 
 
 def payload_bytes(snapshot: Snapshot, attachments: Mapping[bytes, bytes]) -> bytes:
-    """Return what a proposal carries: header, decisions, attached bodies in hash order."""
+    """Encode a proposal's payload: header, decisions, and attached bodies in hash order."""
     bodies = tuple(attachments[digest] for digest in sorted(attachments))
     return PAYLOAD.encode((snapshot.header, snapshot.decisions, bodies))

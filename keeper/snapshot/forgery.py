@@ -20,14 +20,14 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.events import GIVEN, WORD, address_at, unsigned
 
 STATE = "forged"
-"""Name of the state in the book, once there is one."""
+"""Key of the forgeries in the agreed state. It is absent until there is one."""
 TOUCHED_S = 7 * 86_400
 """An account that received a forged credit or bonus gets no release for this long, which gives
 operators time to investigate. The exit rule is faster for an account that owes nothing."""
 RECOVERY_S = 3_600
 """The same for an account that received tokens. They are collected again in less time."""
 MAX_TOUCHED = 4_096
-"""Accounts kept in mind; each costs a thief a transaction."""
+"""Maximum affected accounts that are tracked. Each costs the attacker a transaction."""
 UNSPENT = "unspent"
 """Key in the agreed state of the leaves that were given up but can still be used."""
 WITHOUT_EXPIRY = frozenset(
@@ -50,7 +50,7 @@ class SealEffect:
     Args:
         chain, contract, leaf: which decision, where.
         account: the receiver.
-        epoch: whose key sealed it.
+        epoch: the epoch whose key sealed it.
         source: the payer; zero if there is none.
         token, amount: the tokens moved. A bonus has no token, and its amount is in µUSD.
     """
@@ -83,18 +83,18 @@ class Forgery:
         return 0 < left <= RECOVERY_S or left > TOUCHED_S - RECOVERY_S
 
     def encode(self) -> bytes:
-        """Return what the book keeps; nothing where there is nothing to know."""
+        """Return the bytes for the agreed state; empty if no account is affected."""
         return _CODEC.encode(self.touched) if self.touched else b""
 
 
 def advance(
     state: bytes, tables: Mapping[ChainId, Table], ours: Iterable[bytes], now_s: int
 ) -> Forgery:
-    """Return what is known after a view.
+    """Return the known forgeries after a view.
 
     Args:
-        state: what the parent's book keeps.
-        tables: at this cut, with only that of what is over which was so since the parent's.
+        state: the parent's encoded forgery state.
+        tables: the tables at this cut, whose finished records are only those since the parent's.
         ours: leaves that were in flight after the parent, and unspent ones. Read only if needed.
         now_s: the view's time.
     """

@@ -1,13 +1,12 @@
-"""Which parameters are in force, and which rules come next: what governance says on the hub.
+"""Apply governance proposals from the hub: parameter changes and announced rule sets.
 
-    Breaker of the hub: ParametersProposed(at, bytes) ─▶ wait the delay ─▶ judge ─┬▶ in force
-                         a new proposal replaces it; an empty one withdraws it    └▶ refused, why
-                         bytes that announce rules ─▶ noted at once, due at their date
+    hub Breaker: ParametersProposed(at, bytes) ─▶ wait the delay ─▶ validate ─┬▶ in force
+                 a new proposal replaces it; an empty one withdraws it        └▶ refused
+                 a rule set announcement ─▶ recorded at once, due at its date
 
-The state is part of the book, so every keeper changes over in the same view, and a snapshot is
-computed with the very set that its own book holds. What is judged, and how, is in
-`keeper.settings.parameters.change_limits`: it limits the size and frequency of changes,
-and rejects expired proposals.
+This is part of the agreed state, so every keeper switches in the same view, and each snapshot uses
+the parameters in its own state. `keeper.settings.parameters.change_limits` validates proposals: it
+limits the size and frequency of changes, and rejects expired ones.
 """
 
 from collections.abc import Mapping
@@ -28,17 +27,18 @@ from keeper.settings.parameters.parameter_set import has_optional
 
 PROPOSED = type_hash("ParametersProposed(uint64,bytes)")
 STATE = "parameters"
-"""Name of the state in the book."""
+"""Key of the governance state in the agreed state."""
 NOTICE = 5
-"""Rules are announced so many step delays ahead, two weeks where a delay is three days: operators
-install a release in that time."""
+"""Minimum notice for a new rule set, in step delays: about two weeks at a delay of three days.
+Operators need that time to install a release.
+"""
 _RULES = "rules"
 _ANNOUNCED = Codec[tuple[str, int, int]](tuple[str, int, int])
 
 
 @dataclass(frozen=True, slots=True)
 class Governed:
-    """What became of proposals.
+    """The outcome of governance proposals so far.
 
     Args:
         adopted: canonical bytes of the set in force; empty: the descriptor's.
@@ -55,11 +55,11 @@ class Governed:
     due: Later[int] = 0
 
     def encode(self) -> bytes:
-        """Return the bytes for the book."""
+        """Return the bytes for the agreed state."""
         return _CODEC.encode(self)
 
     def follows(self, rule_set: int) -> bool:
-        """Return whether the set after this one is announced: nobody has two at once to skip."""
+        """Return whether the very next rule set is announced. Rule sets cannot be skipped."""
         return self.rule_set == rule_set + 1
 
 
@@ -79,7 +79,7 @@ def advance(
 
     Args:
         state: of the view before.
-        network: says which contract is asked.
+        network: the descriptor, which names the hub's Breaker.
         tables: the records of each chain at the cut.
         now: agreed time, seconds.
         first: the descriptor's set.
@@ -125,12 +125,12 @@ def _proposed(raw: bytes, rule_set: int) -> Parameters:
 
 
 def announcement(rule_set: int, due: int) -> bytes:
-    """Return what governance proposes to announce a set of rules for a time."""
+    """Return the proposal bytes that announce a rule set for a given time."""
     return _ANNOUNCED.encode((_RULES, rule_set, due))
 
 
 def announced(raw: bytes) -> tuple[int, int] | None:
-    """Return (number, time) of the rules that a proposal announces, or None where it is a set."""
+    """Return (number, time) of an announced rule set, or None for a parameter proposal."""
     try:
         word, number, due = _ANNOUNCED.decode(raw)
     except ValueError:
@@ -139,7 +139,7 @@ def announced(raw: bytes) -> tuple[int, int] | None:
 
 
 def digest_of_proposal(at: int, raw: bytes) -> bytes:
-    """Return what names a proposal: its time and its bytes."""
+    """Return the identifier of a proposal: a hash of its time and its bytes."""
     return keccak(at.to_bytes(8, "big") + raw)
 
 
@@ -161,7 +161,7 @@ def in_force(first: Parameters, state: bytes) -> Parameters:
 
     Args:
         first: the descriptor's.
-        state: of the snapshot's own book.
+        state: the snapshot's own governance state.
     """
     adopted = decode(state).adopted
     return _decoded(adopted) if adopted else first
@@ -173,6 +173,6 @@ def _decoded(raw: bytes) -> Parameters:
 
 
 def digest_of(descriptor: bytes, state: bytes) -> bytes:
-    """Return what the header says of parameters: the descriptor's digest, and the adopted set's."""
+    """Return the header's parameter digest, which covers the descriptor and the adopted set."""
     adopted = decode(state).adopted
     return keccak(descriptor + keccak(adopted)) if adopted else descriptor

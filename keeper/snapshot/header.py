@@ -1,11 +1,11 @@
-"""The header of a snapshot: everything a stranger needs to check one account against one seal.
+"""The snapshot header, which lets a third party verify one account against one seal.
 
     decision root ─┬─ Header leaf ─ header hash ─┬─ price root ── market prices
                    ├─ decision leaves            ├─ state root ── legs of every account
                    └─ …                          ├─ watch root ── accounts with health < 1.2
-                                                 └─ book hash ─── rules' states, outstanding
+                                                 └─ state hash ── rules' states, outstanding
 
-The hash is keccak of the abi encoding, so a contract can open a header too.
+The hash is the keccak of the ABI encoding, so a contract can verify a header too.
 """
 
 from dataclasses import dataclass
@@ -91,7 +91,7 @@ def cut_hash(cut: tuple[CutBlock, ...]) -> bytes:
 
 
 def cut_bytes(cut: tuple[CutBlock, ...]) -> bytes:
-    """Return the block references in chain order, 88 bytes each: what a challenge shows."""
+    """Return the block references in chain order, 88 bytes each, as a challenge submits them."""
     return b"".join(
         ref.chain.to_bytes(8, "big")
         + ref.number.to_bytes(8, "big")

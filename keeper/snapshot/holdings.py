@@ -27,8 +27,8 @@ MAX_LEG = 2**127 - 1
 
 
 @dataclass(frozen=True, slots=True)
-class Among:
-    """The records of one chain as far as they are about some accounts, or about none."""
+class AccountRecords:
+    """One chain's records, restricted to some accounts and to records that name no account."""
 
     table: Table
     accounts: Collection[bytes]
@@ -46,7 +46,7 @@ class Among:
             yield from self.table.starting(address, topic, (account,))
 
     def pieces(self, address: bytes, topic: bytes) -> Iterable[Sequence[Row]]:
-        """Return the same in pieces."""
+        """Return `records` as a single chunk."""
         return (tuple(self.records(address, topic)),)
 
 
@@ -84,7 +84,7 @@ def legs_at(network: NetworkSpec, now: LegSources, before: tuple[LegSources, Leg
     known = before[1]
     if not touched:
         return known
-    some = {chain: Among(table, touched) for chain, table in tables.items()}
+    some = {chain: AccountRecords(table, touched) for chain, table in tables.items()}
     read, legs = accounts(network, some, rules, whole=tables), dict(known)
     for account in touched:
         if held := _agreed(now, account, read.get(account, ())):

@@ -1,4 +1,4 @@
-"""The margin engine of a view: made once, for its own margins and for every rule's what-if."""
+"""Build a view's margin engine, which its margins and the rules' what-if calculations share."""
 
 from collections.abc import Mapping
 

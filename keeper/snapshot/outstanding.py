@@ -1,10 +1,10 @@
-"""Which sealed decisions are still on their way.
+"""Track which sealed decisions are still in flight.
 
     sealed ──▶ outstanding ──▶ used (the table of its chain shows it)
                            └─▶ expired (its chain's clock is past it at the cut)
 
-An outstanding decision counts against its account, so nothing is spent twice between seal and
-chain.
+An outstanding decision counts against its account, so nothing can be spent twice between sealing
+and execution.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,8 +20,8 @@ from keeper.snapshot.decisions import Decision
 def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
     """Return whether the contract of the decision has recorded its leaf as used.
 
-    Evidence against an exit leaves no such record: it has done its work when that exit is over. A
-    credit is over as well once the venue has a newer one.
+    An exit challenge leaves no such record, so it counts as used once that exit has ended. A credit
+    also counts as used once the venue has a newer one.
     """
     table = tables.get(decision.chain)
     if table is None:
@@ -41,7 +41,7 @@ def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
 
 
 def is_expired(decision: Decision, clocks: Mapping[ChainId, int]) -> bool:
-    """Return whether the chain can no longer carry a decision out, after its agreed block."""
+    """Return whether a decision had expired at its chain's agreed block."""
     return 0 < decision.expiry < clocks.get(decision.chain, 0)
 
 

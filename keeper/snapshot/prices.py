@@ -1,11 +1,11 @@
 """Agreed prices: per market the lower median of fresh answers, or stale.
 
-A price is fresh when its feed published it not too long before the tick starts, and not after it by
-more than the tick allows for clocks. Many feeds publish only when the price moves, or when their
-heartbeat has passed: until then their silence says that it stands.
+A price is fresh if its publication time is within the maximum age before the tick, and no further
+after it than the allowed clock skew. Many feeds publish only when the price moves or their
+heartbeat elapses, so a price stays valid until then.
 
-Fewer than a quorum of fresh answers leave the market stale: its last agreed price stands, and the
-breakers say what that stops.
+With fewer than a quorum of fresh answers, the market is stale. It keeps its last agreed price, and
+the circuit breakers decide which actions stop.
 """
 
 import math
@@ -16,11 +16,11 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation
 
 CLOCK_SLACK_MS = 15_000
-"""A chain may stamp a block ahead of our clock: Ethereum lets it by 15 s."""
+"""Allowed skew of a block timestamp ahead of our clock. Ethereum allows 15 s."""
 
 
 def longest_ages_ms(network: NetworkSpec, oracle_age_s: int) -> dict[bytes, int]:
-    """Return per market how old a price may be: the governed age beyond its longest heartbeat."""
+    """Return each market's maximum price age: the governed age plus its longest heartbeat."""
     found: dict[bytes, int] = {}
     for chain in network.chains:
         for feed in chain.feeds:
@@ -56,7 +56,7 @@ def fresh_answers(
     answers: dict[bytes, list[int]] = defaultdict(list)
     for observation in observed:
         for price in observation.body.prices:
-            age, most = now_ms - price.published_at * 1000, ages_ms.get(price.market, -math.inf)
-            if price.price_e8 > 0 and -CLOCK_SLACK_MS <= age <= most:
+            age, max_age = now_ms - price.published_at * 1000, ages_ms.get(price.market, -math.inf)
+            if price.price_e8 > 0 and -CLOCK_SLACK_MS <= age <= max_age:
                 answers[price.market].append(price.price_e8)
     return {market: sorted(prices) for market, prices in answers.items()}

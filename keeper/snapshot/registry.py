@@ -22,7 +22,7 @@ def register(before: Registry, known_legs: Legs, legs: Legs) -> Registry:
 
     Args:
         before: the parent's.
-        known_legs: the parent's legs; empty where its book was taken from a peer.
+        known_legs: the parent's legs; empty if its state was fetched from a peer.
         legs: of this view.
     """
     if legs is known_legs and before:
@@ -57,7 +57,7 @@ def _leaf(account: bytes, entry: Registered) -> bytes:
 
 
 def whole_tree(registry: Registry) -> Tree:
-    """Return the state tree, made anew."""
+    """Build the state tree from scratch."""
     ordered = sorted(registry.items(), key=lambda item: item[1].index)
     return Tree(_leaf(account, entry) for account, entry in ordered)
 
@@ -66,7 +66,7 @@ def state_tree(tree: Tree, before: Registry, after: Registry) -> Tree:
     """Return the state tree after a view.
 
     Args:
-        tree: the parent's, left as it is; empty where its book was taken from a peer.
+        tree: the parent's, left as it is; empty if its state was fetched from a peer.
         before: the parent's registry.
         after: this view's, made of it by `register` and `without_empty`.
     """

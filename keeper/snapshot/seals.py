@@ -1,7 +1,7 @@
-"""What a view decided, as contracts take it: a seal or votes, and the Merkle proof of one leaf.
+"""Prove a decision to a contract: a seal or the members' votes, plus the leaf's Merkle proof.
 
-Votes of the members are the stronger word. They alone change committees; and where a group key was
-revoked, a contract believes a root that Snapshots keeps by votes: `seal` then only names it.
+Votes are the stronger proof. Only they can change a committee. After a group key is revoked, a
+contract accepts a root that `Snapshots` stored by votes, and `seal` then only identifies it.
 """
 
 from collections import OrderedDict
@@ -20,7 +20,7 @@ from p2p.frost.suite import TR
 from p2p.types import Kind
 
 VIEWS_READ = 64
-"""Half a minute of half-second ticks: what is carried at one time comes from fewer."""
+"""Cached views: half a minute of half-second ticks, more than are relayed at one time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,11 +87,11 @@ class SealedView:
 
 
 class SealedViews:
-    """The sealed views that work is going on about: each is read and hashed once.
+    """A cache of sealed views, so that each is read and hashed once.
 
     Args:
         network: the network's id.
-        archive: where they are.
+        archive: the stored views.
     """
 
     def __init__(self, network: bytes, archive: Archive) -> None:
@@ -120,9 +120,10 @@ class SealedViews:
 def voted_view(
     network: bytes, archive: Archive, log: VoteLog, leaf: bytes, from_view: int = 0
 ) -> SealedView | None:
-    """Return a view that decided a leaf with the votes that made it final, or None.
+    """Return a view that decided a leaf, with the votes that finalized it, or None.
 
-    A view that became final only by a later one has no such votes: another will decide the same.
+    A view that was finalized only by a descendant has no such votes. A later view then makes the
+    same decision.
     """
     for number in archive.decided_in(leaf, from_view):
         archived = archive.get(number)

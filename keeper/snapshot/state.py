@@ -1,12 +1,12 @@
-"""The book: the replicated state that one snapshot hands to the next.
+"""The agreed state, which one snapshot passes to the next.
 
     prices        last agreed price per market
     registry      account → (index in the state tree, sequence number, legs hash)
     rules         canonical bytes per decision rule
     outstanding   decisions sealed but not yet seen on their chain, nor expired
 
-Legs and margins are not in it: they follow from the cut and the prices. The book's hash is in the
-header, so a late keeper may take the bytes from anybody and check them.
+It omits legs and margins, which follow from the cut and the prices. The header contains its hash,
+so a lagging keeper can fetch it from any peer and verify it.
 """
 
 from collections.abc import Mapping
@@ -18,12 +18,12 @@ from keeper.common.memoize import once
 from keeper.snapshot.decisions import AgreedPrice, Decision
 
 MAX_OUTSTANDING = 4096
-"""Decisions in flight: a minute of a venue that clears everybody at once; more are not made."""
+"""Maximum decisions in flight: a minute's worth when a venue settles all its accounts at once."""
 
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """An account's place in the state tree, how often its legs changed, and what they hash to."""
+    """An account's index in the state tree, the number of changes to its legs, and their hash."""
 
     index: int
     sequence: int
@@ -32,7 +32,7 @@ class Registered:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotState:
-    """See the drawing; all mappings are iterated in sorted order wherever order matters."""
+    """The agreed state. Its mappings are iterated in sorted order wherever order matters."""
 
     prices: Mapping[bytes, Named[AgreedPrice]]
     registry: Kept[Mapping[bytes, Spread[Registered]]]
@@ -48,10 +48,10 @@ class SnapshotState:
         return keccak(self.encode())
 
 
-EMPTY_BOOK = SnapshotState({}, {}, {}, ())
+EMPTY_STATE = SnapshotState({}, {}, {}, ())
 
 
 _CODEC = Codec[SnapshotState](SnapshotState)
-_encoded = once(_CODEC.encode, 4)  # a view hashes a book, then stores it
-book_from_bytes = _CODEC.decode
-"""Return the book that `encode` wrote; the caller compares `hash()` with a sealed header."""
+_encoded = once(_CODEC.encode, 4)  # a view hashes its state, then stores it
+decode_state = _CODEC.decode
+"""Decode an agreed state. The caller compares its `hash()` with a sealed header."""

@@ -1,4 +1,4 @@
-"""A sealed snapshot for people and strangers: its summary, and proofs of single facts.
+"""Summarize a sealed snapshot, and build proofs of single facts for third parties.
 
 account ─▶ state leaf (and watch leaf, if near its limit) ─▶ root in the header ─▶ seal
 """
@@ -48,7 +48,7 @@ def summary(archived: Archived) -> dict[str, Any]:
 
 
 def account_of(snapshot: Snapshot, account: bytes) -> dict[str, Any] | None:
-    """Return what a snapshot says of one account, or None when it does not know it."""
+    """Return an account's data in a snapshot, or None if the account is not in it."""
     entry = snapshot.book.registry.get(account)
     if entry is None:
         return None
@@ -75,7 +75,7 @@ def account_of(snapshot: Snapshot, account: bytes) -> dict[str, Any] | None:
 
 
 def margin_facts(margin: AccountMargin | None) -> dict[str, Any]:
-    """Return a margin as plain values; none of an account without one."""
+    """Return a margin as plain values; empty for an account without a margin."""
     if margin is None:
         return {}
     return {
@@ -131,7 +131,7 @@ def prove_margin(
 def prove_decisions(setting: Setting, archived: Archived, group_key: int) -> SealedFact:
     """Return the proof of a sealed view's header, and so of its sums and roots.
 
-    Where its way up is empty, the committee decided nothing else in that view.
+    If the Merkle path is empty, the committee decided nothing else in that view.
 
     Raises:
         ValueError: the view is not sealed here.

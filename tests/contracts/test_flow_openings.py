@@ -10,7 +10,7 @@ import pytest
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import promised
-from keeper.snapshot.clearing.outstanding import living_limits
+from keeper.snapshot.clearing.outstanding import active_limits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.contracts.test_flow_reductions import Deal, payment, reduction, refresh, size_of, steps
 from tests.support.contracts import (
@@ -178,9 +178,9 @@ def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: N
     net.settle_down()
     place = (ChainId(FIRST), net.worlds[0].at["Perps"])
     account = account_id(net.worlds[0].actor("alice"))
-    assert living_limits(seen(net), ())[account][place] == held_back(net, 0) > 0
+    assert active_limits(seen(net), ())[account][place] == held_back(net, 0) > 0
     deal.finish()
-    assert account not in living_limits(seen(net), ())
+    assert account not in active_limits(seen(net), ())
 
 
 def test_an_escaped_leg_gives_its_credit_back(net: Net) -> None:

@@ -140,7 +140,7 @@ async def test_a_silent_winner_pays_half_to_who_stepped_in(anvil_binary: Path) -
         held = await rpc.call("eth_getBalance", ["0x" + net.contract(HUB, "Bonds").hex(), "latest"])
         assert int(held, 16) == 4 * BOND - lock // 2
         await net.view()
-        assert net.competition.flying == ()
+        assert net.competition.in_flight == ()
         assert [(one.keeper, one.count) for one in net.competition.missed] == [(ranks[0], 1)]
 
 

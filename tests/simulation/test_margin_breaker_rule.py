@@ -22,7 +22,7 @@ from keeper.snapshot.clearing.breakers import HELD_S, BreakerMemory, BreakerRule
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
-from keeper.snapshot.clock import LEAST_LIFE_S
+from keeper.snapshot.clock import MIN_LIFE_S
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from tests.support.clearing_model import (
@@ -219,7 +219,7 @@ def stopped_world() -> tuple[BreakerWorld, tuple[Decision, ...]]:
 def later(net: BreakerWorld) -> tuple[Decision, ...]:
     """Decide a view after some seconds: eighty of them outlast what nobody brings."""
     for chain in net.chains.values():
-        chain.elapse(LEAST_LIFE_S // 30)
+        chain.elapse(MIN_LIFE_S // 30)
     return net.view().decisions
 
 
@@ -462,7 +462,7 @@ def test_a_price_far_from_its_mean_holds_back_who_stands_in_it() -> None:
     assert "Credit" not in kinds(net)
     net.prices[ETH] = net.prices[ETH] * 100 // 120
     for chain in net.chains.values():
-        chain.elapse(2 * LEAST_LIFE_S)  # what stopped them has not been brought
+        chain.elapse(2 * MIN_LIFE_S)  # what stopped them has not been brought
     for _ in range(60):
         net.view()
     assert ALICE in {fields(d)[0] for d in net.sealed if d.kind == "Release"}

@@ -8,7 +8,7 @@ import pytest
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, plain
 from keeper.snapshot import governance
-from keeper.snapshot.state import book_from_bytes
+from keeper.snapshot.state import decode_state
 from tests.support.clearing_model import GENESIS_MS, USD, A, B, World, trader
 
 DELAY, EXPIRY = 100, 50
@@ -52,7 +52,7 @@ def wait(net: World, seconds: int) -> None:
 
 def in_force(net: World) -> Parameters:
     found = net.snapshot.parameters(net.setting)
-    assert book_from_bytes(net.snapshot.book.encode()) == net.snapshot.book
+    assert decode_state(net.snapshot.book.encode()) == net.snapshot.book
     return found
 
 

@@ -17,14 +17,14 @@ from keeper.snapshot.clearing.breakers import BreakerMemory
 from keeper.snapshot.competition import state
 from keeper.snapshot.competition.missed_turns import Missed
 from keeper.snapshot.competition.payout import Payout
-from keeper.snapshot.competition.state import AwardState, Charge, Flying, OpenAward, Round
+from keeper.snapshot.competition.state import AwardState, Charge, OpenAward, Round, SealedCharge
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
 from keeper.snapshot.governance import Governed
 from keeper.snapshot.header import DECISIONS, HEADER, PAYLOAD, SnapshotHeader, Totals
 from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
-from keeper.snapshot.state import Registered, SnapshotState, book_from_bytes
+from keeper.snapshot.state import Registered, SnapshotState, decode_state
 from p2p.types import Member
 from tests.support.shared import FORMAT_1
 
@@ -58,7 +58,7 @@ COMPETITION = AwardState(
     missed=(Missed(address(1), 2), Missed(address(2), 1, 1_700_000_000, BIG)),
     windows=((CHAIN, word(3), 9, BIG),),
     charges=(CHARGE,),
-    flying=(Flying(CHARGE, word(8), 99),),
+    in_flight=(SealedCharge(CHARGE, word(8), 99),),
     nonce=6,
     epoch=2,
 )
@@ -111,7 +111,7 @@ HEAD = SnapshotHeader(
             FlowState((FlowRow(word(1), 1), FlowRow(word(2), 2, 5)), ((CHAIN, word(1), 3, 4),)),
         ),
         ("payout", Payout.encode, None, Payout(1, (2, 3), 4, 5, ((address(1), BIG),))),
-        ("book", SnapshotState.encode, book_from_bytes, BOOK),
+        ("book", SnapshotState.encode, decode_state, BOOK),
         ("payload", PAYLOAD.encode, PAYLOAD.decode, (HEAD, DECIDED, (b"one", b"two"))),
     ],
 )
@@ -132,7 +132,7 @@ def test_state_stored_by_the_first_release_round_trips(home: str, tmp_path: Path
         assert HEADER.encode(HEADER.decode(header)) == header
         assert DECISIONS.encode(DECISIONS.decode(decisions)) == decisions
     (raw,) = rows.execute("SELECT book FROM newest_book").fetchone()
-    book = book_from_bytes(raw)
+    book = decode_state(raw)
     assert book.encode() == raw
     opened = {
         "award": state.decode,

@@ -14,7 +14,7 @@ from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
 from keeper.node.monitoring.reachability import UNCHECKED, Reachability
-from keeper.snapshot.competition.cooldown import Cooldown, rest_of
+from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
 from p2p.identity import peer_id_text
@@ -80,7 +80,9 @@ class NetworkStatus:
         newest = None if self._epochs.shown is None else self._epochs.shown.newest
         if newest is None:
             return None
-        return rest_of(self._parts.network, newest.book, self._parts.keys.address, int(time.time()))
+        return cooldown_of(
+            self._parts.network, newest.book, self._parts.keys.address, int(time.time())
+        )
 
     def trouble(self, chain: ChainId) -> str:
         """Return what is wrong with a chain: its endpoints, or the proof of its finality."""

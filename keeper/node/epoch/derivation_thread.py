@@ -20,7 +20,7 @@ HELD = 8
 
 
 class DerivationThread:
-    """Implements `keeper.snapshot.application.Beside`.
+    """Implements `keeper.snapshot.application.DerivationWorker`.
 
     Derivations share what they keep of their parents, so only one is made at a time.
     """

@@ -1,4 +1,4 @@
-"""The rules of money: credit, release, transfer, stop, breakers.
+"""The clearing rules: credits, releases, transfers, vetoes and circuit breakers.
 
-They derive decisions; the contracts carry them out.
+They derive decisions, which the contracts execute.
 """

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.vault import balance
-from keeper.snapshot.bitcoin import least_payment
+from keeper.snapshot.bitcoin import min_payment
 from keeper.snapshot.clearing.outstanding import Holding, reserved_fee
 from keeper.snapshot.decisions import Context
 
@@ -21,16 +21,16 @@ PAR_E8 = 10**PRICE_DECIMALS
 
 @dataclass(frozen=True, slots=True)
 class VaultBalance:
-    """Tokens of one account in one vault that nothing has taken yet.
+    """One account's tokens in one vault that no decision has reserved.
 
     Args:
-        chain, vault, account, token: where and whose.
+        chain, vault, account, token: identify the balance.
         rank: order of the asset: settlement assets first, then by haircut.
         amount: in the token's smallest unit.
         divisor: amount · price / divisor is µUSD.
         price_e8: 10**-8 USD; par for a settlement asset.
         haircut_ppm: taken off when a loser pays.
-        least: amount below which a payment is not worth its fee.
+        minimum: amount below which a payment is not worth its fee.
         fee: amount held back for the network fee of each payment.
     """
 
@@ -43,7 +43,7 @@ class VaultBalance:
     divisor: int
     price_e8: int
     haircut_ppm: int
-    least: int = 0
+    minimum: int = 0
     fee: int = 0
 
 
@@ -55,41 +55,41 @@ class VaultBalances:
 
     def __init__(self, find: Callable[[bytes], Iterable[VaultBalance]]) -> None:
         self._left: dict[Holding, int] = {}
-        self._purses: dict[bytes, list[VaultBalance]] = {}
+        self._balances: dict[bytes, list[VaultBalance]] = {}
         self._find = find
 
     def _of(self, account: bytes) -> list[VaultBalance]:
-        if account not in self._purses:
-            found = self._purses[account] = list(self._find(account))
+        if account not in self._balances:
+            found = self._balances[account] = list(self._find(account))
             self._left |= {(p.chain, p.vault, p.account, p.token): p.amount for p in found}
-        return self._purses[account]
+        return self._balances[account]
 
     def of(
         self, account: bytes, home: ChainId, receiver: bytes | None = None
     ) -> list[VaultBalance]:
-        """Return what an account can still pay with, best first.
+        """Return the balances that an account can still pay with, best first.
 
         Args:
             account: the payer.
             home: chain of the venue, preferred.
             receiver: the payee; chains where it already has a balance are preferred.
         """
-        liked = {purse.chain for purse in self._of(receiver)} if receiver else set[ChainId]()
+        liked = {source.chain for source in self._of(receiver)} if receiver else set[ChainId]()
         found = []
-        for purse in self._of(account):
-            left = self._left[purse.chain, purse.vault, purse.account, purse.token]
+        for source in self._of(account):
+            left = self._left[source.chain, source.vault, source.account, source.token]
             if left:
-                found.append(replace(purse, amount=left))
+                found.append(replace(source, amount=left))
         found.sort(
             key=lambda p: (p.rank, p.chain not in liked, p.chain != home, p.chain, p.token, p.vault)
         )
         return found
 
-    def take(self, purse: VaultBalance, amount: int) -> None:
-        """Take an amount out."""
-        key = (purse.chain, purse.vault, purse.account, purse.token)
-        assert amount <= self._left[key], "a purse paid more than it holds"
-        self._left[key] = max(0, self._left[key] - amount - purse.fee)
+    def take(self, source: VaultBalance, amount: int) -> None:
+        """Deduct an amount and its fee from a balance."""
+        key = (source.chain, source.vault, source.account, source.token)
+        assert amount <= self._left[key], "a balance paid more than it holds"
+        self._left[key] = max(0, self._left[key] - amount - source.fee)
 
 
 def min_transfer(context: Context, chain: ChainId) -> int:
@@ -120,37 +120,37 @@ def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
                         continue
                     rank = len(order) + asset.haircut_ppm
                     price, haircut = mark.price_e8, asset.haircut_ppm
-                least = max(least_payment(spec), min_transfer(context, spec.id) * divisor // price)
+                minimum = max(min_payment(spec), min_transfer(context, spec.id) * divisor // price)
                 fee = reserved_fee(context, spec.id)
-                yield VaultBalance(*place, rank, left, divisor, price, haircut, least, fee)
+                yield VaultBalance(*place, rank, left, divisor, price, haircut, minimum, fee)
 
     return VaultBalances(find)
 
 
-def paying_value(purse: VaultBalance) -> int:
+def paying_value(source: VaultBalance) -> int:
     """Return the value of a whole balance to a winner, µUSD, rounded down."""
-    return purse.amount * purse.price_e8 // purse.divisor
+    return source.amount * source.price_e8 // source.divisor
 
 
-def paying_amount(purse: VaultBalance, value: int, *, to_owner: bool = False) -> tuple[int, int]:
-    """Return (tokens, µUSD they clear) to pay at most `value` from a purse.
+def paying_amount(source: VaultBalance, value: int, *, to_owner: bool = False) -> tuple[int, int]:
+    """Return (tokens, µUSD they settle) to pay at most `value` from a balance.
 
     Args:
-        purse: what pays.
+        source: the balance that pays.
         value: µUSD to clear.
         to_owner: a profit is paid out: no haircut, and tokens are rounded down.
     """
-    price, unit = purse.price_e8, purse.divisor
+    price, unit = source.price_e8, source.divisor
     if not to_owner:
-        price, unit = price * (PPM - purse.haircut_ppm), unit * PPM
+        price, unit = price * (PPM - source.haircut_ppm), unit * PPM
     if price <= 0:
         return 0, 0
     if to_owner:
-        amount = min(purse.amount, value * unit // price)
+        amount = min(source.amount, value * unit // price)
         cleared = min(value, ceil_div(amount * price, unit))
     else:
         amount = ceil_div(value * unit, price)
         cleared = value
-        if amount > purse.amount:
-            amount, cleared = purse.amount, purse.amount * price // unit
-    return (amount, cleared) if amount >= purse.least else (0, 0)
+        if amount > source.amount:
+            amount, cleared = source.amount, source.amount * price // unit
+    return (amount, cleared) if amount >= source.minimum else (0, 0)

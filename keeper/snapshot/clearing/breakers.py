@@ -1,24 +1,23 @@
-"""Breakers decided inside the agreed payload: readings, the board, and what chains learn.
+"""Evaluate the circuit breakers in the agreed state, and send their levels to the chains.
 
-    margins, prices, cut ─┬▶ readings ─▶ next_board ─▶ grades per chain ─┐
-    PauseChanged records ─┘                                              │
-    Breaker's Graded records, changes in flight ─▶ what the chain knows ─┴▶ BreakerChange leaves
+    margins, prices, cut ─┬▶ readings ─▶ next_board ─▶ levels per chain ──┐
+    PauseChanged records ─┘                                               │
+    Breaker's Graded records, changes in flight ─▶ levels on the chain ───┴▶ BreakerChange leaves
 
-The rule's state is the board, the prices of the last five minutes, what left the vaults in the
-running windows (outflow.py), and the last blocks it was cut at: if more than f members see another
-final block there, the chain broke its finality. A change is decided when a chain knows another
-level than the board says; while one is in flight for a scope and action only a stricter one is
-added.
+The rule's state holds the tripped breakers (the board), the prices of the last five minutes, the
+vaults' outflows (outflow.py), and the recent cut blocks. If more than f members report a different
+final block at one of those heights, the chain broke finality. A change is decided when a chain's
+level differs from the board's. While one is in flight for a scope and action, only a stricter one
+is added.
 
-What holds something back ends by itself after a day, and is told again before that while the board
-still says so: a network that is gone stops nothing for ever. A change that nobody brought in time
-could be brought when all is well again, for the contract knows no end of a leaf: the rule remembers
-its number and seals a newer one in its place.
+A restriction expires after a day and is renewed earlier if the breaker is still tripped, so a dead
+network blocks nothing forever. The contract has no expiry for these leaves, so an undelivered
+change could be submitted after the breaker has reset. The rule therefore remembers its nonce and
+seals a newer change to supersede it.
 
-A curse is left alone once the chain holds it: governance lifts it there, and the board follows the
-chain. A pause of everything on the hub is a pause of the network; on another chain it is that
-chain's, as is a pause of one scope there. What a chain paused itself it is not told.
-Source: docs/explanation/margin.md.
+A curse is not changed once the chain has it: governance lifts it there, and the board follows. A
+global pause on the hub pauses the network. On another chain it pauses only that chain, as does a
+pause of one scope there. A chain is not sent its own pauses. See docs/explanation/margin.md.
 """
 
 from collections.abc import Mapping
@@ -40,18 +39,18 @@ from keeper.margin.breaker import (
 )
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import room
+from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.clearing import outflow, readings
-from keeper.snapshot.clearing.readings import Cuts, Key, Samples, Told
+from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 64
 FLIGHT_BLOCKS = 40
 """After so many blocks an undelivered change is forgotten and, if still needed, decided again."""
 HELD_S = 86_400
-"""What is held back on a chain ends after a day, unless it is told again."""
-UNTOLD = Told(0, 0, 0)
+"""A restriction on a chain expires after a day unless it is renewed."""
+UNSET = ChainLevel(0, 0, 0)
 KEPT_CUTS = 32
 """Cut blocks remembered per chain: observations name blocks of the last few views only."""
 
@@ -67,25 +66,25 @@ class BreakerRule(DecisionRule):
         return BreakerMemory().encode()
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
-        """Return the next board and the changes chains are to learn."""
+        """Return the next state and the level changes to send to the chains."""
         memory = decode(state)
         board, cuts = memory.board, dict(memory.cuts)
         now = context.now_ms // 1000
         samples = readings.sample(context, memory.samples, now)
         windows = outflow.follow(context, memory.windows, now)
         known = {spec.id: _known(context, spec) for spec in context.network.chains}
-        said = [
+        inputs = [
             *readings.lifted(context, board, known),
             *readings.broken(context, cuts),
             *readings.paused(context),
             *readings.readings_of(context, samples),
             *outflow.readings(context, windows),
         ]
-        board = next_board(board, said, now, context.parameters.breakers)
+        board = next_board(board, inputs, now, context.parameters.breakers)
         sealed = {
             (chain, key): nonce
             for (chain, key), nonce in memory.sealed.items()
-            if nonce > known[chain].get(key, UNTOLD).nonce
+            if nonce > known[chain].get(key, UNSET).nonce
         }
         made: list[Decision] = []
         for spec in context.network.chains:
@@ -94,7 +93,7 @@ class BreakerRule(DecisionRule):
             kept = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
             cuts[chain] = (*kept, (block.number, block.hash))[-KEPT_CUTS:]
         made.sort(key=lambda decision: decision.order)
-        made = made[: room(context, "BreakerChange", MAX_PER_VIEW)]
+        made = made[: free_slots(context, "BreakerChange", MAX_PER_VIEW)]
         for decision in made:
             scope, action, _, nonce, _ = _fields(decision)
             sealed[decision.chain, (scope, action)] = nonce
@@ -103,12 +102,12 @@ class BreakerRule(DecisionRule):
 
 @dataclass(frozen=True, slots=True)
 class BreakerMemory:
-    """The rule's state: see the module.
+    """The rule's state.
 
     Args:
-        board: open breakers.
+        board: the tripped breakers.
         samples, cuts, windows: prices, cut blocks and outflows of the last minutes.
-        sealed: newest change per chain, scope and action that its chain has not shown: its number.
+        sealed: per chain, scope and action, the nonce of the newest change not yet seen on chain.
     """
 
     board: Board = ()
@@ -118,7 +117,7 @@ class BreakerMemory:
     sealed: Later[Mapping[Spread[tuple[ChainId, Spread[Key]]], int]] = field(default_factory=dict)
 
     def encode(self) -> bytes:
-        """Return the bytes for the book."""
+        """Return the bytes for the agreed state."""
         return _CODEC.encode(self)
 
 
@@ -127,7 +126,7 @@ decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
 def _own_pauses_apart(context: Context, board: Board, chain: ChainId) -> Board:
-    """Return the board without the pauses that this very chain declared."""
+    """Return the board without the pauses that this chain declared itself."""
     hub = chain == context.network.hub
     return tuple(
         trip
@@ -136,18 +135,18 @@ def _own_pauses_apart(context: Context, board: Board, chain: ChainId) -> Board:
     )
 
 
-def _known(context: Context, spec: ChainSpec) -> dict[Key, Told]:
-    """Return what the chain's Breaker shows per (scope, action)."""
+def _known(context: Context, spec: ChainSpec) -> dict[Key, ChainLevel]:
+    """Return the state of the chain's Breaker contract per (scope, action)."""
     records, now = context.tables.get(spec.id), context.clocks.get(spec.id)
     if records is None or now is None:
         return {}
 
-    def told(level: int, nonce: int, until: int) -> Told:
+    def on_chain(level: int, nonce: int, until: int) -> ChainLevel:
         over = until != 0 and until < now
-        return Told(int(BreakerLevel.CLOSED) if over else level, nonce, until)
+        return ChainLevel(int(BreakerLevel.CLOSED) if over else level, nonce, until)
 
     return {
-        (scope, int.from_bytes(action, "big")): told(*(unsigned(data, at) for at in range(3)))
+        (scope, int.from_bytes(action, "big")): on_chain(*(unsigned(data, at) for at in range(3)))
         for (scope, action), data in rows(records, spec.contract("Breaker"), GRADED, 2, 3)
     }
 
@@ -156,10 +155,10 @@ def _changes(
     context: Context,
     spec: ChainSpec,
     board: Board,
-    known: Mapping[Key, Told],
+    known: Mapping[Key, ChainLevel],
     sealed: Mapping[tuple[ChainId, Key], int],
 ) -> list[Decision]:
-    """Return the changes one chain is to learn."""
+    """Return the level changes to send to one chain."""
     contract, now = spec.contract("Breaker"), context.clocks.get(spec.id)
     parameters = context.parameters.margin.chain_of.get(spec.id)
     if contract is None or now is None or parameters is None:
@@ -167,37 +166,39 @@ def _changes(
     others = _tokens_elsewhere(context, spec)
     trips = [t for t in _own_pauses_apart(context, board, spec.id) if t.scope not in others]
     wanted = grades_on(tuple(trips), spec.id, parameters.bridge_class)
-    flying = _flying(context, spec.id)
+    in_flight = _in_flight(context, spec.id)
     made = []
-    day = clock.spell(context, spec.id, HELD_S) or HELD_S  # until it is known: a block a second
+    day = (
+        clock.duration(context, spec.id, HELD_S) or HELD_S
+    )  # unknown block rate: assume one a second
     mine = {key for chain, key in sealed if chain == spec.id}
-    keys = {(scope, int(action)) for scope, action in wanted} | set(known) | set(flying) | mine
+    keys = {(scope, int(action)) for scope, action in wanted} | set(known) | set(in_flight) | mine
     for key in sorted(keys):
         scope, action = key
         level = int(wanted.get((scope, Action(action)), BreakerLevel.CLOSED))
-        told, newest = known.get(key, UNTOLD), sealed.get((spec.id, key), 0)
-        if told.level == BreakerLevel.CURSED:
+        on_chain, newest = known.get(key, UNSET), sealed.get((spec.id, key), 0)
+        if on_chain.level == BreakerLevel.CURSED:
             continue
-        if key in flying:
-            on_way, nonce = flying[key]
+        if key in in_flight:
+            on_way, nonce = in_flight[key]
             needed = level > on_way
             newest = max(newest, nonce)
         else:
-            ends = level != BreakerLevel.CLOSED and told.until < now + day // 2
-            needed = level != told.level or newest > 0 or ends
-        if needed and max(told.nonce, newest) < MAX_NONCE:
+            ends = level != BreakerLevel.CLOSED and on_chain.until < now + day // 2
+            needed = level != on_chain.level or newest > 0 or ends
+        if needed and max(on_chain.nonce, newest) < MAX_NONCE:
             until = (
                 clock.present(context, spec.id) + day
                 if level in (BreakerLevel.SLOW, BreakerLevel.STOP)
                 else 0
             )
-            fields = (scope, action, level, max(told.nonce, newest) + 1, until)
+            fields = (scope, action, level, max(on_chain.nonce, newest) + 1, until)
             made.append(_decision(context, spec, contract, fields))
     return made
 
 
-def _flying(context: Context, chain: ChainId) -> dict[Key, tuple[int, int]]:
-    """Return (level, nonce) of the newest change on its way to a chain, per scope and action."""
+def _in_flight(context: Context, chain: ChainId) -> dict[Key, tuple[int, int]]:
+    """Return (level, nonce) of the newest change in flight to a chain, per scope and action."""
     found: dict[Key, tuple[int, int]] = {}
     for decision in context.outstanding:
         if decision.kind == "BreakerChange" and decision.chain == chain:

@@ -1,11 +1,11 @@
-"""The challenge: a big decision whose own snapshot names a block that its chain never had.
+"""Challenge a queued large decision whose snapshot names a block that its chain never had.
 
     leaf ─┐                                  header.cut ─▶ block of this chain, number and hash
           ├─ under one sealed root ─ header ─┘                       ≠ the chain's own history
                                                           └─▶ Vault.challenge puts the balance back
 
-Anyone may bring it while the decision waits in its vault; it needs no keeper and no seal but the
-one that is challenged.
+Anyone can submit the challenge while the decision waits in its vault. It needs no keeper, and no
+seal other than the challenged one.
 """
 
 from collections.abc import Sequence

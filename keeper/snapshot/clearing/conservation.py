@@ -1,14 +1,14 @@
-"""The clearing sums: every unit is somewhere, once, in every snapshot.
+"""Conservation invariants: in every snapshot, each unit of value is counted exactly once.
 
     per chain    Σ vault balances + Σ queued      = tokens the vault holds
-    per venue    Σ realised                       = 0      the house takes the other side
+    per venue    Σ realised                       = 0      the pool takes the other side
     per venue    Σ settled                        = 0      a transfer moves two entries
     over chains  Σ unsettled legs                 = Σ queued transfers
                  Σ collateral legs per asset      = Σ deposits − Σ releases
 
-With the two zero sums, Σ equity before haircuts over all accounts, house and insurance included, is
-the value of the tokens held plus nothing: what one side has not realised yet the other side owes.
-All sums are integers, so equality is to the unit.
+Given the two zero sums, the equity of all accounts before haircuts, including the liquidity pools
+and insurance, equals the value of the tokens held: one side's unrealised gain is the other's loss.
+All sums are integers, so the equalities are exact.
 """
 
 from collections.abc import Mapping
@@ -50,7 +50,7 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
     Args:
         network: the descriptor.
         tables: the records of each chain at the cut.
-        rules: states of the decision rules in the parent's book, as for `accounts`.
+        rules: states of the decision rules in the parent's state, as for `accounts`.
     """
     ledger = decode(rules.get(LEDGER_STATE, b"")).advance(tables, {})
     held: dict[tuple[ChainId, bytes], int] = {}
@@ -97,13 +97,13 @@ def imbalances(
     rules: Mapping[str, bytes],
     held: Mapping[tuple[ChainId, bytes], int] | None = None,
 ) -> tuple[str, ...]:
-    """Return what does not add up, one sentence each; nothing when all is conserved.
+    """Return one sentence per violated invariant; empty if all hold.
 
     Args:
         network: the descriptor.
         tables: the records of each chain at the cut.
-        rules: states of the decision rules in the parent's book.
-        held: what the token contracts say each vault holds at the cut, where it was asked.
+        rules: states of the decision rules in the parent's state.
+        held: each vault's balances at the cut according to the token contracts, if queried.
     """
     return faults(network, clearing_sums(network, tables, rules), held)
 
@@ -111,7 +111,7 @@ def imbalances(
 def faults(
     network: NetworkSpec, sums: Sums, held: Mapping[tuple[ChainId, bytes], int] | None = None
 ) -> tuple[str, ...]:
-    """Return what does not add up in sums already made; see `imbalances`."""
+    """Return the violated invariants of sums that are already computed; see `imbalances`."""
     found = [
         f"chain {chain}: realised results sum to {total}, not 0"
         for chain, total in sorted(sums.realised.items())

@@ -26,14 +26,14 @@ from keeper.contracts.records.vault import exiting
 from keeper.margin.breaker import Action
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import LOOKED_AT, OF_ONE_ACCOUNT, drawn, room
+from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import countable, slowed, stopped
 from keeper.snapshot.clearing.outstanding import (
+    active_limits,
     field_int,
     free_collateral,
     is_fresh,
     legs_after_releases,
-    living_limits,
 )
 from keeper.snapshot.clearing.write_off import has_positions
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
@@ -55,17 +55,17 @@ class CreditRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the credits of this view."""
         engine = context.engine
-        limits = living_limits(context, context.outstanding)
-        most = room(context, "Credit", MAX_PER_VIEW)
+        limits = active_limits(context, context.outstanding)
+        capacity = free_slots(context, "Credit", MAX_PER_VIEW)
         shut = cache(partial(stopped, context, Action.INCREASE))
         forged = _forged(context, state)
-        made = _taken_back(context, forged)[:most]
+        made = _revocations(context, forged)[:capacity]
         asked = [
             request
             for spec, records in context.seen_chains()
             for request in _open_requests(context, spec, records)
         ]
-        if context.rule_set >= 2:  # an account without legs would only take a place in the draw
+        if context.rule_set >= 2:  # an account without legs would only waste a request slot
             unasked = {(decision.chain, decision.fields[0]) for decision in made} | forged.keys()
             asked = [
                 request
@@ -73,8 +73,8 @@ class CreditRule(DecisionRule):
                 if (request.account in context.legs or not request.limit)
                 and (request.chain, request.account) not in unasked
             ]
-        for request in drawn(context, asked, lambda one: one.account)[:LOOKED_AT]:
-            if len(made) >= most:
+        for request in shuffled(context, asked, lambda one: one.account)[:MAX_EVALUATED]:
+            if len(made) >= capacity:
                 break
             place = (request.chain, request.venue)
             lent = dict(limits.get(request.account, {}))
@@ -118,26 +118,26 @@ def _forged(context: Context, state: bytes) -> Forged:
     for chain, account in sorted(new | known.keys()):
         credit = perps.credit_limit(context.network.chain(chain), context.tables[chain], account)
         stands = (chain, account) in new or credit.nonce == known[chain, account]
-        lives = credit.limit and credit.expiry >= clock.shown(context, chain)
+        lives = credit.limit and credit.expiry >= clock.at_cut(context, chain)
         if stands and lives and account not in system_accounts(context.network):
             found[chain, account] = credit.nonce
     return found
 
 
-def _taken_back(context: Context, forged: Forged) -> list[Decision]:
+def _revocations(context: Context, forged: Forged) -> list[Decision]:
     """Return credits of 0 that replace forged credits and those of insolvent accounts."""
-    flying = {
+    in_flight = {
         (decision.chain, decision.fields[0])
         for decision in context.outstanding
         if decision.kind == CREDIT.name
     }
-    made, apart = [], system_accounts(context.network)
+    made, system = [], system_accounts(context.network)
     for spec, records in context.seen_chains():
-        now, asked = clock.shown(context, spec.id), dict[bytes, int]()
+        now, asked = clock.at_cut(context, spec.id), dict[bytes, int]()
         latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
         for account, given in perps.credit_limits(spec, records).items():
             place = (spec.id, account)
-            if account in apart or not given.limit or now > given.expiry or place in flying:
+            if account in system or not given.limit or now > given.expiry or place in in_flight:
                 continue
             if place not in forged and given.expiry <= latest and not _insolvent(context, account):
                 continue
@@ -171,7 +171,7 @@ def _insolvent(context: Context, account: bytes) -> bool:
 
 
 def _extra(context: Context, request: CreditRequest) -> int:
-    """Return the free collateral that a slowed increase wants on top, µUSD."""
+    """Return the additional free collateral required while increases are slowed, µUSD."""
     slow = slowed(context, Action.INCREASE, request.chain)
     return (
         ceil_div(request.limit * context.parameters.breakers.slow_initial_ppm, PPM) if slow else 0
@@ -179,32 +179,33 @@ def _extra(context: Context, request: CreditRequest) -> int:
 
 
 def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[CreditRequest]:
-    """Return requests that are neither answered on their chain nor on their way.
+    """Return the requests that are neither answered on their chain nor in flight.
 
-    One for nothing is answered only where it takes something back: members bring every answer.
+    A request for a limit of 0 is answered only if it revokes a credit, because members pay to relay
+    every answer.
     """
     if stopped(context, Action.INCREASE, spec.id):
         return []
     given = perps.credit_limits(spec, records)
-    flying = {
+    in_flight = {
         (decision.fields[0], field_int(decision, 2))
         for decision in context.outstanding
         if decision.kind == "Credit" and decision.chain == spec.id
     }
-    busy = Counter(account for account, _ in flying)
+    busy = Counter(account for account, _ in in_flight)
     found = []
     for request in perps.credit_requests(spec, records):
         known = given.get(request.account)
         new = known is None or request.nonce > known.nonce
         useful = request.limit or request.account in busy or (known is not None and known.limit)
-        waits = (request.account, request.nonce) in flying
-        if new and useful and not waits and busy[request.account] < OF_ONE_ACCOUNT:
+        waits = (request.account, request.nonce) in in_flight
+        if new and useful and not waits and busy[request.account] < MAX_PER_ACCOUNT:
             found.append(request)
     return found
 
 
 def leaving(context: Context, account: bytes) -> bool:
-    """Return whether the account is leaving any vault by itself: its collateral may be gone."""
+    """Return whether the account is exiting any vault, which may remove its collateral."""
     return any(
         exiting(context.network.chain(chain), records, account)
         for chain, records in sorted(context.tables.items())

@@ -1,14 +1,14 @@
-"""Stay: who owes something cannot leave a vault by the exit rule.
+"""Challenge the exit of an account that has obligations. The decision kind is `Stay`.
 
-    a vault shows Exit(account, ready) ─▶ position, credit or loss on any chain? ─ no ─▶ let it go
-                                                    └─ yes ─▶ Stay ─▶ Vault.challenge_exit
+    a vault shows Exit(account, ready) ─▶ position, credit or loss on any chain? ─ no ─▶ allow it
+                                                └─ yes ─▶ Stay ─▶ Vault.challenge_exit
 
-The exit rule needs no keeper, and its vault knows the venues of its own chain only: without this, a
-trader closes a losing position and takes its collateral out in one transaction, before the loss can
-be cleared. An exit that was interrupted has to be begun anew, and waits its whole delay again.
+An exit needs no keeper, and a vault knows only the venues of its own chain. Without this rule, a
+trader could close a losing position and withdraw its collateral in one transaction, before the loss
+is settled. A challenged exit must be restarted and waits its whole delay again.
 
-The contract takes a sealed credit as evidence. This one is for the vault itself, which grants none,
-so it can be used for nothing else. Source: docs/explanation/clearing.md.
+The contract accepts a sealed credit as evidence. This credit is addressed to the vault, which
+grants none, so it has no other use. See docs/explanation/clearing.md.
 """
 
 from collections.abc import Mapping
@@ -19,25 +19,25 @@ from keeper.contracts.leaves import CREDIT
 from keeper.contracts.records.vault import exits
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import room
-from keeper.snapshot.clearing.outstanding import Place, living_limits
+from keeper.snapshot.bounds import free_slots
+from keeper.snapshot.clearing.outstanding import Place, active_limits
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 KIND = "Stay"
 MAX_PER_VIEW = 16
-"""Exits interrupted in one view, first those that are ready first: the rest soon after."""
+"""Maximum exits challenged per view, earliest ready time first. The rest follow in later views."""
 STAY_BLOCKS = 60
 """Blocks a decision is given to reach its vault before it is sealed again."""
 
 
 @dataclass(frozen=True, slots=True)
 class ExitChallengeRule(DecisionRule):
-    """Interrupts exits of accounts that owe something; it keeps no state of its own."""
+    """Challenges the exits of accounts that have obligations. It has no state."""
 
     name: str = "stay"
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
-        """Return the exits to interrupt in this view."""
+        """Return this view's exit challenges."""
         leaving = [
             (spec, *exit_)
             for spec, records in context.seen_vaults()
@@ -45,16 +45,16 @@ class ExitChallengeRule(DecisionRule):
         ]
         if not leaving:
             return b"", ()
-        flying = {decision.key for decision in context.outstanding if decision.kind == KIND}
-        limits = living_limits(context, context.outstanding)
+        in_flight = {decision.key for decision in context.outstanding if decision.kind == KIND}
+        limits = active_limits(context, context.outstanding)
         found = [
             (ready, _decision(context, spec, account, ready))
             for spec, account, ready in leaving
             if _owes(context, account, limits.get(account, {}))
         ]
-        found = [one for one in found if one[1].key not in flying]
+        found = [one for one in found if one[1].key not in in_flight]
         found.sort(key=lambda one: (one[0], one[1].key))
-        made = [decision for _, decision in found[: room(context, KIND, MAX_PER_VIEW)]]
+        made = [decision for _, decision in found[: free_slots(context, KIND, MAX_PER_VIEW)]]
         return b"", tuple(sorted(made, key=lambda decision: decision.order))
 
 
@@ -78,5 +78,5 @@ def _decision(context: Context, spec: ChainSpec, account: bytes, ready: int) -> 
         key=spec.id.to_bytes(8, "big") + account + ready.to_bytes(8, "big") + vault,
         leaf=CREDIT.leaf(context.network.id, context.epoch, spec.id, vault, *credit),
         fields=(spec.id, vault, *credit),
-        expiry=clock.errand(context, spec.id, STAY_BLOCKS),
+        expiry=clock.default_expiry(context, spec.id, STAY_BLOCKS),
     )

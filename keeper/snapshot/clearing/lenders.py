@@ -1,4 +1,4 @@
-"""Serve requests to lend to a venue's liquidity pool (its house) and to withdraw from it.
+"""Serve requests to lend to a venue's liquidity pool and to withdraw from it.
 
     Wished(at) ─▶ every chain's cut passes `at` ─┬─ lend:  the lender owes the amount ─▶ committed
                                                  └─ leave: the shares join the withdrawal queue
@@ -27,15 +27,15 @@ from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.breaker import Action
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import LOOKED_AT
+from keeper.snapshot.bounds import MAX_EVALUATED
 from keeper.snapshot.breaker_levels import countable, stopped
 from keeper.snapshot.clearing.balances import VaultBalances, paying_value
 from keeper.snapshot.clearing.credit import leaving
 from keeper.snapshot.clearing.outstanding import (
     Limits,
+    active_limits,
     free_collateral,
     is_fresh,
-    living_limits,
 )
 from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.decisions import Context
@@ -49,15 +49,15 @@ pays much earlier, once the debtor's credit has expired."""
 
 
 class Lenders:
-    """Answers the lenders of all houses in one view.
+    """Serves the liquidity providers of all pools in one view.
 
     Invariant: no account lends money that it owes, needs, or lends to another pool.
     """
 
-    def __init__(self, context: Context, purses: VaultBalances) -> None:
-        self.context, self.purses = context, purses
+    def __init__(self, context: Context, balances: VaultBalances) -> None:
+        self.context, self.balances = context, balances
         self._lent = Counter[bytes]()
-        """Account → what it lends in this view."""
+        """The amount that each account lends in this view."""
 
     def answer(
         self, spec: ChainSpec, records: Records, ledger: LossLedger, worth: PoolValue, needed: int
@@ -68,39 +68,41 @@ class Lenders:
             spec: the venue's chain.
             records: of that chain.
             ledger: as transfers have cleared it.
-            worth: of the house before.
+            worth: the pool's value before these requests.
             needed: the part of it that cannot be withdrawn.
         """
         before = ledger.houses.get(spec.id, PoolShares())
-        unsure = 0 <= worth.most < SURE * (worth.most - worth.least)
-        shares = replace(before, doubted=(before.doubted or self._shown) if unsure else 0)
+        unsure = 0 <= worth.high < SURE * (worth.high - worth.low)
+        shares = replace(before, doubted=(before.doubted or self._final_time) if unsure else 0)
         ledger = _with(ledger, spec, shares)
-        waits = unsure and self._shown < shares.doubted + DOUBT_S
+        waits = unsure and self._final_time < shares.doubted + DOUBT_S
         if waits or stopped(self.context, Action.WITHDRAW, spec.id):
             return ledger, worth
         booked = Counter[bytes]()
         due = self._due(spec, records, before.answered)
-        two_steps, sound = self.context.rule_set >= 2, worth.most >= 0 and not unsure
-        ripe = [wish for wish in shares.committed if wish.at < self._shown]
-        committed = list(shares.committed[len(ripe) :])
-        for wish in ripe:
-            if wish.part or sound:
-                shares, worth = _served(shares, worth, wish)
+        two_steps, sound = self.context.rule_set >= 2, worth.high >= 0 and not unsure
+        matured = [request for request in shares.committed if request.at < self._final_time]
+        committed = list(shares.committed[len(matured) :])
+        for request in matured:
+            if request.part or sound:
+                shares, worth = _served(shares, worth, request)
             else:
-                booked[wish.account] -= wish.lend  # refunded
-        for wish in due:
-            if not wish.part:
-                if not sound or not self._has(wish):
+                booked[request.account] -= request.lend  # refunded
+        for request in due:
+            if not request.part:
+                if not sound or not self._can_lend(request):
                     continue
-                booked[wish.account] += wish.lend
-                self._lent[wish.account] += wish.lend
-            if two_steps and (wish.lend or any(one.account == wish.account for one in committed)):
-                committed.append(replace(wish, at=clock.present(self.context, spec.id)))
+                booked[request.account] += request.lend
+                self._lent[request.account] += request.lend
+            if two_steps and (
+                request.lend or any(one.account == request.account for one in committed)
+            ):
+                committed.append(replace(request, at=clock.present(self.context, spec.id)))
             else:
-                shares, worth = _served(shares, worth, wish)
+                shares, worth = _served(shares, worth, request)
         answered = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=answered, committed=tuple(committed))
-        shares, paid = shares.paid(worth.least, worth.least - needed, small_first=two_steps)
+        shares, paid = shares.paid(worth.low, worth.low - needed, small_first=two_steps)
         booked.subtract(paid)
         ledger = self._book(spec, _with(ledger, spec, shares), booked)
         return ledger, worth.with_more(-sum(paid.values()))
@@ -108,33 +110,37 @@ class Lenders:
     def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[PoolRequest]:
         """Return the requests that every cut has passed, oldest first and in whole seconds."""
         found = sorted(
-            (wish for wish in wishes(spec, records) if answered <= wish.at < self._shown),
+            (
+                request
+                for request in wishes(spec, records)
+                if answered <= request.at < self._final_time
+            ),
             key=lambda one: (one.at, one.account, one.place),
         )
-        last = found[min(len(found), LOOKED_AT) - 1].at if found else 0
-        return [wish for wish in found if wish.at <= last]
+        last = found[min(len(found), MAX_EVALUATED) - 1].at if found else 0
+        return [request for request in found if request.at <= last]
 
     @cached_property
-    def _shown(self) -> int:
-        """The second that every chain has shown; 0 while one of them has shown none."""
+    def _final_time(self) -> int:
+        """The earliest time among all chains' cuts; 0 while a chain has no cut."""
         clocks = self.context.clocks
         return min(clocks.values()) if len(clocks) == len(self.context.network.chains) else 0
 
-    def _has(self, wish: PoolRequest) -> bool:
-        """Return whether an account has the money at hand, and nothing else needs it."""
-        clearing, account = self.context.parameters.clearing, wish.account
+    def _can_lend(self, request: PoolRequest) -> bool:
+        """Return whether an account has the amount and needs it for nothing else."""
+        clearing, account = self.context.parameters.clearing, request.account
         legs = self.context.legs.get(account, ())
         results = [leg for leg in legs if leg.kind is LegKind.PERP]
-        amount = wish.lend + self._lent[account]
+        amount = request.lend + self._lent[account]
         owed = -min(0, sum(leg.quote for leg in results if not leg.size))
         held = sum(
             paying_value(purse)
-            for purse in self.purses.of(account, self.context.network.hub)
+            for purse in self.balances.of(account, self.context.network.hub)
             if purse.rank < len(clearing.settlement_assets)
         )
-        if self.context.rule_set >= 2 and (wish.lend < DUST or not legs):
+        if self.context.rule_set >= 2 and (request.lend < DUST or not legs):
             return False  # the debt of a dust account would count as unsecured, and be written off
-        if wish.lend < clearing.transfer_minimum or amount > held - owed:
+        if request.lend < clearing.transfer_minimum or amount > held - owed:
             return False
         if account in self._asking or leaving(self.context, account):
             return False
@@ -148,13 +154,13 @@ class Lenders:
 
     @cached_property
     def _limits(self) -> Mapping[bytes, Limits]:
-        return living_limits(self.context, self.context.outstanding)
+        return active_limits(self.context, self.context.outstanding)
 
     @cached_property
     def _asking(self) -> frozenset[bytes]:
-        """The accounts with an open request for credit or tokens.
+        """The accounts with an open request for a credit or a withdrawal.
 
-        Those may be granted in this very view, on the legs that it began with: without the loan.
+        Such a request may be granted in this view, based on legs that do not include the loan yet.
         """
         found = set[bytes]()
         for spec, records in self.context.seen_chains():
@@ -168,7 +174,7 @@ class Lenders:
         return frozenset(found)
 
     def _book(self, spec: ChainSpec, ledger: LossLedger, booked: Counter[bytes]) -> LossLedger:
-        """Return the ledger with what accounts owe the house now, or get from it: less than 0."""
+        """Book what each account now owes the pool; a negative amount is owed to the account."""
         venue, house = spec.contract("Perps"), house_account(self.context.network, spec.id)
         assert venue is not None, f"chain {spec.id} has no venue"
         entries: list[tuple[Key, int]] = []
@@ -178,12 +184,12 @@ class Lenders:
 
 
 def _served(
-    shares: PoolShares, worth: PoolValue, wish: PoolRequest
+    shares: PoolShares, worth: PoolValue, request: PoolRequest
 ) -> tuple[PoolShares, PoolValue]:
     """Return the shares and the pool's value after one request."""
-    if wish.part:
-        return shares.asked(wish.account, wish.part), worth
-    return shares.joined(wish.account, wish.lend, worth.most), worth.with_more(wish.lend)
+    if request.part:
+        return shares.asked(request.account, request.part), worth
+    return shares.joined(request.account, request.lend, worth.high), worth.with_more(request.lend)
 
 
 def _with(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:

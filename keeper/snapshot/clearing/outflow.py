@@ -1,10 +1,11 @@
-"""What leaves each vault: the agreed tables' totals, over windows, as the breaker judges them.
+"""Measure each vault's net outflow over time windows, for the circuit breakers.
 
     Vault records ─▶ Σ balances + Σ queued per token ─▶ NetOutflow in the token's own unit
                                                         └─ at the agreed price ─▶ OutflowReading
 
-Deposits count against withdrawals, so who moves in and out uses nothing up. The breaker contract
-counts what it is asked to let out; this sees everything that left, exits without keepers included.
+Deposits offset withdrawals, so moving funds in and out does not use up the limit. The Breaker
+contract counts only the payments that it is asked to allow. This module sees every outflow,
+including exits without keepers.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,17 +20,17 @@ from keeper.snapshot.decisions import Context
 Place = tuple[ChainId, bytes]
 """A token of a chain."""
 Window = tuple[int, Wide, Wide]
-"""When it began, what was there then, what is there now; in the token's own unit."""
+"""Start time, balance at the start, and current balance, in the token's own unit."""
 Windows = Mapping[Spread[Place], Spread[Window]]
 
 
 def token_scope(token: bytes) -> bytes:
-    """Return what a vault and its breaker call a token: its address as 32 bytes."""
+    """Return a token's breaker scope: its address as 32 bytes."""
     return token.rjust(32, b"\0")
 
 
 def follow(context: Context, windows: Windows, now: int) -> dict[Place, Window]:
-    """Return the windows after a view; a token that is seen first begins with what is there."""
+    """Return the windows after a view. A new token's window starts at its current balance."""
     after = dict(windows)
     for spec, records in context.seen_chains():
         held = vault.totals(spec, records)
@@ -42,7 +43,7 @@ def follow(context: Context, windows: Windows, now: int) -> dict[Place, Window]:
 
 
 def readings(context: Context, windows: Windows) -> Iterable[OutflowReading]:
-    """Yield what the breaker judges, in µUSD; a token without an agreed price is not judged."""
+    """Yield the outflows in µUSD, skipping tokens without an agreed price."""
     for (chain, address), (began, *amounts) in sorted(windows.items()):
         token = next((t for t in context.network.chain(chain).tokens if t.address == address), None)
         price = None if token is None else context.prices.get(token.asset)

@@ -1,18 +1,18 @@
-"""What decisions on their way take from an account, and what is left for the next one.
+"""Compute an account's free collateral after the decisions that are in flight.
 
-    tokens    a release or a transfer in flight has already taken them from their vault
-    limits    a credit counts as used in full until it expires, whether it has arrived or not;
-              what a leg of a flow holds of it, until the leg is carried out or given back
-    free      = equity to open − max(R, worst R that living credits still allow)
+    tokens    a release or transfer in flight counts as already gone from its vault
+    limits    a credit counts as fully used until it expires, whether or not it has arrived;
+              the part that a flow's leg reserves counts until the leg is executed or returned
+    free      = initial equity − max(requirement, worst requirement that active credits allow)
 
-The worst is over any positions that the venues would accept within their limits: a venue knows its
-own flat ratio, the certified model adds latency, concentration and scenarios. That holds as long as
-a venue's ratio is not below the `initial_ppm` that governance set.
+The worst case ranges over all positions that the venues would accept within their limits. A venue
+applies its own flat ratio, and the certified model adds latency, concentration and scenarios. This
+is valid as long as a venue's ratio is at least the `initial_ppm` that governance set.
 
-A venue with a living credit may hold any position its limit allows, also one that no longer hedges
-another venue, so its limit counts without offsets; a venue whose credit has expired can only be
-reduced, so its positions keep theirs. Two decisions of one view count against each other too: a
-rule adds what it just made to the decisions it passes here.
+A venue with an active credit may hold any position within its limit, including one that no longer
+hedges another venue, so its limit counts without offsets. At a venue whose credit has expired,
+positions can only shrink, so they keep their offsets. Decisions of one view also count against each
+other: a rule adds those that it has just made to the decisions that it passes here.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -113,7 +113,7 @@ def asset_of(spec: ChainSpec, token: bytes) -> bytes:
 Limits = Mapping[Place, int]
 
 
-def living_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes, Limits]:
+def active_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes, Limits]:
     """Return account → (chain, venue) → the largest limit that is, or may still come, in force."""
     given = context.tables, context.cut
     found = dict(context.live.once("limits", given, lambda: _limits_in_force(context)))
@@ -126,7 +126,7 @@ def living_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes
 
 
 def _limits_in_force(context: Context) -> Mapping[bytes, Limits]:
-    """Return the limits that chains show."""
+    """Return the limits that are in force on the chains."""
     found: dict[bytes, dict[Place, int]] = {}
 
     def count(account: bytes, place: Place, limit: int) -> None:
@@ -167,10 +167,11 @@ def _needed(engine: Engine, legs: Iterable[Leg]) -> int:
 
 
 def worst_requirement(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, int]) -> int:
-    """Return the largest requirement an account can reach within its living limits, µUSD.
+    """Return the largest requirement that an account can reach within its active limits, µUSD.
 
-    Each venue alone at its worst, summed; or all at once in one market and on one side, where the
-    largest ratio of all applies to the whole; in each case beside what the account holds elsewhere.
+    This is the larger of two cases: the sum of each venue's own worst case, and all venues on one
+    side of one market, where the highest ratio applies to the total. Both include the account's
+    positions elsewhere.
 
     Raises:
         Unpriced: a leg has no price, or no market has.
@@ -197,12 +198,12 @@ def worst_requirement(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place
 
 
 def free_collateral(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, int]) -> int | None:
-    """Return what is left for another decision in µUSD, or None when a leg has no price.
+    """Return the collateral free for another decision in µUSD, or None if a leg has no price.
 
     Args:
         engine: the marks of the view.
         legs: the account's legs as if every release had left.
-        limits: living credits of the account per (chain, venue).
+        limits: active credits of the account per (chain, venue).
     """
     try:
         whole = engine.margin(engine.rows(legs))
@@ -213,7 +214,7 @@ def free_collateral(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, 
 
 
 def is_fresh(context: Context, legs: Iterable[Leg]) -> bool:
-    """Return whether every leg that follows a price has one that a quorum saw fresh."""
+    """Return whether every leg with a size has a fresh agreed price."""
     return all(
         leg.market in context.prices and not context.prices[leg.market].stale
         for leg in legs

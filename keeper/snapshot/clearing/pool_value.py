@@ -1,10 +1,10 @@
-"""The value of a venue's liquidity pool (its house).
+"""The value of a venue's liquidity pool, which the contracts call its house.
 
-    tokens + what traders owe − what they have won, realised or not ─▶ most
-                              − what traders owe and do not have    ─▶ least
-    markets whose price is in doubt ─▶ doubt: what that may make of it
+    tokens + what traders owe − what they have won, realised or not ─▶ high
+                                − what traders owe and cannot pay    ─▶ low
 
-Settlement assets count at par, because transfers take them at par.
+Settlement assets count at par, because transfers take them at par. `PoolHoldings` also records the
+exposure to each market, in case its price is stale.
 """
 
 from collections import Counter
@@ -27,21 +27,21 @@ from keeper.snapshot.clearing.release import DOUBTED_TIMES
 
 @dataclass(frozen=True, slots=True)
 class PoolValue:
-    """A pool's value in µUSD: `least` if bad debts are never paid, `most` if they are.
+    """A pool's value in µUSD: `low` if bad debts are never paid, `high` if they are.
 
-    Withdrawals are priced at `least` and loans at `most`.
+    Withdrawals are priced at `low` and loans at `high`.
     """
 
-    least: int
-    most: int
+    low: int
+    high: int
 
     def without(self, amount: int) -> "PoolValue":
-        """Return it where an amount may be there or not."""
-        return PoolValue(self.least - amount, self.most)
+        """Return the value with an uncertain amount removed from the low estimate."""
+        return PoolValue(self.low - amount, self.high)
 
     def with_more(self, amount: int) -> "PoolValue":
-        """Return it with an amount put in."""
-        return PoolValue(self.least + amount, self.most + amount)
+        """Return the value with an amount added."""
+        return PoolValue(self.low + amount, self.high + amount)
 
 
 @dataclass(slots=True)
@@ -49,12 +49,12 @@ class PoolHoldings:
     """The holdings of one pool and the open positions at its venue, µUSD.
 
     Args:
-        chain: of the venue.
-        own: tokens, and what is owed to the house less what it owes.
-        won: what positions have won; less than 0: lost.
-        missing: what accounts with a result at the venue owe and do not have.
-        held: asset → what the house has of it, at its price.
-        priced: market → what a doubt about its price may take.
+        chain: the venue's chain.
+        own: tokens, plus what is owed to the pool, minus what it owes.
+        won: the gain of open positions; negative for a loss.
+        missing: what accounts with a result at the venue owe and cannot pay.
+        held: asset → value of the pool's holding.
+        priced: market → amount to hold back if its price is stale.
         unknown: whether a position has no price at all.
     """
 
@@ -67,22 +67,22 @@ class PoolHoldings:
     unknown: bool = False
 
 
-def books(
+def pool_holdings(
     network: NetworkSpec, parameters: Parameters, live: IncrementalMargins, engine: Engine
 ) -> Mapping[ChainId, PoolHoldings]:
-    """Return venue's chain → the book of its house, of all accounts' legs."""
+    """Return the holdings of each venue's pool by chain, computed from all accounts' legs."""
     found = {
         spec.id: PoolHoldings(spec.id)
         for spec in network.chains
         if spec.contract("Perps") is not None
     }
-    for chain, book in found.items():
+    for chain, holdings in found.items():
         for leg in live.legs.get(house_account(network, chain), ()):
-            _own(book, parameters, engine, leg)
-    apart = system_accounts(network)
+            _own(holdings, parameters, engine, leg)
+    system = system_accounts(network)
     for account in live.holders:
         results = [leg for leg in live.legs[account] if leg.chain in found and _is_result(leg)]
-        if account in apart:
+        if account in system:
             continue
         for leg in results:
             _open(found[leg.chain], engine, leg)
@@ -97,37 +97,39 @@ def _is_result(leg: Leg) -> bool:
     return leg.kind is LegKind.PERP
 
 
-def _own(book: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
-    """Add a leg of a house."""
+def _own(holdings: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
+    """Add one of the pool's own legs."""
     if _is_result(leg):
-        book.own += leg.quote
+        holdings.own += leg.quote
         return
     at_par = leg.market in parameters.clearing.settlement_assets
     price = PAR_E8 if at_par else engine.marks.prices.get(leg.market, 0)
     asset = parameters.margin.asset_of.get(leg.market)
     value = leg.size * price // 10 ** (asset.decimals + 2) if asset is not None else 0
-    book.own += value
+    holdings.own += value
     if value and not at_par:
-        book.held[leg.market] += value
+        holdings.held[leg.market] += value
 
 
-def _open(book: PoolHoldings, engine: Engine, leg: Leg) -> None:
-    """Add a trader's position; what is realised is the other side of the house's own legs."""
+def _open(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
+    """Add a trader's position. Realised results are already in the pool's own legs."""
     if not leg.size:
         return
     try:
         rate = engine.marks.rate(leg)
     except Unpriced:
-        book.unknown = True
+        holdings.unknown = True
         return
     paid = -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
-    book.won += leg.size * rate.price // rate.divisor + leg.quote + paid
-    book.priced[leg.market] += DOUBTED_TIMES * ceil_div(abs(leg.size) * rate.price, rate.divisor)
+    holdings.won += leg.size * rate.price // rate.divisor + leg.quote + paid
+    holdings.priced[leg.market] += DOUBTED_TIMES * ceil_div(
+        abs(leg.size) * rate.price, rate.divisor
+    )
 
 
-def worth(book: PoolHoldings, ledger: LossLedger, house: bytes) -> PoolValue:
-    """Return what a house is worth at the marks of its book."""
-    own = book.own - book.won - ledger.houses.get(book.chain, PoolShares()).joining()
+def worth(holdings: PoolHoldings, ledger: LossLedger, house: bytes) -> PoolValue:
+    """Return a pool's value at the prices of its holdings."""
+    own = holdings.own - holdings.won - ledger.houses.get(holdings.chain, PoolShares()).joining()
     for transfer in () if ledger.credits_queued else ledger.queued:  # else its legs include them
         own += sum(max(0, amount) for (_, _, who), amount in transfer.entries if who == house)
-    return PoolValue(own - book.missing, own)
+    return PoolValue(own - holdings.missing, own)

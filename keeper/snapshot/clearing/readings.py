@@ -1,10 +1,10 @@
-"""What a view says to the breakers: facts that every keeper reads alike from its agreed inputs.
+"""Derive the circuit breakers' inputs from a view's agreed data.
 
-    tables ─▶ pauses, curses lifted      observations ─▶ broken finality, how far answers lie apart
+    tables ─▶ pauses, lifted curses      observations ─▶ broken finality, spread of price reports
     cut ─▶ state ages, blocks            prices ─▶ ages, distance from the five-minute mean
-    margins ─▶ debts nobody can pay, cascades      legs ─▶ collateral behind each bridge class
+    margins ─▶ bad debt, cascades        legs ─▶ collateral behind each bridge class
 
-Nothing here decides: `keeper.margin.breaker` judges, `breakers.py` tells the chains.
+`keeper.margin.breaker` evaluates these readings, and `breakers.py` sends the result to the chains.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -42,7 +42,7 @@ MIN_DEFICIT = 10 * PPM
 """Smaller deficits, in µUSD, do not stop withdrawals: their positions are not worth liquidating, so
 nothing would ever resolve them. Pools still count them as lost."""
 MAX_PAUSED = 64
-"""Scopes of the hub whose pause is told to other chains; everywhere is the first of them."""
+"""Maximum paused scopes of the hub that are sent to other chains. The global scope comes first."""
 
 Samples = Mapping[bytes, tuple[tuple[int, int], ...]]
 """Market → (time, price) of its last five minutes, ascending."""
@@ -53,8 +53,8 @@ Key = tuple[bytes, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
-    """What a chain's Breaker holds for a scope and action: level, number of the change, its end."""
+class ChainLevel:
+    """The state of a chain's Breaker for one scope and action: level, nonce and expiry."""
 
     level: int
     nonce: int
@@ -62,15 +62,15 @@ class Told:
 
 
 def broken(context: Context, cuts: Cuts) -> Iterable[Reading]:
-    """Return the chains that more than f members saw replace a block the network was cut at."""
-    told = {
+    """Yield the chains on which more than f members saw a cut block replaced."""
+    reported = {
         (head.chain, head.number)
         for observation in context.observed
         for head in observation.body.heads
     }
     for chain, kept in sorted(cuts.items()):
         for number, digest in kept:
-            if (chain, number) not in told:
+            if (chain, number) not in reported:
                 continue
             others = sum(
                 any(
@@ -85,24 +85,24 @@ def broken(context: Context, cuts: Cuts) -> Iterable[Reading]:
 
 
 def paused(context: Context) -> Iterable[Reading]:
-    """Return what governance paused, as the chains' breakers show it."""
+    """Yield the governance pauses that the chains' Breaker contracts show."""
     for spec, records in context.seen_chains():
-        hub, told = spec.id == context.network.hub, 0
+        hub, reported = spec.id == context.network.hub, 0
         for (scope,), data in rows(records, spec.contract("Breaker"), PAUSE_CHANGED, 1, 2):
             if not hub and scope != EVERYWHERE:
                 continue
             about = scope if hub else chain_scope(spec.id)
             if not unsigned(data, 0):
                 yield Unpaused(about)
-            elif told < MAX_PAUSED:
-                told += 1
+            elif reported < MAX_PAUSED:
+                reported += 1
                 yield Paused(about)
 
 
 def lifted(
-    context: Context, board: Board, known: Mapping[ChainId, Mapping[Key, Told]]
+    context: Context, board: Board, known: Mapping[ChainId, Mapping[Key, ChainLevel]]
 ) -> Iterable[Reading]:
-    """Return the curses that governance lifted: brought to their chain, and closed there again."""
+    """Yield the curses that reached their chain and that governance has lifted there."""
     cursed = {trip.scope for trip in board if trip.rule is TripRule.CURSE}
     cursed -= {
         chain_scope(decision.chain)
@@ -131,10 +131,10 @@ def sample(context: Context, samples: Samples, now: int) -> Samples:
 def _oracle(
     price: AgreedPrice, taken: Sequence[tuple[int, int]], seen: Sequence[int], faults: int, now: int
 ) -> Reading:
-    """Return what a price says.
+    """Return a market's oracle reading.
 
-    A view without a fresh one is no fault yet: its age grows. It is as uncertain as members'
-    answers lie apart, without the f lowest and the f highest, so that liars cannot stretch it.
+    A view without a fresh price only increases the age. The uncertainty is the spread of the
+    members' answers without the f lowest and f highest, so Byzantine members cannot widen it.
 
     Args:
         price: agreed.
@@ -153,10 +153,10 @@ def _oracle(
 
 
 def readings_of(context: Context, samples: Samples) -> list[Reading]:
-    """Return what the view says to the breakers, in an order every keeper shares."""
+    """Return the view's breaker readings in a deterministic order."""
     found: list[Reading] = []
     for chain in sorted(context.cut):
-        age, there = age_s(context, chain), clock.shown(context, chain)
+        age, there = age_s(context, chain), clock.at_cut(context, chain)
         found += [AgeReading(chain, age), ClockReading(chain, there)]
     now = context.now_ms // 1000
     ages_ms = longest_ages_ms(context.network, context.parameters.breakers.oracle_age_s)
@@ -165,9 +165,9 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
         seen = answers.get(market, [])
         found.append(_oracle(price, samples[market], seen, context.faults, now))
     apart, fund = system_accounts(context.network), _insurance(context)
-    least = MIN_DEFICIT if context.rule_set >= 2 else 0
+    minimum = MIN_DEFICIT if context.rule_set >= 2 else 0
     deficits = (-margin.equity for who, margin in context.stakes.items() if who not in apart)
-    owed = sum(deficit for deficit in deficits if deficit >= least)
+    owed = sum(deficit for deficit in deficits if deficit >= minimum)
     found += [
         Shortfall(chain, there, owed, fund) for chain, there in sorted(context.clocks.items())
     ]
@@ -180,7 +180,7 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
 
 
 def cascade_of(context: Context) -> CascadeReading:
-    """Return whether liquidations would feed themselves, and who answers for what they leave."""
+    """Return whether liquidations would cascade, and whether insurance covers the shortfall."""
     engine, apart = context.engine, system_accounts(context.network)
     traders = [account for account in context.stakes if account not in apart]
     margins = cascade.margins_of(

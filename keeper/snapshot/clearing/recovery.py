@@ -94,7 +94,7 @@ def misplaced(
 def _debts(
     context: Context, token: Token, sums: Mapping[bytes, int]
 ) -> Iterator[tuple[bytes, int]]:
-    """Yield (account, µUSD) that it owes, less than zero for what is owed to it."""
+    """Yield (account, µUSD that it owes); a negative amount is owed to the account."""
     mark = context.prices.get(token.asset)
     price = mark.price_e8 if mark is not None else 0
     if token.asset in context.parameters.clearing.settlement_assets:

@@ -1,4 +1,4 @@
-"""Release: tokens leave a vault for the owner when nothing needs them.
+"""Release: pay out a withdrawal from a vault if the account does not need the collateral.
 
     WithdrawRequested(account, token, amount, to, nonce)
         └─ the vault holds it after every decision in flight        local rule
@@ -22,20 +22,20 @@ from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.snapshot import clock
-from keeper.snapshot.bitcoin import least_payment
-from keeper.snapshot.bounds import LOOKED_AT, OF_ONE_ACCOUNT, drawn, room
+from keeper.snapshot.bitcoin import min_payment
+from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import countable, stopped, without_gain
 from keeper.snapshot.clearing.backoff import Tries, answered, decode, encode, name_of
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.outstanding import (
     Place,
+    active_limits,
     asset_of,
     field_bytes,
     field_int,
     free_collateral,
     is_fresh,
     legs_after_releases,
-    living_limits,
     payments_of,
     taken_tokens,
 )
@@ -44,29 +44,30 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 MAX_PER_VIEW = 48
 """Releases of one view; the rest waits for the next."""
 DOUBTED_TIMES = 3
-"""A position without a sure price keeps back so many times what it is or was worth: a short one
-may lose more than that."""
+"""A position with a doubtful price holds back this multiple of its current or entry value, because
+a short can lose more than its value.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseRule(DecisionRule):
-    """Answers requests to withdraw; its state is what was answered in vain (backoff.py)."""
+    """Answers withdrawal requests. Its state is the backoff of undelivered releases."""
 
     name: str = "release"
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
-        """Return what was tried so far, and the releases of this view."""
+        """Return the next backoff state and this view's releases."""
         engine = context.engine
-        limits = living_limits(context, context.outstanding)
-        most = room(context, "Release", MAX_PER_VIEW)
+        limits = active_limits(context, context.outstanding)
+        capacity = free_slots(context, "Release", MAX_PER_VIEW)
         tries, standing = decode(state), _standing(context)
-        flying = payments_of(context.outstanding)
+        in_flight = payments_of(context.outstanding)
         made: list[Decision] = []
         for name, request in _due(context, standing, tries):
-            if len(made) >= most:
+            if len(made) >= capacity:
                 break
             decision, lent = _decision(context, request), limits.get(request.account, {})
-            mine = flying.setdefault(request.account, [])
+            mine = in_flight.setdefault(request.account, [])
             if _allowed(context, engine, mine, decision, request, lent):
                 made.append(decision)
                 mine.append(decision)
@@ -89,7 +90,7 @@ def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
         for spec, records in context.seen_vaults()
         for request in withdraw_requests(spec, records, funded)
         if asset_of(spec, request.token)
-        and request.amount >= least_payment(spec)
+        and request.amount >= min_payment(spec)
         and (
             funded is None
             or request.amount <= balance(spec, records, request.account, request.token)
@@ -100,13 +101,13 @@ def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
 def _due(
     context: Context, standing: Mapping[bytes, WithdrawRequest], tries: Tries
 ) -> list[tuple[bytes, WithdrawRequest]]:
-    """Return the requests to judge in this view, those with the fewest answers first."""
-    flying = {
+    """Return the requests to evaluate in this view, those with the fewest answers first."""
+    in_flight = {
         (decision.chain, decision.contract, field_bytes(decision, 0), field_int(decision, 4))
         for decision in context.outstanding
         if decision.kind == "Release"
     }
-    busy = Counter(account for _, _, account, _ in flying)
+    busy = Counter(account for _, _, account, _ in in_flight)
     shut = {
         spec.id for spec, _ in context.seen_chains() if stopped(context, Action.WITHDRAW, spec.id)
     }
@@ -114,21 +115,21 @@ def _due(
         (name, request)
         for name, request in standing.items()
         if request.chain not in shut
-        and (request.chain, request.vault, request.account, request.nonce) not in flying
-        and busy[request.account] < OF_ONE_ACCOUNT
+        and (request.chain, request.vault, request.account, request.nonce) not in in_flight
+        and busy[request.account] < MAX_PER_ACCOUNT
         and request.account not in context.forgery.touched
-        and clock.shown(context, request.chain) >= tries.get(name, (0, 0))[1]
+        and clock.at_cut(context, request.chain) >= tries.get(name, (0, 0))[1]
     ]
-    found = drawn(context, found, lambda one: one[0])
-    if context.rule_set >= 2:  # or requests that are always refused keep out every second answer
-        found = found[:LOOKED_AT]
-    return sorted(found, key=lambda one: tries.get(one[0], (0, 0))[0])[:LOOKED_AT]
+    found = shuffled(context, found, lambda one: one[0])
+    if context.rule_set >= 2:  # else requests that always fail would starve all retries
+        found = found[:MAX_EVALUATED]
+    return sorted(found, key=lambda one: tries.get(one[0], (0, 0))[0])[:MAX_EVALUATED]
 
 
 def _allowed(
     context: Context,
     engine: Engine,
-    flying: Sequence[Decision],
+    in_flight: Sequence[Decision],
     decision: Decision,
     request: WithdrawRequest,
     lent: Mapping[Place, int],
@@ -136,11 +137,11 @@ def _allowed(
     spec, records = context.network.chain(request.chain), context.tables[request.chain]
     place = (request.chain, request.vault, request.account, request.token)
     held = balance(spec.with_vault(request.vault), records, request.account, request.token)
-    taken = taken_tokens(context, flying).get(place, 0)
+    taken = taken_tokens(context, in_flight).get(place, 0)
     if held - taken < request.amount:
         return False
     legs = context.legs.get(request.account, ())
-    left = legs_after_releases(context.network, request.account, legs, (*flying, decision))
+    left = legs_after_releases(context.network, request.account, legs, (*in_flight, decision))
     engaged = bool(lent) or any(leg.kind is not LegKind.COLLATERAL and leg.size for leg in left)
     if stopped(context, Action.WITHDRAW, request.chain, token_scope(request.token)):
         return False
@@ -157,12 +158,12 @@ def _allowed(
 def _without_doubt(
     context: Context, engine: Engine, chain: ChainId, legs: Sequence[Leg]
 ) -> tuple[tuple[Leg, ...], int]:
-    """Return the legs that count although some prices are in doubt, and what is kept back, µUSD.
+    """Return the legs that count despite doubtful prices, and the amount held back, µUSD.
 
-    A price is in doubt when no quorum saw a fresh one, or a breaker stops withdrawals in its
-    market. Collateral at such a price secures nothing, and neither does a gain. A position keeps
-    back a multiple of its value, so that a feed which is retired does not lock everything behind a
-    position that cannot be closed.
+    A price is doubtful if it is stale or a breaker stops withdrawals in its market. Collateral and
+    gains at such a price secure nothing. A position holds back a multiple of its value instead of
+    blocking the withdrawal, so a retired feed does not lock all funds behind a position that cannot
+    be closed.
 
     Raises:
         Unpriced: a position has no price at all.

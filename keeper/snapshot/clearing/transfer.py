@@ -37,7 +37,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import drawn, room
+from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.clearing import pool_credit, write_off
 from keeper.snapshot.clearing.balances import (
@@ -47,7 +47,7 @@ from keeper.snapshot.clearing.balances import (
     paying_amount,
     paying_value,
 )
-from keeper.snapshot.clearing.outstanding import living_limits, taken_tokens
+from keeper.snapshot.clearing.outstanding import active_limits, taken_tokens
 from keeper.snapshot.clearing.recovery import recovered
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -59,7 +59,7 @@ MAX_PER_VIEW = 96
 class Movement:
     """A payment from one vault balance to another account, and its ledger entries."""
 
-    purse: VaultBalance
+    source: VaultBalance
     to: bytes
     amount: int
     value: int
@@ -92,13 +92,13 @@ class TransferRule(DecisionRule):
             return ledger, []
         if any(stopped(context, Action.SIGN, chain) for chain in context.cut):
             return ledger, pool_credit.while_cursed(context)  # balances there are unreliable
-        most = room(context, "Transfer", MAX_PER_VIEW)
-        purses = available(context, taken_tokens(context, context.outstanding))
-        made, ledger, worths = pool_credit.lend(context, ledger, purses)
+        capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
+        balances = available(context, taken_tokens(context, context.outstanding))
+        made, ledger, worths = pool_credit.lend(context, ledger, balances)
         venues = [spec for spec, _ in context.seen_chains() if spec.contract("Perps") is not None]
-        for spec in drawn(context, venues, lambda one: one.id.to_bytes(8, "big")):
+        for spec in shuffled(context, venues, lambda one: one.id.to_bytes(8, "big")):
             worth = worths.get(spec.id)
-            venue = Clearing(context, spec, ledger, purses, most - len(made), worth)
+            venue = Clearing(context, spec, ledger, balances, capacity - len(made), worth)
             decisions, ledger = venue.clear()
             made += decisions
         return replace(ledger, window=window), made
@@ -120,13 +120,13 @@ class Clearing:
         context: Context,
         spec: ChainSpec,
         ledger: LossLedger,
-        purses: VaultBalances,
-        room: int,
+        balances: VaultBalances,
+        capacity: int,
         worth: int | None,
     ) -> None:
-        self.context, self.spec, self.ledger, self.purses = context, spec, ledger, purses
-        self.room, self.worth = room, worth
-        self.limits = living_limits(context, context.outstanding)
+        self.context, self.spec, self.ledger, self.balances = context, spec, ledger, balances
+        self.capacity, self.worth = capacity, worth
+        self.limits = active_limits(context, context.outstanding)
         self.house = house_account(context.network, spec.id)
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
 
@@ -135,15 +135,15 @@ class Clearing:
         venue = self.spec.contract("Perps")
         if venue is None:
             return [], self.ledger
-        apart = {self.house, pot_account(self.context.network, venue)}
-        least = self.context.parameters.clearing.transfer_minimum
+        system = {self.house, pot_account(self.context.network, venue)}
+        minimum = self.context.parameters.clearing.transfer_minimum
         due = {
             account: amount
             for account, amount in due_at(self.context, self.spec, self.ledger).items()
-            if account not in apart and abs(amount) >= least
+            if account not in system and abs(amount) >= minimum
         }
         made, shares = list[Decision](), self._shares(due)
-        for account in drawn(self.context, due, bytes):  # where there is no room for all
+        for account in shuffled(self.context, due, bytes):  # fair order if not all fit in this view
             if due[account] < 0:
                 made += self._issue(self._collect(venue, account, -due[account]))
             elif account in shares:
@@ -151,7 +151,7 @@ class Clearing:
         return made, self.ledger
 
     def _entries(self, venue: bytes, account: bytes, value: int) -> tuple[tuple[Key, int], ...]:
-        """Return entries that settle `value` of the account against the house."""
+        """Return the entries that settle `value` of the account against the pool."""
         return (
             ((self.spec.id, venue, account), value),
             ((self.spec.id, venue, self.house), -value),
@@ -182,11 +182,11 @@ class Clearing:
         """Return how much of a debt insurance may still pay with tokens in flight or unpriced."""
         if self.context.rule_set < 2:
             return write_off.still_payable(self.context, self.insurance, debt)
-        at_hand = sum(map(paying_value, self.purses.of(self.insurance, self.spec.id)))
+        at_hand = sum(map(paying_value, self.balances.of(self.insurance, self.spec.id)))
         return min(debt, max(0, write_off.collateral_value(self.context, self.insurance) - at_hand))
 
     def _take_over(self, venue: bytes, account: bytes, owed: int) -> int:
-        """Let the house have what other venues owe a loser; return the µUSD that this clears."""
+        """Assign a loser's claims at other venues to the pool, and return the µUSD settled."""
         left = owed
         for spec in self.context.network.chains:
             at = spec.contract("Perps")
@@ -201,14 +201,14 @@ class Clearing:
 
     def _draw(self, venue: bytes, payer: bytes, account: bytes, owed: int) -> Iterator[Movement]:
         """Yield movements from a payer's balances to the pool that settle a loss of `account`."""
-        for purse in self.purses.of(payer, self.spec.id):
+        for source in self.balances.of(payer, self.spec.id):
             if owed == 0:
                 return
-            amount, value = paying_amount(purse, owed)
+            amount, value = paying_amount(source, owed)
             if value == 0:
                 continue
             owed -= value
-            yield Movement(purse, self.house, amount, value, self._entries(venue, account, -value))
+            yield Movement(source, self.house, amount, value, self._entries(venue, account, -value))
 
     def _is_open(self, account: bytes) -> bool:
         """Return whether an account has a position, or credit for one: it may still win."""
@@ -221,7 +221,9 @@ class Clearing:
         Traders' profits bear the rest pro rata, and all of it if the pool cannot have lenders.
         """
         if self.worth is not None:
-            borne = max(0, min(loss, self.worth + loss))  # its worth is without this loss already
+            borne = max(
+                0, min(loss, self.worth + loss)
+            )  # the pool's value already excludes this loss
             self.ledger = self.ledger.book(self._entries(venue, account, -borne))
             self.worth, loss = self.worth + loss - borne, loss - borne
         elif self.context.network.generation == SECONDS:
@@ -239,10 +241,10 @@ class Clearing:
     def _profits(self) -> dict[bytes, int]:
         """Return account → profit at this venue, unrealised and unsettled together; no losses."""
         due = unsettled(self.spec, self.context.tables[self.spec.id], self.ledger)
-        apart, found = system_accounts(self.context.network), {}
+        system, found = system_accounts(self.context.network), {}
         for account in sorted(self._unrealised.keys() | due.keys()):
             gain = self._unrealised.get(account, 0)
-            if account in apart or gain is None:
+            if account in system or gain is None:
                 continue
             if (profit := gain + due.get(account, 0)) > 0:
                 found[account] = profit
@@ -266,31 +268,31 @@ class Clearing:
         return found
 
     def _shares(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
-        """Return what winners get now, pro rata when the house holds too little for all."""
-        held = sum(paying_value(purse) for purse in self.purses.of(self.house, self.spec.id))
+        """Return the winners' payouts, pro rata if the pool holds too little for all."""
+        held = sum(paying_value(source) for source in self.balances.of(self.house, self.spec.id))
         profits = {account: amount for account, amount in due.items() if amount > 0}
         return pro_rata(min(held, sum(profits.values())), profits)
 
     def _pay(self, venue: bytes, account: bytes, left: int) -> Iterator[Movement]:
         """Yield payments of a profit."""
-        for purse in self.purses.of(self.house, self.spec.id, account):
+        for source in self.balances.of(self.house, self.spec.id, account):
             if left == 0:
                 break
-            amount, value = paying_amount(purse, left, to_owner=True)
+            amount, value = paying_amount(source, left, to_owner=True)
             if value == 0:
                 continue
             left -= value
             entries = self._entries(venue, account, value)
-            yield Movement(purse, account, amount, value, entries)
+            yield Movement(source, account, amount, value, entries)
 
     def _issue(self, movements: Iterable[Movement]) -> list[Decision]:
-        """Return decisions for movements, taking their tokens and numbering them."""
+        """Return numbered decisions for the movements, and reserve their tokens."""
         made = []
         for movement in movements:
-            if self.room <= 0:
+            if self.capacity <= 0:
                 break
-            self.room -= 1
-            self.purses.take(movement.purse, movement.amount)
+            self.capacity -= 1
+            self.balances.take(movement.source, movement.amount)
             decision = self._decision(movement)
             pending = PendingTransfer(
                 decision.leaf,
@@ -308,17 +310,17 @@ class Clearing:
         return made
 
     def _decision(self, movement: Movement) -> Decision:
-        purse, nonce = movement.purse, self.ledger.nonce
+        source, nonce = movement.source, self.ledger.nonce
         blocks = self.context.parameters.clearing.transfer_blocks
-        expiry = clock.until(self.context, purse.chain, blocks)
+        expiry = clock.until(self.context, source.chain, blocks)
         return self.context.decide(
             TRANSFER,
-            purse.chain,
-            purse.vault,
+            source.chain,
+            source.vault,
             key=nonce.to_bytes(8, "big"),
-            fields=(purse.account, movement.to, purse.token, movement.amount, nonce, expiry),
+            fields=(source.account, movement.to, source.token, movement.amount, nonce, expiry),
             expiry=expiry,
-            holds=((purse.account, movement.value),),
+            holds=((source.account, movement.value),),
         )
 
 

@@ -1,4 +1,4 @@
-"""The rules of the competition: tasks, sealed bids, awards, bonds, rewards.
+"""The rules of the keepers' auctions: tasks, sealed bids, awards, bonds and rewards.
 
-The bidder's own side is in keeper/policy_runtime.
+The bidder's side is in keeper/policy_runtime.
 """

@@ -1,9 +1,9 @@
-"""Freeze, reveal, rank: the sealed second-price auction as pure functions of agreed payloads.
+"""The sealed-bid second-price auction, as pure functions of agreed payloads.
 
-    f + 1 reports of a commitment ─▶ frozen        late bids lose by certificate, not by a clock
+    f + 1 reports of a commitment ─▶ frozen        consensus, not a clock, excludes late bids
     f + 1 reports of its reveal   ─▶ its body must be attached to the proposal
-    order: who missed no turn lately, bid ↓, keccak(task, bidder) ↑
-    price: second bid, at least the reserve
+    order: bidders without a cooldown first, then bid ↓, then keccak(task, bidder) ↑
+    price: the second bid, at least the reserve
 
 A keeper that has won more than its share of the last awards yields to the next bidder within ε.
 """
@@ -18,14 +18,14 @@ from keeper.settings.parameters import CompetitionParameters
 from keeper.snapshot.decisions import AttachedObservation
 
 MAX_BIDDERS = 32
-"""Bidders of one round: those with most at stake, so that nobody floods it with small bonds."""
+"""Maximum bidders per round. The largest free bonds are kept, so small bonds cannot flood it."""
 MAX_OPENED = 32
 """Bodies attached in one view: 70 kB at most, a quarter of a proposal; the rest in the next."""
 
 
 @dataclass(frozen=True, slots=True)
 class Frozen:
-    """The commitments of one round, sorted by bidder; cheats committed to two things at once."""
+    """A round's commitments, sorted by bidder. `cheats` made two different commitments."""
 
     commitments: tuple[tuple[bytes, bytes], ...]
     cheats: tuple[tuple[bytes, bytes], ...]
@@ -34,7 +34,7 @@ class Frozen:
 def freeze(
     observed: Iterable[AttachedObservation], view: int, faults: int, eligible: Mapping[bytes, int]
 ) -> Frozen:
-    """Return what f + 1 observers report for a round, of the bidders with most at stake.
+    """Return a round's commitments that f + 1 observers report, for the largest free bonds.
 
     Args:
         observed: the observations attached to the proposal.
@@ -73,7 +73,7 @@ def reported_reveals(
 
 @dataclass(frozen=True, slots=True)
 class EligibleBid:
-    """One eligible bid for one task, µUSD; `behind`: it counts only after all others."""
+    """One eligible bid for one task, µUSD. A bid that is `behind` ranks after all others."""
 
     bidder: bytes
     price: int
@@ -82,7 +82,7 @@ class EligibleBid:
 
 @dataclass(frozen=True, slots=True)
 class AuctionOutcome:
-    """Who may act in which order, and what the first pays, µUSD."""
+    """The bidders in rank order, and the price that the winner pays, µUSD."""
 
     ranks: tuple[bytes, ...]
     price: int
@@ -100,7 +100,7 @@ def settle(
     Args:
         task: its id.
         offers: one per bidder.
-        reserve: least price, µUSD.
+        reserve: minimum price, µUSD.
         recent: winners of the last awards.
         rules: ranks, share and distance.
     """
@@ -129,10 +129,10 @@ def _first(
 
     if not above_share(order[0].bidder):
         return 0
-    least = order[0].price * (PPM - rules.rival_ppm)
+    threshold = order[0].price * (PPM - rules.rival_ppm)
     for index, offer in enumerate(order):
         if offer.behind is not order[0].behind:
             break
-        if offer.price * PPM >= least and not above_share(offer.bidder):
+        if offer.price * PPM >= threshold and not above_share(offer.bidder):
             return index
     return 0

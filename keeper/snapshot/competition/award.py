@@ -1,17 +1,16 @@
-"""Award: who may carry out a task, decided inside the agreed payload.
+"""Award liquidation tasks to keepers by auction, inside the agreed payload.
 
     view v     unhealthy in the snapshot ─▶ task, round v opened         bidders commit
     view v+1   commitments with f + 1 reports ─▶ frozen                  bidders reveal
     view v+2   reveals with f + 1 reports, bodies attached ─▶ Award      winner executes
 
     Award ─▶ executed ─▶ done              rank 0 late on another chain than the hub ─▶ Penalty
-          ─▶ healthy again ─▶ Attestation(Healed) ─▶ voided              nobody is punished
-          ─▶ its last block is past ─▶ if never healthy, Penalty         then a fresh task
+          ─▶ healthy again ─▶ Attestation(Healed) ─▶ voided              no penalty
+          ─▶ its last block is past ─▶ if never healthy, Penalty         then a new task
 
-A vector may hold bids on accounts that are only near liquidation: if one of them falls before the
-reveal, it is awarded without a round of its own. Windows are by the target chain's clock.
-Cross-chain orders are auctioned in the same rounds (orders.py).
-Source: docs/explanation/auctions.md.
+A bid vector may include accounts that are only near liquidation. If one becomes liquidatable before
+the reveal, it is awarded without a round of its own. Windows use the target chain's clock.
+Cross-chain orders are auctioned in the same rounds (orders.py). See docs/explanation/auctions.md.
 """
 
 from collections.abc import Sequence
@@ -28,7 +27,7 @@ from keeper.margin.engine import Engine
 from keeper.settings.network import SECONDS
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
-from keeper.snapshot.bounds import room
+from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import slowed, stopped
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.auction import (
@@ -48,29 +47,30 @@ from keeper.snapshot.competition.state import (
     MAX_CHARGES,
     AwardState,
     Charge,
-    Flying,
     OpenAward,
     Round,
+    SealedCharge,
     decode,
 )
 from keeper.snapshot.competition.task import LiquidationTask, bond_lock, make_task, open_targets
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 COMMIT_VIEWS = 3
-"""Views in which a round may be frozen: who learns of finality a tick late still competes."""
+"""Views in which a round can be frozen, so that a bidder that lags by a tick still competes."""
 REVEAL_VIEWS = 4
 """Views in which a frozen commitment may be opened; more than one only when reveals are delayed."""
 MAX_REVEALING = REVEAL_VIEWS + 1
-"""Frozen rounds at once: no other is opened while so many wait for bodies."""
+"""Maximum frozen rounds. No new round opens while this many wait for reveals."""
 MAX_AWARDS_PER_VIEW = 48
 MAX_PENALTIES_PER_VIEW = 24
 MAX_VOIDS_PER_VIEW = 24
 """Together 96 decisions of one view: all rules together stay below the bound of a proposal."""
 PAYABLE_PPM = 800_000
-"""Of the largest bonus is owed at most so much where contracts refuse who cannot pay, as those of
-the first generation do: a fall by a fifth hinders nobody."""
+"""Cap on the price as a share of the largest bonus, for generation 1 contracts, which revert if the
+bonus cannot pay it. An award then survives a price fall of a fifth.
+"""
 FLIGHT_BLOCKS = 600
-"""An attestation or a penalty is given so many to reach its chain before it is sealed again."""
+"""Blocks after which an undelivered attestation or penalty is sealed again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class AwardRule(DecisionRule):
     def after_failure(self, context: Context, state: bytes) -> bytes:
         """Return the state with no winner liable: this view's executions were not recorded."""
         before = decode(state)
-        awards = tuple(replace(award, ill=False) for award in before.awards)
+        awards = tuple(replace(award, liable=False) for award in before.awards)
         after = orders.after_failure(context, before.orders)
         return replace(before, awards=awards, orders=after).encode()
 
@@ -121,10 +121,10 @@ class CompetitionStep:
         before = self.before
         self.rules = context.parameters.competition
         self.made: list[Decision] = []
-        self.voids = room(context, "Attestation", MAX_VOIDS_PER_VIEW)
-        self.flying, lost = self._follow_penalties()
+        self.voids = free_slots(context, "Attestation", MAX_VOIDS_PER_VIEW)
+        self.in_flight, lost = self._follow_penalties()
         self.penalties: list[Charge] = [*lost, *before.charges]
-        charged = (*(decision.charge for decision in self.flying), *self.penalties)
+        charged = (*(decision.charge for decision in self.in_flight), *self.penalties)
         accused, self.excused = accusations(context, charged, before.excused)
         self.penalties += accused
         self.now_s = context.now_ms // 1000
@@ -161,7 +161,7 @@ class CompetitionStep:
             missed=tuple(one for _, one in sorted(self.missed.items())),
             windows=tuple((*key, *value) for key, value in sorted(self.used.items())),
             charges=tuple(self.penalties[made:][:MAX_CHARGES]),
-            flying=tuple(self.flying),
+            in_flight=tuple(self.in_flight),
             nonce=self.before.nonce + made,
             epoch=self.context.epoch,
             excused=self.excused,
@@ -172,7 +172,7 @@ class CompetitionStep:
     # --- awards that are under way
 
     def _follow_awards(self) -> list[OpenAward]:
-        """Return the awards that have not ended, after what their chains show."""
+        """Return the awards that are still open according to their chains."""
         left = []
         for award in self.before.awards:
             chain = award.task.target.chain
@@ -182,7 +182,7 @@ class CompetitionStep:
                 left.append(award)
                 continue
             if self._stalled(award):
-                award = replace(award, ill=False)
+                award = replace(award, liable=False)
             if leaf_used(records, at, award.leaf):
                 self._ended(award, at)
             elif records.get(at, VOIDED, award.task.id) is None:
@@ -200,26 +200,26 @@ class CompetitionStep:
         return clock.stalled(self.context, chain, award.start, award.last, award.exclusive)
 
     def _ended(self, award: OpenAward, at: bytes) -> None:
-        """Judge a winner: it acted, or let another rank act."""
+        """Handle an executed award, and charge the winner if another rank had to execute it."""
         target, winner = award.task.target, award.ranks[0]
         records = self.context.tables[target.chain]
         if records.get(at, NO_SHOW, award.task.id, word(winner)) is None:
             if winner in self.missed:
                 self.missed[winner] = self.missed[winner].redeemed()
             return
-        stood_in, bonus = self._stand_in(award, at)
-        if not award.ill or bonus < award.price:
-            return  # a void was on its way, a breaker held it back, or the venue refused it
+        substitute, bonus = self._stand_in(award, at)
+        if not award.liable or bonus < award.price:
+            return  # a void was in flight, a breaker blocked it, or the venue refused it
         hub = self.context.network.chain(self.context.network.hub)
         if target.chain == hub.id and (
             self.context.rule_set < 2 or is_punished(hub, records, winner, award.task.id)
         ):
             self._miss(winner, award.lock)  # an older Bonds contract has charged it itself
             return
-        self._no_show(award, stood_in)
+        self._no_show(award, substitute)
 
     def _stand_in(self, award: OpenAward, at: bytes) -> tuple[bytes, int]:
-        """Return who executed in the winner's place, and the bonus that the venue paid, µUSD."""
+        """Return the keeper that executed instead of the winner, and the bonus paid, µUSD."""
         target = award.task.target
         records = self.context.tables[target.chain]
         for keeper in award.ranks[1:]:
@@ -229,8 +229,8 @@ class CompetitionStep:
         return bytes(20), award.price
 
     def _lapsed(self, award: OpenAward) -> None:
-        """Charge a winner that let a task lapse which was there to be done all the time."""
-        if award.ill and not self._healthy(award) and self._bonus_now(award) >= award.price:
+        """Charge a winner whose award expired although it was executable throughout."""
+        if award.liable and not self._healthy(award) and self._bonus_now(award) >= award.price:
             self._no_show(award, bytes(20))
 
     def _bonus_now(self, award: OpenAward) -> int:
@@ -244,19 +244,19 @@ class CompetitionStep:
         )
         unit: int = 10 ** (market.decimals + 2)
         value = min(held, award.task.size) * price.price_e8 // unit
-        return value * self._most_ppm(award.task) // PPM
+        return value * self._max_bonus_ppm(award.task) // PPM
 
-    def _most_ppm(self, task: LiquidationTask) -> int:
-        """Return the share of what is closed that its venue may pay."""
+    def _max_bonus_ppm(self, task: LiquidationTask) -> int:
+        """Return the maximum bonus that the venue pays, as a share of the closed value."""
         if self.context.network.generation == SECONDS:
             return task.bonus_ppm  # the award names it
         return self.context.parameters.liquidation.bonus_max_ppm
 
-    def _no_show(self, award: OpenAward, stood_in: bytes) -> None:
-        self._charge_turn(Charge(award.task.id, award.ranks[0], award.lock, stood_in))
+    def _no_show(self, award: OpenAward, substitute: bytes) -> None:
+        self._charge_turn(Charge(award.task.id, award.ranks[0], award.lock, substitute))
 
     def _charge_turn(self, charge: Charge) -> None:
-        """Charge a missed turn, less what its incident has cost already."""
+        """Charge a missed turn, minus what was already charged for the same incident."""
         amount = self._miss(charge.keeper, charge.amount)
         if amount:
             self.penalties.append(replace(charge, amount=amount))
@@ -277,18 +277,18 @@ class CompetitionStep:
         return margin is None or margin.healthy
 
     def _age(self, award: OpenAward, now: int) -> OpenAward:
-        """Return the award after this view: healed, or simply older."""
+        """Update an open award, and void it if the account has become healthy."""
         healthy, target = self._healthy(award), award.task.target
         soft = self.context.parameters.breakers.state_soft_age_s
         held_back = age_s(self.context, target.chain) > soft or stopped(
             self.context, Action.LIQUIDATE, target.chain, target.market
         )
-        award = replace(award, ill=award.ill and not healthy and not held_back)
+        award = replace(award, liable=award.liable and not healthy and not held_back)
         if not healthy and not award.voiding:
             return award
         if now > award.voiding and self.voids:
             self.voids -= 1
-            until = min(clock.errand(self.context, target.chain, FLIGHT_BLOCKS), award.last)
+            until = min(clock.default_expiry(self.context, target.chain, FLIGHT_BLOCKS), award.last)
             self.made.append(healed_decision(self.context, award.task, until))
             award = replace(award, voiding=until)
         return award
@@ -307,7 +307,7 @@ class CompetitionStep:
                 if commitment in to_open and commitment in self.context.attachments
             ]
             opened = tuple(sorted([*round_.opened, *fresh]))
-            full = len(fresh) < len(to_open)  # what found no room in this view is no fault
+            full = len(fresh) < len(to_open)  # reveals that did not fit in this view are not late
             round_ = replace(round_, opened=opened, age=round_.age + (not full))
             if len(opened) < len(round_.frozen) and round_.age < REVEAL_VIEWS:
                 waiting.append(round_)
@@ -316,7 +316,7 @@ class CompetitionStep:
         return waiting, vectors
 
     def _conclude(self, one: Round) -> list[BidVector]:
-        """Return the valid vectors of a round, and charge everyone who did not open."""
+        """Return a round's valid vectors, and fine each bidder that did not reveal one."""
         bodies = dict(one.opened)
         vectors = []
         for bidder, commitment in one.frozen:
@@ -328,7 +328,7 @@ class CompetitionStep:
         return vectors
 
     def _freeze(self, stake: Stakes, revealing: list[Round]) -> tuple[int, ...]:
-        """Freeze every round somebody committed to; return the rounds that go on waiting."""
+        """Freeze every round that has commitments, and return the rounds that still wait."""
         waiting = []
         for view in (*self.before.late, self.before.collecting):
             if view == 0:
@@ -358,7 +358,9 @@ class CompetitionStep:
         awarded = {award.task.target: award.task.size for award in awards}
         known = {task.target: task for task in self.before.tasks}
         tasks = []
-        for part in open_targets(self.context, engine, self._room(), awarded, self._backed(stake)):
+        for part in open_targets(
+            self.context, engine, self._window_capacity(), awarded, self._backed(stake)
+        ):
             old = known.get(part.target)
             view = self.context.view if old is None else old.view
             task = make_task(self.context, view, part)
@@ -368,38 +370,38 @@ class CompetitionStep:
         return tasks
 
     def _backed(self, stake: Stakes) -> int | None:
-        """Return how much of a position the largest bond can answer for, µUSD; None: any."""
+        """Return the largest position value that any bond covers, µUSD; None if unlimited."""
         units = stake.largest // self.rules.bond_per_unit
         if units < self.rules.lock_minimum or not self.rules.lock_value_ppm:
-            return None  # nobody can be awarded anything, or no lock depends on a value
+            return None  # no keeper can win, or locks do not depend on the value
         return units * PPM // self.rules.lock_value_ppm
 
     def _window(self, chain: ChainId) -> int:
         blocks = self.context.parameters.liquidation.window_blocks
-        return clock.shown(self.context, chain) // blocks
+        return clock.at_cut(self.context, chain) // blocks
 
-    def _room(self) -> dict[tuple[ChainId, bytes], int]:
-        """Return what may still be closed per chain and market in the running window."""
-        most = self.context.parameters.liquidation.window_value
+    def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
+        """Return the value that may still be closed per chain and market in the current window."""
+        limit = self.context.parameters.liquidation.window_value
         found = {}
         for chain in self.context.cut:
             for market in self.context.parameters.margin.markets:
                 at, amount = self.used.get((chain, market.symbol), (0, 0))
                 used = amount if at == self._window(chain) else 0
                 slow = slowed(self.context, Action.LIQUIDATE, chain, market.symbol)
-                limit = most * self.context.parameters.breakers.slow_window_ppm // PPM
-                found[chain, market.symbol] = max(0, (limit if slow else most) - used)
+                slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
+                found[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)
         return found
 
     def _award(
         self, tasks: list[LiquidationTask], vectors: Sequence[BidVector], stake: Stakes
     ) -> tuple[list[LiquidationTask], list[OpenAward]]:
         """Return tasks that stay open, and the awards of this view."""
-        most = room(self.context, "Award", MAX_AWARDS_PER_VIEW)
+        limit = free_slots(self.context, "Award", MAX_AWARDS_PER_VIEW)
         left: list[LiquidationTask] = []
         won: list[OpenAward] = []
         for task in tasks:
-            award = self._settle(task, vectors, stake) if len(won) < most else None
+            award = self._settle(task, vectors, stake) if len(won) < limit else None
             if award is None:
                 left.append(task)
                 continue
@@ -413,14 +415,14 @@ class CompetitionStep:
         self, task: LiquidationTask, vectors: Sequence[BidVector], stake: Stakes
     ) -> OpenAward | None:
         subject = task.target.subject
-        most = task.value * self._most_ppm(task) // PPM
+        limit = task.value * self._max_bonus_ppm(task) // PPM
         last = behind(self.missed, self.rules.jail_after, self.now_s)
         offers: dict[bytes, EligibleBid] = {}
         for vector in vectors:
             price = vector.price_of(subject)
             if price is None or stake.held.get(vector.bidder, 0) >= self.rules.open_awards:
                 continue
-            if price > most:  # no venue pays so much, so nobody could act first
+            if price > limit:  # exceeds the maximum bonus, so the winner could not execute
                 continue
             needed = bond_lock(task.value, price, self.context.parameters)
             if stake.free.get(vector.bidder, 0) >= needed:
@@ -429,8 +431,8 @@ class CompetitionStep:
         if outcome is None:
             return None
         if self.context.network.generation != SECONDS:
-            most = most * PAYABLE_PPM // PPM
-        owed = max(task.reserve, min(outcome.price, most))
+            limit = limit * PAYABLE_PPM // PPM
+        owed = max(task.reserve, min(outcome.price, limit))
         lock = bond_lock(task.value, owed, self.context.parameters)
         chain = task.target.chain
         turn = clock.turn(self.context, chain)
@@ -462,25 +464,25 @@ class CompetitionStep:
 
     def _anyone_near(self) -> bool:
         """Return whether some account is close enough for standing bids."""
-        apart = system_accounts(self.context.network)
+        system = system_accounts(self.context.network)
         return any(
             margin.requirement > 0
             and margin.health_ppm < self.rules.standing_health_ppm
-            and account not in apart
+            and account not in system
             for account, margin in self.context.stakes.items()
         )
 
     # --- charges
 
-    def _follow_penalties(self) -> tuple[list[Flying], list[Charge]]:
-        """Return penalties still on their way to the hub, and those that expired on it."""
+    def _follow_penalties(self) -> tuple[list[SealedCharge], list[Charge]]:
+        """Return the penalties still in flight to the hub, and those that expired undelivered."""
         hub = self.context.network.hub
         records = self.context.tables.get(hub)
         if records is None:
-            return list(self.before.flying), []
+            return list(self.before.in_flight), []
         spec, left, lost = self.context.network.chain(hub), [], []
         outstanding = {decision.leaf for decision in self.context.outstanding}
-        for one in self.before.flying:
+        for one in self.before.in_flight:
             if is_punished(spec, records, one.charge.keeper, one.charge.task):
                 continue
             if one.leaf in outstanding:
@@ -493,10 +495,10 @@ class CompetitionStep:
         """Make the penalties of this view and return how many."""
         if self.context.network.hub not in self.context.cut:
             return 0
-        until = clock.errand(self.context, self.context.network.hub, FLIGHT_BLOCKS)
-        due = self.penalties[: room(self.context, "Penalty", MAX_PENALTIES_PER_VIEW)]
+        until = clock.default_expiry(self.context, self.context.network.hub, FLIGHT_BLOCKS)
+        due = self.penalties[: free_slots(self.context, "Penalty", MAX_PENALTIES_PER_VIEW)]
         for nonce, charge in enumerate(due, self.before.nonce):
             decision = penalty_decision(self.context, charge, nonce, until)
             self.made.append(decision)
-            self.flying.append(Flying(charge, decision.leaf, until))
+            self.in_flight.append(SealedCharge(charge, decision.leaf, until))
         return len(due)

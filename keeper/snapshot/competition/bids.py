@@ -4,9 +4,8 @@
     commitment = keccak(body)                                             gossiped now, signed
     Commitment(uint32 epoch,bytes32 config,uint64 view,address bidder,bytes32 hash)     EIP-712
 
-The commitment is the hash of the reveal, so a reveal needs no signature, and nobody can make two
-reveals of one commitment. Bytes from a peer become a value only if they are exactly what we would
-have written.
+The commitment is the hash of the reveal, so a reveal needs no signature and a commitment has only
+one reveal. Bytes from a peer are accepted only in their canonical encoding.
 """
 
 from collections.abc import Sequence
@@ -39,7 +38,7 @@ _COMMITMENT = type_hash(
 
 @dataclass(frozen=True, slots=True, order=True)
 class Bid:
-    """What a bidder would pay for the right to one subject, µUSD."""
+    """A bidder's price for the right to execute one subject, µUSD."""
 
     subject: bytes
     price: int
@@ -160,7 +159,7 @@ def verify_commit(network: bytes, epoch: int, config: bytes, commit: Commit) -> 
 
 
 def make_vector(view: int, bidder: bytes, bids: Sequence[Bid], salt: bytes) -> BidVector:
-    """Return a vector of the best bids, sorted as the format wants.
+    """Return a vector of the highest bids, sorted by subject.
 
     Raises:
         ValueError: there is no bid, or one is out of bounds, or the salt is not 32 bytes.

@@ -1,12 +1,12 @@
-"""What a keeper may still put at stake: Σ locks ≤ bond, over every award it holds.
+"""Compute each keeper's free bond, so that the sum of its locks never exceeds its bond.
 
-    free = bond − locks of open awards − penalties on their way
+    free = bond − locks of open awards − penalties in flight
 
-The agreed state sees every lock at once and forgets it when its award ends. What the hub shows as
-locked says nothing more: anybody may bring an old award there, and freeze a bond for a week.
+The agreed state tracks every lock and releases it when its award ends. The locks on the hub are
+ignored, because anyone can submit an old award there and freeze a bond for a week.
 
-Only a bond that stays competes. One that the hub calls jailed stays too: the contract counts the
-no-shows of all time and knows no other answer to them, missed_turns.py does.
+Only bonds that are not being withdrawn compete. That includes a bond that the hub marks as jailed:
+the contract counts no-shows over all time, and missed_turns.py applies a cooldown instead.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,14 +19,14 @@ from keeper.snapshot.decisions import Context, Decision
 
 @dataclass(frozen=True, slots=True)
 class Stakes:
-    """Free bond per keeper, as awards of one view take from it; bond units.
+    """The free bond per keeper, in bond units, as the awards of one view lock it.
 
     Args:
-        free: what each may still lock.
-        held: how many awards each holds.
-        largest: the largest bond, with what is locked of it.
+        free: the amount that each keeper can still lock.
+        held: the number of awards that each keeper holds.
+        largest: the largest bond, including its locked part.
 
-    Invariants: nothing is ever taken beyond what is free.
+    Invariants: no more than the free amount is ever locked.
     """
 
     free: dict[bytes, int]
@@ -50,7 +50,7 @@ def stakes(
     charges: Iterable[Charge],
     order_locks: Mapping[bytes, int],
 ) -> Stakes:
-    """Return what every bonded keeper may still lock; charges are not sealed yet."""
+    """Return every bonded keeper's free bond. `charges` are penalties not yet sealed."""
     hub = context.network.hub
     records = context.tables.get(hub)
     known: dict[bytes, BondRecord] = {}

@@ -1,4 +1,4 @@
-"""What an operator should know: its keeper comes behind the others, until when, and why."""
+"""Report a keeper's auction cooldown to its operator."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -13,24 +13,26 @@ from keeper.snapshot.state import SnapshotState
 
 @dataclass(frozen=True, slots=True)
 class Cooldown:
-    """That a keeper comes behind the others: until when (unix seconds), and why."""
+    """A cooldown, in which a keeper ranks last: its end in unix seconds, and its cause."""
 
     until: int
     why: str
 
     @property
     def text(self) -> str:
-        """The whole of it, as a clause."""
+        """The cooldown as a clause for status messages."""
         until = datetime.fromtimestamp(self.until, UTC)
         return f"it comes behind the others until {until:%Y-%m-%d %H:%M} UTC: it {self.why}"
 
 
-def rest_of(network: NetworkSpec, book: SnapshotState, keeper: bytes, now: int) -> Cooldown | None:
-    """Return what holds a keeper back, or None.
+def cooldown_of(
+    network: NetworkSpec, book: SnapshotState, keeper: bytes, now: int
+) -> Cooldown | None:
+    """Return a keeper's current cooldown, or None.
 
     Args:
         network: the descriptor.
-        book: of the newest final view.
+        book: the agreed state of the newest final view.
         keeper: its operator address.
         now: unix seconds.
     """

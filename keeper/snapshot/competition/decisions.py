@@ -39,7 +39,7 @@ def award_decision(context: Context, award: OpenAward) -> Decision:
 
 
 def healed_decision(context: Context, task: LiquidationTask, until: int) -> Decision:
-    """Return the attestation that ends a task without punishing anybody."""
+    """Return the attestation that ends a task without a penalty."""
     chain = task.target.chain
     contract = _contract(context, chain, "Awards")
     event = abi_hash(("bytes32", "bytes32"), (HEALED, task.id))

@@ -4,8 +4,8 @@
     evidence ─▶ Committee.accuse_head on that chain ─▶ FalseHead(member, head, number)
     FalseHead final ─▶ charge of the member's whole bond ─▶ Penalty on the hub
 
-The chain's own block history is the judge, and the whole penalty goes to insurance. A member that
-trusted a lying RPC endpoint is slashed too.
+The contract checks the chain's block history, and the whole penalty goes to insurance. A member
+that trusted a faulty RPC endpoint is slashed too.
 
 When a chain reverts final blocks, honest members have signed false heads. From rule set 2 on, no
 head is charged up to `FORK_BLOCKS` past a cut at which the chain was cursed or at which more than
@@ -36,7 +36,7 @@ _ALL = b""
 _Proven = tuple[bytes, bytes, ChainId, int]
 """(member, block hash, chain, block number)."""
 Known = Callable[[ChainId, int], bytes | None]
-"""The hash of a final block that we follow ourselves, or None where we hold none."""
+"""Returns the hash of a final block in our own index, or None if it is not held."""
 
 
 @dataclass(frozen=True, slots=True)

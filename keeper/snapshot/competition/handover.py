@@ -1,13 +1,12 @@
-"""What the competition of one epoch takes over from the one before.
+"""Carry the auction state over from one epoch to the next.
 
-rounds    end with the committee that heard them: nobody is fined for what the next cannot hear
-tasks     stay, and are bid for again
-awards    live as long as the key that sealed them; a winner whose window it does not outlive
-          is not blamed
-orders    stay awarded, and their winners are not blamed: keepers restart their work
-voids     are attested again
-missed    turns stay counted: they wear off by themselves
-charges   stay; a penalty whose seal has ended is due again
+rounds        end with their committee; no bidder is fined for a reveal that the next one missed
+tasks         stay open for new bids
+awards        expire with their key; a winner whose window is cut short is not liable
+orders        stay awarded, but their winners are not liable, because keepers restart their work
+voids         are attested again
+missed turns  still count until they expire
+charges       stay; a penalty whose seal has expired is due again
 """
 
 from dataclasses import replace
@@ -18,7 +17,7 @@ from keeper.snapshot.decisions import Context
 
 
 def inherited(context: Context, before: AwardState) -> AwardState:
-    """Return the state that this view begins with: another one only when the epoch has changed."""
+    """Return the state that this view starts from. It changes only when the epoch does."""
     if before.epoch == context.epoch:
         return before
     ends = {decision.leaf: decision.expiry for decision in context.outstanding}
@@ -28,8 +27,8 @@ def inherited(context: Context, before: AwardState) -> AwardState:
             awards.append(award)
             continue
         last = min(award.last, ends.get(award.leaf, 0))  # not outstanding: its key has ended
-        served = award.ill and last + 1 >= award.start + award.exclusive
-        awards.append(replace(award, last=last, ill=served, voiding=min(award.voiding, 1)))
+        served = award.liable and last + 1 >= award.start + award.exclusive
+        awards.append(replace(award, last=last, liable=served, voiding=min(award.voiding, 1)))
     excused = tuple(replace(award, liable=False) for award in before.orders.awards)
     orders = replace(before.orders, awards=excused)
     return replace(before, collecting=0, late=(), revealing=(), awards=tuple(awards), orders=orders)

@@ -1,14 +1,14 @@
-"""Missed turns: what they cost a keeper, and how long it comes behind the others.
+"""The penalties and cooldowns for missed turns.
 
-    a turn missed ─▶ an incident begins ── INCIDENT_S ──▶ the next one is another incident
-                     └─ all that is missed in it costs as much as the largest of it
-    behind the others: REST_S after an incident, twice as long after each further one
-    an award carried out in its own turn takes one incident back, a day without any takes all
+    a missed turn ─▶ an incident begins ── INCIDENT_S ──▶ the next miss is a new incident
+                     └─ all its misses together cost as much as the largest one
+    cooldown: COOLDOWN_S after an incident, doubling with each further one
+    an award executed in its own turn cancels one incident; a day without any cancels all
 
-A turn is an award that the winner let pass, or a commitment that it did not open. A machine that
-stands still for a moment misses many turns at once, and so does every keeper in a fast market: that
-is one incident. Being behind excludes nobody: who is behind wins what nobody else bids for, so a
-network always has somebody who may compete. Proven lies cost the whole bond instead
+A missed turn is an award that the winner did not execute, or a commitment that it did not reveal. A
+stalled machine misses many turns at once, as does every keeper in a fast market, and that counts as
+one incident. A keeper in cooldown ranks last but is not excluded. It still wins tasks without other
+bids, so a network always has an eligible bidder. Provable misbehaviour costs the whole bond instead
 (false_heads.py).
 """
 
@@ -18,14 +18,15 @@ from dataclasses import dataclass, replace
 from keeper.common.codec import Later, Wide
 
 INCIDENT_S = 600
-"""What is missed within ten minutes has one cause."""
-REST_S = 600
-"""Behind the others after a first incident: long enough that nobody stalls one auction after the
-other, short enough that a restart costs an honest keeper little."""
+"""Misses within ten minutes are assumed to have one cause."""
+COOLDOWN_S = 600
+"""Cooldown after a first incident: long enough that a keeper cannot stall auction after auction,
+and short enough that a restart costs an honest keeper little.
+"""
 FORGOTTEN_S = 86_400
-"""A day without an incident, and all is forgotten."""
-MOST_DOUBLINGS = 6
-"""The longest rest is below a day, whatever governance says."""
+"""A keeper's record is cleared after a day without an incident."""
+MAX_DOUBLINGS = 6
+"""Keeps the longest cooldown below a day, regardless of governance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,8 +34,8 @@ class Missed:
     """A keeper's last incident.
 
     Args:
-        keeper: who.
-        count: incidents that nothing has taken back yet.
+        keeper: its address.
+        count: incidents that have not been cancelled.
         began: unix seconds at which the last one began.
         cost: bond units that it has cost.
     """
@@ -56,14 +57,14 @@ class Missed:
         return replace(self, count=max(0, self.count - 1))
 
     def behind_until(self, doublings: int) -> int:
-        """Return the unix second from which the keeper is among the others again.
+        """Return the unix second at which the keeper's cooldown ends.
 
         Args:
-            doublings: incidents up to which each further one doubles the rest (`jail_after`).
+            doublings: how many times the cooldown can double (`jail_after`).
         """
         if not self.count:
             return 0
-        return self.began + (REST_S << min(self.count - 1, doublings, MOST_DOUBLINGS))
+        return self.began + (COOLDOWN_S << min(self.count - 1, doublings, MAX_DOUBLINGS))
 
 
 def remembered(records: Iterable[Missed], now: int) -> dict[bytes, Missed]:
@@ -76,5 +77,5 @@ def remembered(records: Iterable[Missed], now: int) -> dict[bytes, Missed]:
 
 
 def behind(records: Mapping[bytes, Missed], doublings: int, now: int) -> frozenset[bytes]:
-    """Return the keepers that come behind the others now."""
+    """Return the keepers that are in cooldown now."""
     return frozenset(k for k, one in records.items() if now < one.behind_until(doublings))

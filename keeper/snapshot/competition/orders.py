@@ -146,7 +146,7 @@ class OrderStep:
         return any(stopped(self.context, Action.SIGN, chain) for chain in chains)
 
     def _hindered(self, award: OrderAward) -> bool:
-        """Return whether consensus or the destination stood still during the window."""
+        """Return whether consensus or the destination chain stalled during the window."""
         context, chain, window = self.context, award.destination, self._window(award.destination)
         if award.seen < award.until and 2 * (self._now - award.seen) >= window:
             return True
@@ -175,12 +175,12 @@ class OrderStep:
 
     def _pay(self) -> None:
         paid = {decision.leaf for decision in self.context.carried}
-        flying = {decision.leaf for decision in self.context.outstanding}
+        in_flight = {decision.leaf for decision in self.context.outstanding}
         left = []
         for one in self.state.rebates:
             if one.leaf in paid:
                 self._record(one.result)
-            elif one.leaf in flying:
+            elif one.leaf in in_flight:
                 left.append(one)
             elif (after := self.payer.send(replace(one, leaf=b""))) is not None:
                 left.append(after)

@@ -1,13 +1,13 @@
-"""Paying the pools out: what prices put aside for members and for keepers that keep their word.
+"""Pay out the reward pools, which auction prices fund, to members and reliable keepers.
 
     committee account   ─▶ members by the views whose payload carries their observation
     consistency account ─▶ keepers by executions as rank 0 against no-shows, over all time
     protocol account    ─▶ winners, for the gas of their executions and half of what they saved
                         ─▶ members, a fixed amount for every decision that they relayed
 
-Once every `reward_ticks`, as `Transfer` decisions from the pool's own vault balances, settlement
-assets only. What rounding or the minimum leaves stays in the pool for the next time. A gas refund
-is a debt of the protocol account: what it cannot pay now it owes the next time.
+Payouts happen every `reward_ticks`, as `Transfer` decisions from the pool's own vault balances, in
+settlement assets only. Amounts left over by rounding or the minimum stay in the pool. A gas refund
+is a debt of the protocol account, so an unpaid part carries over to the next payout.
 """
 
 from collections.abc import Mapping
@@ -22,25 +22,25 @@ from keeper.contracts.records.awards import absences, executions
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import room
+from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.clearing.balances import min_transfer
 from keeper.snapshot.competition.rewards import consistency, gas_refund, participation, pool_shares
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
-"""Payments of one view: a pool for 31 members and half of another; the rest waits its turn."""
+"""Maximum payments per view: one and a half pools at 31 members. The rest wait."""
 
 
 @dataclass(frozen=True, slots=True)
-class Deeds:
-    """A keeper's awards over all time: carried out, missed, µUSD of gas to be refunded."""
+class TrackRecord:
+    """A keeper's all-time record: awards executed, awards missed, and gas to refund in µUSD."""
 
     kept: int = 0
     missed: int = 0
     gas: Wide = 0
 
 
-_NOTHING = Deeds()
+_NOTHING = TrackRecord()
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +48,12 @@ class Payout:
     """The rule's state.
 
     Args:
-        epoch: whose members `counts` is about.
+        epoch: the epoch to whose members `counts` refers.
         counts: views per member since the last payment.
         window: the last period that was paid for.
         nonce: numbers payments.
         refunded: keeper → µUSD of gas refunded over all time, sorted.
-        deeds: of keepers on chains whose tables fold; others keep every record.
+        deeds: keepers' records from chains whose tables drop old events; other chains keep them.
     """
 
     epoch: int = 0
@@ -61,7 +61,7 @@ class Payout:
     window: int = 0
     nonce: int = 0
     refunded: tuple[tuple[bytes, Wide], ...] = ()
-    deeds: Later[Mapping[bytes, Spread[Deeds]]] = field(default_factory=dict)
+    deeds: Later[Mapping[bytes, Spread[TrackRecord]]] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
@@ -115,12 +115,12 @@ class PayoutRule(DecisionRule):
             (SystemAccount.PROTOCOL, owed, True),
             (SystemAccount.CONSISTENCY, promises, False),
         )
-        most = room(context, "Transfer", MAX_PER_VIEW)
+        capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         made: list[Payment] = []
         paid: dict[SystemAccount, list[Payment]] = {}
         for pool, weights, capped in pools:
             payments = _pay(context, pool, weights, before.nonce + len(made), capped)
-            paid[pool] = payments[: most - len(made)]
+            paid[pool] = payments[: capacity - len(made)]
             made += paid[pool]
         for payment in paid[SystemAccount.PROTOCOL]:
             refunded[payment.keeper] = refunded.get(payment.keeper, 0) + payment.value
@@ -133,8 +133,10 @@ class PayoutRule(DecisionRule):
         return after.encode(), tuple(decisions)
 
 
-def _with(context: Context, known: Mapping[bytes, Deeds], *, folds: bool) -> dict[bytes, Deeds]:
-    """Return keeper → deeds with those that the chains show which fold, or which do not."""
+def _with(
+    context: Context, known: Mapping[bytes, TrackRecord], *, folds: bool
+) -> dict[bytes, TrackRecord]:
+    """Add the executions and no-shows of the chains whose `folds` setting equals `folds`."""
     rules, after = context.parameters.competition, dict(known)
     for spec, records in context.seen_chains():
         if spec.folds != folds:
@@ -151,7 +153,7 @@ def _with(context: Context, known: Mapping[bytes, Deeds], *, folds: bool) -> dic
     return after
 
 
-def _add_relaying(context: Context, deeds: dict[bytes, Deeds]) -> None:
+def _add_relaying(context: Context, deeds: dict[bytes, TrackRecord]) -> None:
     """Add a gas refund for each decision that has just reached its chain.
 
     The contracts do not record the sender. The refund goes to the member that had the first turn
@@ -178,7 +180,7 @@ def _pay(
 
     Args:
         context: the view's inputs.
-        pool: who pays.
+        pool: the paying account.
         weights: keeper → share; if `capped`, the µUSD it is owed and never paid more than.
         nonce: of the first payment.
         capped: whether the weights are debts.
@@ -207,7 +209,7 @@ def _pay(
 
 
 def _in_flight(context: Context, at: tuple[ChainId, bytes, bytes], account: bytes) -> int:
-    """Return what transfers on their way take from a pool, of a token in a chain's vault."""
+    """Return the amount of one vault token that transfers in flight take from a pool."""
     return sum(
         decision.fields[3]
         for decision in context.outstanding

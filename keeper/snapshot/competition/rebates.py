@@ -14,16 +14,16 @@ from functools import cached_property
 from keeper.contracts.leaves import TRANSFER
 from keeper.margin.breaker import Action
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import room
+from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import countable, stopped
 from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances, available, paying_value
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
     Limits,
+    active_limits,
     free_collateral,
     is_fresh,
     legs_after_releases,
-    living_limits,
     taken_tokens,
 )
 from keeper.snapshot.competition.order_state import Rebate
@@ -56,7 +56,7 @@ class RebatePayer:
 
     @cached_property
     def _limits(self) -> dict[bytes, Limits]:
-        return living_limits(self.context, self.context.outstanding)
+        return active_limits(self.context, self.context.outstanding)
 
     def _sources(self, account: bytes) -> list[VaultBalance]:
         """Return an account's balances in settlement assets, on chains that are not cursed."""
@@ -85,13 +85,13 @@ class RebatePayer:
         if source is None:
             return RebateFunds()
         maximum = min(paying_value(source), self._free(account) or 0)
-        return RebateFunds(max(0, maximum), paying_value(replace(source, amount=source.least)))
+        return RebateFunds(max(0, maximum), paying_value(replace(source, amount=source.minimum)))
 
     def send(self, rebate: Rebate) -> Rebate | None:
         """Return the rebate after this view, or None if the keeper has defaulted on it."""
         context, value = self.context, rebate.result.rebate
         account, now = context.network.account(rebate.result.keeper), context.now_ms // 1000
-        if len(self.made) >= room(context, "Transfer", MAX_PER_VIEW):
+        if len(self.made) >= free_slots(context, "Transfer", MAX_PER_VIEW):
             return rebate
         free = self._free(account)
         if free is None or any(stopped(context, Action.SIGN, chain) for chain in context.cut):
@@ -100,7 +100,7 @@ class RebatePayer:
         if free < value or not sources:
             return rebate if now <= rebate.due else None
         source = min(
-            sources, key=lambda one: (_tokens(one, value) < one.least, one.chain != rebate.origin)
+            sources, key=lambda one: (_tokens(one, value) < one.minimum, one.chain != rebate.origin)
         )
         amount = _tokens(source, value)
         self._balances.take(source, amount)

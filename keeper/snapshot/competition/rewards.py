@@ -1,4 +1,4 @@
-"""Who gets what of a task's price, and of the pools that collect it.
+"""Split a task's price among the reward pools, and each pool among the keepers.
 
     price ─▶ insurance 60 │ committee 15 │ consistency 15 │ protocol 10        the venue splits it
     committee pool   ─▶ members by the views they took part in                  bitmaps
@@ -26,8 +26,8 @@ def participation(bitmaps: Iterable[int], size: int) -> tuple[int, ...]:
 def gas_refund(spent: int, allowed: int, bonus: int) -> int:
     """Return a winner's refund, µUSD: its cost plus half of what it saved, at most the bonus.
 
-    For saving it gets no more than it spent: where gas costs nothing, nobody earns by liquidating
-    itself.
+    The reward for saving is capped at the amount spent, so where gas is free, a keeper earns
+    nothing by liquidating itself.
 
     Args:
         spent: what its transaction cost.

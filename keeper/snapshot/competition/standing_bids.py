@@ -1,12 +1,12 @@
-"""Standing bids: what a position near liquidation would be as a task, if it fell now.
+"""Standing bids: hypothetical tasks for positions that are close to liquidation.
 
-    healthy, health < standing_health ─▶ as if equity were the requirement
-                                         └─▶ least size that reaches the target ─▶ Task, bid now
+    healthy, health < standing_health ─▶ assume equity equals the requirement
+                                         └─▶ smallest size that reaches the target ─▶ Task, bid now
 
-Bids name subjects, so a bid made on such a task is good for the real one: in the view in which the
-account falls it is awarded without a round of its own. This is the smallest such a task can be, as
-prices are, so that its bonus covers the bid; where the real one is so much larger that its reserve
-is above the bid, the bid loses and an ordinary round follows.
+Bids name subjects, so a bid on such a task also applies to the real one, which is then awarded in
+the view in which the account becomes liquidatable. The hypothetical task is the smallest possible
+at current prices, so the real bonus covers the bid. If the real task is so much larger that its
+reserve exceeds the bid, the bid loses and an ordinary round follows.
 """
 
 from collections.abc import Iterator, Mapping
@@ -41,7 +41,7 @@ def standing_tasks(
         legs: every account's.
         margins: every account's.
     """
-    apart, limit = system_accounts(network), parameters.competition.standing_health_ppm
+    system, limit = system_accounts(network), parameters.competition.standing_health_ppm
     near = sorted(
         (margin.health_ppm, account)
         for account, margin in margins.items()
@@ -49,7 +49,7 @@ def standing_tasks(
     )
     found: list[LiquidationTask] = []
     for _, account in near:
-        if account not in apart:
+        if account not in system:
             for leg in legs.get(account, ()):
                 found += _task(network, parameters, prices, account, leg, margins[account])
         if len(found) >= MAX_STANDING:
@@ -65,7 +65,7 @@ def _task(
     leg: Leg,
     margin: AccountMargin,
 ) -> Iterator[LiquidationTask]:
-    """Yield what a leg would be as a task; nothing where it could be none."""
+    """Yield a leg's hypothetical task, or nothing if the leg cannot be liquidated."""
     price, market = prices.get(leg.market), parameters.margin.market_of.get(leg.market)
     spec = network.chain(leg.chain)
     if leg.kind is not LegKind.PERP or not leg.size or price is None or price.stale:

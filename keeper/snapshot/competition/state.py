@@ -1,7 +1,7 @@
-"""The competition's replicated state: rounds, open tasks, open awards; canonical bytes.
+"""The auctions' agreed state and its canonical encoding: rounds, open tasks and open awards.
 
-    collecting ──▶ revealing ──▶ awarded        a round; one is opened in every view that needs one
-    open task ──▶ award ──▶ executed | voided   what it is about
+    round   collecting ──▶ revealing ──▶ awarded       opened in every view that needs one
+    task    open ──▶ awarded ──▶ executed | voided
 
 Everything is bounded: rounds by their age, tasks and awards by constants, `recent` by governance.
 """
@@ -50,12 +50,12 @@ class OpenAward:
     Args:
         task: what it is for, as it was when awarded.
         leaf: what its chain records when it is executed.
-        ranks: who may act, first the winner.
+        ranks: the keepers that may execute it, the winner first.
         price: µUSD the winner pays.
         lock: the winner's bond at stake.
         start, exclusive, step, open_at, last: windows by the target chain's clock.
-        ill: whether in every view since the account was unhealthy, liquidations were allowed, and
-            the state of its chain was not old.
+        liable: whether the winner can be charged: in every view since the award, the account was
+            unhealthy, liquidations were allowed, and the state of its chain was not old.
         voiding: block until which an attestation that ends it is on its way; 0: none.
     """
 
@@ -69,13 +69,13 @@ class OpenAward:
     step: _Window
     open_at: _Window
     last: _Window
-    ill: Annotated[bool, Together("ill")] = True
-    voiding: Annotated[int, Together("ill")] = 0
+    liable: Annotated[bool, Together("liability")] = True
+    voiding: Annotated[int, Together("liability")] = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Charge:
-    """A penalty that is due: for which task or commitment, by whom, bond units, who gets half."""
+    """A penalty that is due for a task or commitment, in bond units. The beneficiary gets half."""
 
     task: bytes
     keeper: bytes
@@ -84,8 +84,8 @@ class Charge:
 
 
 @dataclass(frozen=True, slots=True)
-class Flying:
-    """A charge that was sealed, by its leaf, and the last block of the hub meant for it."""
+class SealedCharge:
+    """A sealed charge, its leaf, and its expiry on the hub."""
 
     charge: Charge
     leaf: bytes
@@ -94,7 +94,7 @@ class Flying:
 
 @dataclass(frozen=True, slots=True)
 class AwardState:
-    """See the drawing.
+    """The state of the award rule.
 
     Args:
         collecting: view whose round takes commitments now; 0: none.
@@ -103,12 +103,12 @@ class AwardState:
         tasks: open and not awarded, riskiest first.
         awards: open awards, sorted by task id.
         recent: winners of the last awards, newest last.
-        missed: who missed a turn lately, by keeper.
+        missed: recent missed turns, by keeper.
         windows: (chain, market, window, µUSD awarded in it), sorted.
         charges: penalties that did not fit into the view they were due in, oldest first.
-        flying: penalties on their way to the hub, oldest first; one that expires is due again.
+        in_flight: penalties in flight to the hub, oldest first; one that expires is due again.
         nonce: numbers penalties.
-        epoch: whose committee the rounds are about.
+        epoch: the epoch of the rounds.
         excused: false heads that are not charged (false_heads.py).
         orders: the auctions of cross-chain orders, which share the rounds (orders.py).
     """
@@ -122,7 +122,7 @@ class AwardState:
     missed: tuple[Missed, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, Wide], ...] = ()
     charges: tuple[Charge, ...] = ()
-    flying: tuple[Flying, ...] = ()
+    in_flight: tuple[SealedCharge, ...] = ()
     nonce: int = 0
     epoch: int = 0
     excused: Later[Excused] = field(default_factory=dict)

@@ -1,13 +1,12 @@
-"""Tasks: which positions must be closed, the same for every keeper that holds the snapshot.
+"""Derive liquidation tasks: the positions to close, which are the same for every keeper.
 
-    unhealthy account ──▶ its legs, those first that free most requirement
-                          └─▶ least size that reaches the target ──▶ next leg, while still unhealthy
-
-    subject = keccak(chain, account, venue, market)              what bids are about
+    unhealthy account ──▶ its legs, ordered by the requirement that closing them frees
+                          └─▶ smallest size that reaches the target ──▶ next leg, while unhealthy
+    subject = keccak(chain, account, venue, market)              named by bids
     task    = keccak(type, network, epoch, view, subject, kind)  view: first in which it is open
 
-A subject has at most one open task. Its id stays from the view it was first seen in until it is
-executed, voided or healed; its size follows every snapshot until it is awarded.
+A subject has at most one open task. Its id is fixed until it is executed, voided or the account
+recovers. Its size is recomputed in every snapshot until it is awarded.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -46,7 +45,7 @@ _Amount = Annotated[Wide, Together("amounts")]
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What a task or a standing bid is about: one account's position at one venue."""
+    """The object of a task or a standing bid: one account's position at one venue."""
 
     chain: ChainId
     account: bytes
@@ -62,7 +61,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class RequiredClose:
-    """What of a position must be closed: size, µUSD, and the bonus that it was sized for."""
+    """The part of a position to close: size, value in µUSD, and the bonus assumed for it."""
 
     target: Target
     size: int
@@ -76,12 +75,12 @@ class LiquidationTask:
 
     Args:
         id: 32 bytes.
-        target: whose, where.
+        target: the position.
         view: the view in which it was first open.
         size: how much to close, 10**-decimals of the market.
         value: the same in µUSD at the mark.
         bonus: what closing it pays, µUSD.
-        reserve: least price, µUSD.
+        reserve: minimum price, µUSD.
         lock: bond the winner puts at stake, in the bond's smallest unit.
     """
 
@@ -122,51 +121,52 @@ def open_targets(
     engine: Engine,
     windows: Mapping[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, int],
-    most: int | None = None,
+    max_value: int | None = None,
 ) -> list[RequiredClose]:
-    """Return what of every position must be closed now, riskiest first.
+    """Return the parts of positions that must be closed now, riskiest first.
 
-    Where more accounts are ill than can be tasks, those come in that require most: nobody closes
-    what brings less than its gas, so it would keep the places of all others for ever.
+    If more accounts are liquidatable than there can be tasks, those with the largest requirement
+    are chosen. No keeper closes a position that pays less than its gas, so small ones would
+    otherwise occupy all slots forever.
 
     Args:
         context: the view's inputs.
-        engine: its marks.
-        windows: µUSD that may still be closed per (chain, market); none: no limit.
-        awarded: how much of which positions is being closed by awards: that takes no more room.
-        most: µUSD of one task: what no bond can answer for, nobody could be awarded.
+        engine: its margin engine.
+        windows: µUSD that may still be closed per (chain, market); no entry means no limit.
+        awarded: the sizes that awards are already closing, which use no further capacity.
+        max_value: maximum µUSD of one task, since no keeper can win a task that no bond covers.
     """
-    apart = system_accounts(context.network)
-    ill = {
+    system = system_accounts(context.network)
+    liquidatable = {
         account: margin
         for account, margin in context.stakes.items()
-        if not margin.healthy and account not in apart
+        if not margin.healthy and account not in system
     }
-    if not ill:  # as in nearly every view: no breaker need be asked
+    if not liquidatable:  # the usual case, which needs no breaker lookups
         return []
     markets = _markets(context)
-    roomy = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
-    sick = [
+    with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
+    closable = [
         (-margin.mmr, account)
-        for account, margin in ill.items()
+        for account, margin in liquidatable.items()
         if any(
-            _is_open(leg, roomy) and _target(account, leg) not in awarded
+            _is_open(leg, with_capacity) and _target(account, leg) not in awarded
             for leg in context.legs[account]
         )
     ]
-    largest = [account for _, account in sorted(sick)[:MAX_TASKS]]
+    largest = [account for _, account in sorted(closable)[:MAX_TASKS]]
     largest.sort(key=lambda account: (context.stakes[account].health_ppm, account))
     left = dict(windows)
     found: list[RequiredClose] = []
     for account in largest:
-        found += _account_targets(context, engine, account, markets, left, awarded, most)
+        found += _account_targets(context, engine, account, markets, left, awarded, max_value)
         if len(found) >= MAX_TASKS:
             break
     return found[:MAX_TASKS]
 
 
 def _markets(context: Context) -> frozenset[Market]:
-    """Return where positions can be closed now: at a price, by an award, and no breaker forbids."""
+    """Return the markets with a fresh price, an Awards contract and no breaker stop."""
     found = set[Market]()
     for spec in context.network.chains:
         venue = spec.contract("Perps")
@@ -197,9 +197,9 @@ def _account_targets(
     markets: AbstractSet[Market],
     left: dict[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, int],
-    most: int | None,
+    max_value: int | None,
 ) -> Iterator[RequiredClose]:
-    """Yield what to close of one account until it would be healthy, taking from `left`."""
+    """Yield the closes that make one account healthy, and deduct them from `left`."""
     legs = list(context.legs[account])
     places = [at for at, leg in enumerate(legs) if _is_open(leg, markets)]
     for _ in range(MAX_LEGS):
@@ -213,8 +213,10 @@ def _account_targets(
             size = min(abs(leg.size), awarded[target])
         else:
             place = (leg.chain, leg.market)
-            room = min((one for one in (left.get(place), most) if one is not None), default=None)
-            value, size, bonus = _size(context, engine, leg, freed, margin, room)
+            capacity = min(
+                (one for one in (left.get(place), max_value) if one is not None), default=None
+            )
+            value, size, bonus = _size(context, engine, leg, freed, margin, capacity)
             if size == 0:
                 return
             if place in left:
@@ -261,7 +263,7 @@ def _size(
     leg: Leg,
     freed: int,
     margin: AccountMargin,
-    room: int | None,
+    capacity: int | None,
 ) -> tuple[int, int, int]:
     """Return µUSD and size to close of a leg, and the bonus that this was computed for, ppm."""
     rate = engine.marks.rate(leg)
@@ -275,7 +277,7 @@ def _size(
         requirement,
         freed * PPM // notional,
         context.parameters.liquidation,
-        room,
+        capacity,
     )
     if wanted.value == 0:
         return 0, 0, 0
@@ -288,14 +290,14 @@ def _size(
 def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTask:
     """Return the task of closing a part of a position, with its reserve and lock.
 
-    Contracts of the first generation pay the venue's own bonus; of that the least is sure. The
-    reserve is a share of the least one, so that standing bids reach it however deep a fall was.
+    Generation 1 contracts pay the venue's own bonus, of which only the minimum is certain. The
+    reserve is a share of the minimum bonus, so that standing bids reach it after any price fall.
     """
     target, value = part.target, part.value
-    least = value * context.parameters.liquidation.bonus_ppm // PPM
+    min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
     named = context.network.generation == SECONDS
-    bonus = value * part.bonus_ppm // PPM if named else least
-    reserve = ceil_div(least * context.parameters.competition.reserve_ppm, PPM)
+    bonus = value * part.bonus_ppm // PPM if named else min_bonus
+    reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     return LiquidationTask(
         id=task_id(context.network.id, context.epoch, view, target.subject),
         target=target,

@@ -1,4 +1,4 @@
-"""The rules about how flows and orders ended.
+"""The rules that settle flows, cross-chain orders and Bitcoin payments.
 
-Planning a flow is a trader's matter: keeper/flows.
+Planning a flow is the trader's side, in keeper/flows.
 """

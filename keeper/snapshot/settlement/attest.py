@@ -1,17 +1,18 @@
-"""Attestations of intents: what a final destination says about an order, for its origin.
+"""Attest to an order's origin chain whether the order was filled on its destination.
 
     Open on the origin, not Closed
         ├─ Filled(id, data hash) on the destination                  ─▶ Filled   ─▶ claim
         └─ its clock at the cut is past the deadline, no such fill   ─▶ Unfilled ─▶ refund
 
-A fill is known by order id and the hash of the whole origin data, looked up at the settler the
-order names, so another recipient, token, chain, amount or deadline is no fill. Both answers come
-from final blocks, and a settler refuses fills after the deadline, so they exclude each other for
-ever and this rule needs no state. Orders for a chain or a settler that this network does not have,
-or that give a token its descriptor does not name, are left to the settler's own escape: members
-bring every answer at their own cost, and a stranger's token could make that any cost. What a chain
-says that broke its own finality is no answer until governance lifts that. Source:
-docs/explanation/flows.md.
+A fill is identified by the order id and the hash of the whole origin data, at the settler that the
+order names. A different recipient, token, chain, amount or deadline therefore does not count. Both
+attestations rest on final blocks, and a settler rejects fills after the deadline, so they are
+mutually exclusive and this rule needs no state.
+
+Orders with a chain, settler or input token that the descriptor does not list are left to the
+settler's own fallback. Members pay the gas of every attestation, and an unknown token could make
+that arbitrarily high. Nothing is attested from a chain that broke finality until governance lifts
+its curse. See docs/explanation/flows.md.
 """
 
 from collections.abc import Iterator
@@ -25,7 +26,7 @@ from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.margin.breaker import Action
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import drawn, room
+from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -45,20 +46,20 @@ class AttestationRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the attestations of this view."""
-        flying = {decision.leaf for decision in context.outstanding}
-        left = {kind: room(context, kind, MAX_PER_VIEW) for kind in ("Filled", "Unfilled")}
+        in_flight = {decision.leaf for decision in context.outstanding}
+        left = {kind: free_slots(context, kind, MAX_PER_VIEW) for kind in ("Filled", "Unfilled")}
         made: list[Decision] = []
         for decision in _due(context):
             if len(made) >= MAX_PER_VIEW:
                 break
-            if decision.leaf not in flying and left[decision.kind]:
+            if decision.leaf not in in_flight and left[decision.kind]:
                 left[decision.kind] -= 1
                 made.append(decision)
         return b"", tuple(sorted(made, key=lambda decision: decision.order))
 
 
 def _due(context: Context) -> Iterator[Decision]:
-    """Yield what can be said of every open order, as the view draws them."""
+    """Yield the attestation of every open order that has an outcome, in shuffled order."""
     delivered: dict[ChainId, Fills] = {}
     for spec in context.network.chains:
         cursed = stopped(context, Action.SIGN, spec.id)
@@ -72,21 +73,21 @@ def _due(context: Context) -> Iterator[Decision]:
         if order.destination in delivered
         and any(token.address == order.input_token for token in spec.tokens)
     ]
-    for order in drawn(context, waiting, lambda one: one.id):
+    for order in shuffled(context, waiting, lambda one: one.id):
         decision = _answer(context, order, delivered[order.destination])
         if decision is not None:
             yield decision
 
 
 def _answer(context: Context, order: OpenOrder, delivered: Fills) -> Decision | None:
-    """Return what the destination says of an order, or None while it says nothing."""
+    """Return an order's attestation, or None while its outcome is open."""
     settler = context.network.chain(order.destination).contract("Intents")
     if settler is None or order.settler != word(settler):
         return None
     payee = delivered.get((order.id, order.data_hash))
     if payee is not None:
         to = address(payee)
-        if payee != word(to):  # nobody can be paid by this word, but the output has arrived
+        if payee != word(to):  # the payee is not a valid address, but the output has arrived
             return None
         event = filled_event(order.id, order.data_hash, payee)
         return _decision(context, order, settler, "Filled", event, (order.id, to))
@@ -104,7 +105,7 @@ def _decision(
     event: bytes,
     fields: tuple[bytes, ...],
 ) -> Decision:
-    """Return the attestation: its leaf is of the destination, it is brought to the origin."""
+    """Return the attestation. Its leaf names the destination, and it executes on the origin."""
     contract = context.network.chain(order.origin).contract("Intents")
     assert contract is not None, f"chain {order.origin} has no settler"
     return Decision(
@@ -114,5 +115,5 @@ def _decision(
         key=order.origin.to_bytes(8, "big") + order.id,
         leaf=ATTESTATION.leaf(context.network.id, context.epoch, order.destination, settler, event),
         fields=fields,
-        expiry=clock.errand(context, order.origin, ATTEST_BLOCKS),
+        expiry=clock.default_expiry(context, order.origin, ATTEST_BLOCKS),
     )

@@ -1,12 +1,12 @@
-"""Which coins pay for which decision: the agreed side of every payment on a ledger of coins.
+"""Select the UTXOs (coins) for each payment on a Bitcoin-family ledger, in the agreed state.
 
     Release, Transfer on such a ledger ─▶ coins of the payer ─▶ Payment ─▶ members sign it
     coins under an old key, long unmoved, or too many ──────▶ Payment to their own account
-                       its coins are spent at the cut ─▶ forgotten      not mined for long ─▶ dearer
+    its coins are spent at the cut ─▶ removed            not mined for long ─▶ higher fee
 
-A coin serves one payment until it is spent and buried. An account has one payment at a time, for
-that takes all its coins. A decision never expires here: a signed transaction does not either. So it
-gets other coins only after one of its own was spent by something else, which is final then.
+A coin is reserved for one payment until its spend is final. An account has one payment at a time,
+because a payment takes all its coins. Decisions never expire here, since signed transactions do
+not. A decision therefore gets new coins only after another final transaction spent one of its own.
 """
 
 from collections.abc import Iterator, Mapping
@@ -42,11 +42,11 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 NAME = "coins"
 MOVE_AFTER_S = 60 * 86_400
-"""Coins that have lain still so long are moved: 15 days before they count for nothing."""
+"""Coins are moved at this age, 15 days before they stop counting as collateral."""
 MAX_PAYMENTS = 512
 """Payments in flight on one ledger: a block or two of them."""
 _SPARE_BLOCKS = 2
-"""Blocks that may pass after a payment was decided until it counts as stuck, beside the depth."""
+"""Extra blocks, in addition to twice the finality depth, before a payment counts as stuck."""
 
 
 Payments = Mapping[ChainId, tuple[CoinPayment, ...]]
@@ -57,7 +57,7 @@ payments_of = _CODEC.decode
 
 @dataclass(frozen=True, slots=True)
 class CoinRule(DecisionRule):
-    """Chooses coins for payments; it decides nothing that another rule has not."""
+    """Selects the coins for payments that other rules have decided."""
 
     name: str = NAME
 
@@ -104,7 +104,7 @@ class _Ledger:
         return tuple(sorted(kept, key=lambda one: one.leaf))
 
     def _raised(self, payment: CoinPayment) -> CoinPayment:
-        """Return a payment, dearer where it should have been mined by now."""
+        """Return the payment, with a higher fee if it should have been mined by now."""
         life = 2 * self.spec.finality_depth + _SPARE_BLOCKS
         if self.height < payment.since + life or payment.raised >= MAX_RAISES:
             return payment
@@ -129,17 +129,17 @@ class _Ledger:
         account = field_bytes(decision, 0)
         if decision.kind == "Release":
             amount, to = field_int(decision, 2), pay_to_key_hash(field_bytes(decision, 3))
-            said = decided(decision.leaf, nonce=field_int(decision, 4))
+            memo = decided(decision.leaf, nonce=field_int(decision, 4))
         elif decision.kind == "Transfer":
             receiver, amount = field_bytes(decision, 1), field_int(decision, 3)
             to = home(self.network, self.key, receiver, self._owner(receiver)).locking
-            said = decided(decision.leaf, receiver)
+            memo = decided(decision.leaf, receiver)
         else:
             return
         for group in _by_key(self.coins.get(account, ())):
             chosen = choose(group, self.rate)
             if chosen:
-                yield self._payment(decision.leaf, account, chosen, CoinOutput(amount, to), said)
+                yield self._payment(decision.leaf, account, chosen, CoinOutput(amount, to), memo)
 
     def _payment(
         self,
@@ -147,11 +147,11 @@ class _Ledger:
         account: bytes,
         coins: tuple[Coin, ...],
         payout: CoinOutput | None,
-        said: bytes,
+        memo: bytes,
     ) -> CoinPayment:
         owner, rate, rules = self._owner(account), self.rate, self.context.rule_set
         return CoinPayment(
-            leaf, account, coins, payout, said, self.key, owner, rate, 0, self.height, rules
+            leaf, account, coins, payout, memo, self.key, owner, rate, 0, self.height, rules
         )
 
     def _owner(self, account: bytes) -> bytes:
@@ -159,7 +159,7 @@ class _Ledger:
 
 
 def _stands(payment: CoinPayment, unspent: set[Outpoint]) -> bool:
-    """Return whether a payment can still be mined: all its coins are there."""
+    """Return whether a payment can still be mined, because all its coins are unspent."""
     return all(coin.outpoint in unspent for coin in payment.coins)
 
 

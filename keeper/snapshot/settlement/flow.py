@@ -1,24 +1,25 @@
-"""Atomic flows: one outcome per flow id, for every chain and for ever.
+"""Decide atomic flows: each flow id gets one permanent outcome for all chains.
 
     Prepared on some chain ─▶ waiting ─┬─ every leg is locked and final at the cut ─▶ COMMIT
                                        └─ a leg is not, and its chain's clock at
                                           the cut is past the time to lock it      ─▶ ABORT, late
     outcome ─▶ FlowOutcome leaf per chain that holds a leg ─▶ Settled there ─▶ forgotten here
 
-    flow = keccak(network, epoch, number, times, root of leg hashes)
+Keepers read the legs from the agreed tables, and the legs are complete exactly when their hashes
+give the flow's id. A flow with an unlocked leg, a different amount or an invalid epoch therefore
+cannot commit. Both outcomes follow from final blocks, and an escrow accepts no lock after the
+deadline, so they are mutually exclusive. If all deposits were placed, a payer that has not locked
+is late, and its deposit goes to the payers that did.
 
-A keeper is told nothing: it reads legs from the agreed tables, and they are the whole flow exactly
-when their hashes give its id. So a flow with a leg that nobody locked, with another amount, or of
-another epoch cannot commit. Both outcomes follow from final blocks, and an escrow takes no lock
-after the time, so they exclude each other. Where all deposits were placed, a payer that has not
-locked is late: its deposit goes to those who have. An outcome stays in the state until every chain
-that holds a leg has shown it; a leg that only comes then, from a chain that had stood still, can
-only abort, because the others are gone. An outcome is sealed again while a chain has not taken it,
-also by a later committee: a chain that was cut off for a day gets the same outcome. A flow that
-reduces positions also needs room within governance's limit (reductions.py), and none commits on the
-word of a chain that broke its own finality; if that lasts until the time to lock is over, the flow
-aborts, which is safe whatever such a chain says later. Sources: Herlihy, Liskov, Shrira
-(1905.09743), docs/explanation/flows.md.
+An outcome stays in the state until every chain that holds a leg has recorded it. A leg that appears
+only after that, from a chain that had stalled, can only abort, because the other legs are gone. An
+outcome is sealed again until each chain has taken it, even by a later committee, so a chain that
+was unreachable for a day gets the same outcome.
+
+A flow that reduces positions must also fit within governance's limit (reductions.py). No flow
+commits while one of its chains is cursed for broken finality. If that lasts past the lock deadline,
+the flow aborts, which is safe regardless of that chain's later state. Sources: Herlihy, Liskov,
+Shrira (1905.09743), docs/explanation/flows.md.
 """
 
 from collections.abc import Iterable
@@ -30,19 +31,20 @@ from keeper.contracts.leaves import FLOW_OUTCOME
 from keeper.contracts.records.escrow import LOCKED, FlowLeg, FlowTerms, Prepared, outcomes, prepared
 from keeper.margin.breaker import Action
 from keeper.snapshot import clock
-from keeper.snapshot.bounds import drawn, room
+from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.settlement.reductions import Windows, possible, running, take
 
 COMMIT, ABORT = 1, 2
 STALL_S = 3_600
-"""A chain whose clock stands still this long past a time holds a flow up no longer; it is not
-known who was late then, and nobody is."""
+"""A flow aborts this long after its deadline even if a chain's clock has stalled. It is then
+unknown which payer was late, so none is penalized.
+"""
 MAX_FLOWS = 512
 """Outcomes remembered at once. Half of it is kept for commits, so aborts cannot crowd them."""
 MAX_NEW = 128
-"""Undecided flows looked at in one view, drawn by a hash: junk can delay others, not bar them."""
+"""Undecided flows evaluated per view, in shuffled order, so spam can delay but not block others."""
 MAX_PER_VIEW = 32
 """Outcomes of one view: a small part of what a proposal carries."""
 OUTCOME_BLOCKS = 600
@@ -51,7 +53,7 @@ OUTCOME_BLOCKS = 600
 
 @dataclass(frozen=True, slots=True)
 class FlowRow:
-    """What is remembered of a decided flow: its id, its outcome, a bit per late leg."""
+    """A decided flow: its id, its outcome, and one bit per late leg."""
 
     flow: bytes
     outcome: int
@@ -60,7 +62,7 @@ class FlowRow:
 
 @dataclass(frozen=True, slots=True)
 class FlowState:
-    """What is remembered: decided flows by id, and what flows closed in windows that run."""
+    """The decided flows by id, and the value that flows have traded in the current windows."""
 
     rows: tuple[FlowRow, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, int], ...] = ()
@@ -80,7 +82,7 @@ _CODEC = Codec[FlowState](FlowState)
 
 @dataclass(slots=True)
 class Locked:
-    """What the tables show of one flow: its legs where it waits, and outcomes that came."""
+    """One flow's records: its pending legs, and the outcomes that chains have recorded."""
 
     legs: dict[int, Prepared] = field(default_factory=dict)
     settled: dict[ChainId, tuple[int, int]] = field(default_factory=dict)
@@ -92,7 +94,7 @@ class Locked:
 
     @property
     def waiting(self) -> tuple[ChainId, ...]:
-        """Chains that hold something of it and know no outcome, sorted."""
+        """The chains that hold a part of the flow and have no outcome yet, sorted."""
         found = {leg.leg.chain for leg in self.legs.values() if not leg.left}
         return tuple(sorted(found - self.settled.keys()))
 
@@ -162,7 +164,7 @@ def _passed(context: Context, chains: Iterable[ChainId], until: int) -> bool:
 def limited(context: Context, row: FlowRow, one: Locked, windows: Windows) -> FlowRow | None:
     """Return a flow's outcome, or None while it waits to commit.
 
-    It waits while a chain of it is cursed, and while governance's limit has no room.
+    It waits while one of its chains is cursed, or while governance's limit is used up.
     """
     chains = {leg.chain for leg in one.agreed}
     cursed = any(stopped(context, Action.SIGN, chain) for chain in chains)
@@ -192,20 +194,20 @@ class FlowRule(DecisionRule):
         rows = [row for row in before.rows if row.flow in waiting]
         windows = running(context, {(at, name): one for at, name, *one in before.windows})
         known = {row.flow for row in rows}
-        fresh = drawn(context, waiting.keys() - known, bytes)
+        fresh = shuffled(context, waiting.keys() - known, bytes)
         judged = (judge(context, flow, waiting[flow]) for flow in fresh[:MAX_NEW])
         for row in sorted(filter(None, judged), key=lambda row: row.outcome):
             if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):
                 allowed = limited(context, row, waiting[row.flow], windows)
                 rows += [] if allowed is None else [allowed]
-        flying = {decision.leaf for decision in context.outstanding}
-        most = room(context, "FlowOutcome", MAX_PER_VIEW)
+        in_flight = {decision.leaf for decision in context.outstanding}
+        capacity = free_slots(context, "FlowOutcome", MAX_PER_VIEW)
         made: list[Decision] = []
-        rows = drawn(context, rows, lambda row: row.flow)
+        rows = shuffled(context, rows, lambda row: row.flow)
         for row in sorted(rows, key=lambda row: row.outcome):
             for chain in waiting[row.flow].waiting:
                 decision = outcome_decision(context, chain, row)
-                if decision.leaf not in flying and len(made) < most:
+                if decision.leaf not in in_flight and len(made) < capacity:
                     made.append(decision)
         rows.sort(key=lambda row: row.flow)
         kept = tuple((*key, *one) for key, one in sorted(windows.items()))
@@ -223,5 +225,5 @@ def outcome_decision(context: Context, chain: ChainId, row: FlowRow) -> Decision
         escrow,
         key=chain.to_bytes(8, "big") + row.flow,
         fields=(row.flow, row.outcome, row.late),
-        expiry=clock.errand(context, chain, OUTCOME_BLOCKS),
+        expiry=clock.default_expiry(context, chain, OUTCOME_BLOCKS),
     )

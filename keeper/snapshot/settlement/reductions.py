@@ -1,13 +1,13 @@
-"""What flows may trade at venues: governance's limit per market and window of blocks.
+"""Limit the value that flows trade at venues, per market and window of blocks.
 
     trades of a flow ─▶ (chain, market) → µUSD ─┬─ more than a whole window     ─▶ never
                                                 ├─ more than what is left of it ─▶ it waits
                                                 └─ fits                         ─▶ taken
 
-An owner may trade at a venue whenever it likes. What many owners trade at once by one certified
-outcome each is another matter: the venue trades at the oracle's price, whatever the amount, so
-flows share the limit that liquidations have (`liquidation.window_value`). The venue holds the
-credit for what is to be opened since the leg was locked; whose account is ill by now opens nothing.
+An owner can trade at a venue at any time. Flows let many owners trade at once, and the venue fills
+any amount at the oracle price, so flows have the same limit as liquidations
+(`liquidation.window_value`). The venue reserves the credit for an opening when its leg is locked.
+An account that has become liquidatable since then opens nothing.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -26,7 +26,7 @@ Windows = dict[Market, tuple[int, int]]
 def possible(context: Context, legs: Iterable[FlowLeg]) -> bool:
     """Return whether the venues of the network can ever trade what the legs ask for.
 
-    A leg at another venue would be taken for done and never be.
+    A leg at an unknown venue would count as executed without ever trading.
     """
     known = context.parameters.margin.market_of
     for leg in legs:
@@ -38,14 +38,14 @@ def possible(context: Context, legs: Iterable[FlowLeg]) -> bool:
             if margin is not None and not margin.healthy:
                 return False
     found = closed(context, legs)
-    most = context.parameters.liquidation.window_value
-    return found is None or all(value <= most for value in found.values())
+    limit = context.parameters.liquidation.window_value
+    return found is None or all(value <= limit for value in found.values())
 
 
 def closed(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int] | None:
-    """Return what legs trade at each market, µUSD rounded up; None while one has no fresh price.
+    """Return the value that legs trade per market, in µUSD rounded up; None if a price is stale.
 
-    What is no longer open is not counted: a promise without a position takes nobody's room.
+    A close counts only up to the open position, so a leg without a position uses no capacity.
     """
     found: dict[Market, int] = {}
     for leg in legs:
@@ -81,7 +81,7 @@ def _open(context: Context, leg: FlowLeg) -> int:
 
 
 def running(context: Context, windows: Mapping[Market, Sequence[int]]) -> Windows:
-    """Return the windows that still run, others forgotten: so there is one a market at most."""
+    """Return the current windows and drop the others, leaving at most one per market."""
     return {
         key: (number, value)
         for key, (number, value) in windows.items()
@@ -90,13 +90,13 @@ def running(context: Context, windows: Mapping[Market, Sequence[int]]) -> Window
 
 
 def take(context: Context, windows: Windows, legs: Iterable[FlowLeg]) -> bool:
-    """Return whether the windows have room for what legs trade, and take it if they have."""
+    """Return whether the legs' trades fit in the windows, and reserve the capacity if so."""
     found = closed(context, legs)
     if found is None:
         return False
-    most = context.parameters.liquidation.window_value
+    limit = context.parameters.liquidation.window_value
     after = {key: value + windows.get(key, (0, 0))[1] for key, value in found.items()}
-    if any(value > most for value in after.values()):
+    if any(value > limit for value in after.values()):
         return False
     windows |= {key: (_number(context, key[0]), value) for key, value in after.items()}
     return True

@@ -12,7 +12,7 @@ from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, derive
 from keeper.snapshot.header import PAYLOAD
-from keeper.snapshot.state import book_from_bytes
+from keeper.snapshot.state import decode_state
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from p2p.types import SignedObservation
 from tests.support.snapshots import (
@@ -242,10 +242,10 @@ def test_a_book_survives_its_bytes_and_bad_bytes_are_refused() -> None:
     keeper = application(tables, (EchoRule(),))
     run_views({0: keeper}, [tables.head(3)], 3)
     book = newest(keeper).book
-    assert book_from_bytes(book.encode()) == book
+    assert decode_state(book.encode()) == book
     assert newest(keeper).header.book_hash == book.hash()
     with pytest.raises(ValueError, match="SnapshotState"):
-        book_from_bytes(book.encode() + b"\0")
+        decode_state(book.encode() + b"\0")
 
 
 def test_a_view_is_derived_once_by_whoever_proposes_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.bonds import BOND
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.bitcoin import backed, least_payment, usual_age_s
+from keeper.snapshot.bitcoin import backed, min_payment, usual_age_s
 from tests.support.bitcoin_model import CHAIN, COIN, VAULT
 
 HUB = ChainId(1)
@@ -56,6 +56,6 @@ def test_coins_count_as_far_as_bonds_reach() -> None:
 
 
 def test_only_a_ledger_of_coins_has_terms_of_its_own() -> None:
-    assert (least_payment(HUB_SPEC), usual_age_s(HUB_SPEC)) == (0, 0)
-    assert least_payment(COIN_SPEC) == 100_000
+    assert (min_payment(HUB_SPEC), usual_age_s(HUB_SPEC)) == (0, 0)
+    assert min_payment(COIN_SPEC) == 100_000
     assert usual_age_s(COIN_SPEC) > 9_900  # 165 minutes: one wait for 6 blocks in a thousand

@@ -14,7 +14,7 @@ from keeper.node.epoch.follower import FollowerWork
 from keeper.node.epoch.rule_versions import ending, outdated
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot import governance
-from keeper.snapshot.state import EMPTY_BOOK
+from keeper.snapshot.state import EMPTY_STATE
 from p2p.types import Committee, Member
 from tests.support.snapshots import SPEC
 
@@ -56,7 +56,7 @@ def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
     news = governance.Governed(settled=b"s", rule_set=next_, due=1_800_000_000)
-    book = replace(EMPTY_BOOK, rules={governance.STATE: news.encode()})
+    book = replace(EMPTY_STATE, rules={governance.STATE: news.encode()})
     snapshot = type("Snapshot", (), {"book": book})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
     assert "from 2027-01-15 08:00 UTC on" in ending(SPEC, at_work)

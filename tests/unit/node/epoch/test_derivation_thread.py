@@ -57,7 +57,7 @@ async def with_apart(
 
 @pytest.fixture(autouse=True)
 def _everybody_is_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MANY", 0)
+    monkeypatch.setattr(module, "BACKGROUND_ACCOUNTS", 0)
 
 
 async def test_answers_come_later_and_are_the_same() -> None:
@@ -75,7 +75,7 @@ async def test_answers_come_later_and_are_the_same() -> None:
         assert one.propose(asked) == NotYet("")
         await derived()
         assert one.propose(asked) == right
-        other = SnapshotApplication(one.setting, one.tables, beside=one._beside)
+        other = SnapshotApplication(one.setting, one.tables, beside=one._worker)
         assert other.validate(block) == NotYet("")
         await derived()
         assert other.validate(block) == Valid(right.root)

@@ -11,7 +11,7 @@ from keeper.common.store import Store
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.settings.keys import Keys
 from keeper.snapshot.rotation import NAME, Rotation
-from keeper.snapshot.state import EMPTY_BOOK
+from keeper.snapshot.state import EMPTY_STATE
 from p2p.consensus.journal import Journal
 from p2p.frost.keyfile import SAFE
 from p2p.identity import peer_id_of
@@ -43,7 +43,7 @@ def test_who_is_called_is_known_after_a_restart_whatever_peers_their_bonds_name_
         keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None), store=store, network=SPEC
     )
     state = Rotation(1, 0, called=tuple(members), begins=9)
-    book = replace(EMPTY_BOOK, rules={NAME: state.encode()})
+    book = replace(EMPTY_STATE, rules={NAME: state.encode()})
     calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", SAFE)
     calling.on_final(cast(Any, SimpleNamespace(book=book, header=SimpleNamespace(tick=1))))
     called = state.next_committee(SPEC)

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from keeper.contracts.records.positions import house_account
-from keeper.snapshot.bounds import IN_FLIGHT, OF_ONE_ACCOUNT
+from keeper.snapshot.bounds import IN_FLIGHT, MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import NETWORK, USD, A, B, World, fields, trader
@@ -79,10 +79,10 @@ def test_who_asks_again_and_again_has_few_answers_on_their_way() -> None:
     world = World()
     world.deposit(ALICE, A, 1_000 * USD)
     made: list[Decision] = []
-    for _ in range(3 * OF_ONE_ACCOUNT):
+    for _ in range(3 * MAX_PER_ACCOUNT):
         world.request_credit(ALICE, USD)
         made += world.view().decisions
-    assert len(made) == OF_ONE_ACCOUNT
+    assert len(made) == MAX_PER_ACCOUNT
 
 
 def test_who_wins_and_loses_again_and_again_keeps_nobody_from_being_cleared(

@@ -400,7 +400,7 @@ def test_a_penalty_nobody_brought_is_sealed_again_until_it_is_paid() -> None:
         world.bring(first)
     world.bring(second)
     world.view()
-    assert world.competition.flying == ()
+    assert world.competition.in_flight == ()
     assert world.chains[A].stakes[K[0]] == free - fields(first)[2]
     while world.chains[A].now <= second.expiry:
         world.chains[A].mine()

@@ -6,11 +6,11 @@ import msgpack
 import pytest
 
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.competition.cooldown import rest_of
+from keeper.snapshot.competition.cooldown import cooldown_of
 from keeper.snapshot.competition.missed_turns import (
+    COOLDOWN_S,
     FORGOTTEN_S,
     INCIDENT_S,
-    REST_S,
     Missed,
     behind,
     remembered,
@@ -18,7 +18,7 @@ from keeper.snapshot.competition.missed_turns import (
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.state import EMPTY_BOOK
+from keeper.snapshot.state import EMPTY_STATE
 from tests.support.clearing_model import (
     BOND,
     ETH,
@@ -94,7 +94,7 @@ def test_who_missed_a_turn_comes_behind_the_others_until_it_is_worn_off() -> Non
     assert award is not None
     assert fields(award)[6] == (K[1], K[0])
     mine_to(world, award.expiry + 1)
-    world.view(skip=REST_S * TICKS_A_SECOND)
+    world.view(skip=COOLDOWN_S * TICKS_A_SECOND)
     award = auction(world, {K[0]: 8 * USD, K[1]: 10 * USD})
     assert award is not None
     assert fields(award)[6] == (K[0], K[1])
@@ -115,14 +115,14 @@ def test_an_award_carried_out_in_its_turn_takes_an_incident_back() -> None:
 
 def test_incidents_add_up_double_the_rest_and_are_forgotten() -> None:
     one, first = Missed(K[0], 0).again(10, NOW)
-    assert (first, one.behind_until(3)) == (10, NOW + REST_S)
+    assert (first, one.behind_until(3)) == (10, NOW + COOLDOWN_S)
     one, more = one.again(25, NOW + 1)
     one, none = one.again(20, NOW + 2)
     assert (more, none, one.count, one.cost) == (15, 0, 1, 25)
     for count, doubled in ((2, 2), (3, 4), (4, 8), (5, 8)):
         one, cost = one.again(10, one.began + INCIDENT_S)
         assert (cost, one.count) == (10, count)
-        assert one.behind_until(3) - one.began == REST_S * doubled
+        assert one.behind_until(3) - one.began == COOLDOWN_S * doubled
     assert behind({K[0]: one}, 3, one.began) == {K[0]}
     assert remembered([one], one.began + FORGOTTEN_S - 1) == {K[0]: one}
     assert remembered([one], one.began + FORGOTTEN_S) == {}
@@ -132,15 +132,15 @@ def test_incidents_add_up_double_the_rest_and_are_forgotten() -> None:
 def test_an_operator_is_told_until_when_and_why() -> None:
     network = replace(NETWORK, parameters=Parameters.devnet((A, B)).encode())
     state = AwardState(missed=(Missed(K[0], 2, NOW, BOND),))
-    book = replace(EMPTY_BOOK, rules={"award": state.encode()})
-    rest = rest_of(network, book, K[0], NOW)
+    book = replace(EMPTY_STATE, rules={"award": state.encode()})
+    rest = cooldown_of(network, book, K[0], NOW)
     assert rest is not None
-    assert rest.until == NOW + 2 * REST_S
+    assert rest.until == NOW + 2 * COOLDOWN_S
     assert "2 times" in rest.why
     assert " UTC: it missed its turn 2 times" in rest.text
-    assert rest_of(network, book, K[1], NOW) is None
-    assert rest_of(network, book, K[0], rest.until) is None
-    assert rest_of(network, EMPTY_BOOK, K[0], NOW) is None
+    assert cooldown_of(network, book, K[1], NOW) is None
+    assert cooldown_of(network, book, K[0], rest.until) is None
+    assert cooldown_of(network, EMPTY_STATE, K[0], NOW) is None
 
 
 def test_a_state_with_counts_of_no_time_opens_and_they_are_forgotten() -> None:
