@@ -2,12 +2,15 @@
 
 import json
 import threading
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
 
 import trio
 from coincurve import PrivateKey
 
-from keeper.common.units import symbol
+from keeper.chain.port import Log
+from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call, leaves, topic
 from keeper.contracts.records.events import address_at, unsigned
 from keeper.contracts.records.positions import house_account
@@ -16,17 +19,19 @@ from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
 from keeper.flows.client import Client
 from keeper.flows.client.connection import ContractCall
-from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 from tests.support.anvil import chain_of
 from tests.support.contracts import NETWORK, make_seal, members
 
-HUB, VENUE, OTHER_VENUE, USD = 31501, 31502, 31503, 10**6
+HUB, VENUE, OTHER_VENUE, USD = ChainId(31501), ChainId(31502), ChainId(31503), 10**6
 KEY, GROUP = b"\x11" * 32, PrivateKey(b"\x44" * 32)
 
 
-async def _deploy(stack, binary, folder, chains):
+async def _deploy(
+    stack: AsyncExitStack, binary: Path, folder: Path, chains: Sequence[ChainId]
+) -> dict[str, str]:
     parameters, specs, urls, wallets = Parameters.devnet(chains), [], {}, {}
     for chain in chains:
         anvil = await stack.enter_async_context(chain_of(binary, chain))
@@ -51,11 +56,13 @@ async def _deploy(stack, binary, folder, chains):
 
 
 @contextmanager
-def running_chains(binary, folder, chains):
+def running_chains(
+    binary: Path, folder: Path, chains: Sequence[ChainId]
+) -> Iterator[dict[str, str]]:
     """Run the chains in a thread, fund `KEY`, write network.json, and yield the URLs."""
-    ready, done, urls = threading.Event(), threading.Event(), {}
+    ready, done, urls = threading.Event(), threading.Event(), dict[str, str]()
 
-    async def serve():
+    async def serve() -> None:
         async with AsyncExitStack() as stack:
             try:
                 urls.update(await _deploy(stack, binary, folder, chains))
@@ -74,7 +81,7 @@ def running_chains(binary, folder, chains):
 
 
 @contextmanager
-def reverting(client):
+def reverting(client: Client) -> Iterator[None]:
     """Undo everything that happens on the chains inside the block."""
     connection = client.connection
     marks = {chain.id: connection.request(chain.id, "evm_snapshot") for chain in connection.chains}
@@ -86,38 +93,48 @@ def reverting(client):
 class ApprovingKeeper:
     """Grants every credit and withdrawal of one account, and fills its orders."""
 
-    def __init__(self, folder, account):
+    def __init__(self, folder: Path, account: bytes) -> None:
         self.link, self.account = Client(folder, mnemonic_key(0)).connection, account
         self.prices = {chain.id: 3_000 for chain in self.link.venues}
-        self.credits, self._answered = [], set()
+        self.credits: list[tuple[int, int]] = []
+        self._answered: set[bytes] = set()
 
-    def _send(self, chain, to, *call):
-        self.link.send(chain.id, [ContractCall(to, encode_call(*call))], "")
+    def _send(
+        self, chain: ChainSpec, contract: str, to: bytes, function: str, *args: object
+    ) -> None:
+        self.link.send(chain.id, [ContractCall(to, encode_call(contract, function, *args))], "")
 
-    def _decide(self, chain, contract, kind, *values, life_s=600):
+    def _decide(
+        self,
+        chain: ChainSpec,
+        contract: str,
+        kind: leaves.LeafKind,
+        *values: object,
+        life_s: int = 600,
+    ) -> None:
         values = (*values, self.link.clock(chain.id) + life_s)
-        to = chain.contract(contract)
+        to = self.link.address(chain, contract)
         seal = make_seal(GROUP, 1, 1, kind.leaf(NETWORK, 1, chain.id, to, *values))
-        self._send(chain, to, contract, kind.call, seal, (), *values)
+        self._send(chain, contract, to, kind.call, seal, (), *values)
 
-    def fund_pools(self):
+    def fund_pools(self) -> None:
         for chain in self.link.venues:
             pool = house_account(self.link.spec, chain.id)
             self._decide(chain, "Perps", leaves.CREDIT, pool, 10**6 * USD, 1, life_s=3_600)
 
-    def publish(self, chain_id, dollars):
+    def publish(self, chain_id: ChainId, dollars: int) -> None:
         chain, self.prices[chain_id] = self.link.chain(chain_id), dollars
         self.link.request(chain_id, "evm_increaseTime", 2)
-        self._send(chain, chain.feeds[0].address, "DevFeed", "set_answer", dollars * 10**8)
+        self._send(chain, "DevFeed", chain.feeds[0].address, "set_answer", dollars * 10**8)
 
-    def _new(self, chain, contract, event):
+    def _new(self, chain: ChainSpec, contract: str, event: str) -> list[Log]:
         topics = (topic(contract, event), self.account)
-        logs = self.link.watch(chain.id, chain.contract(contract), topics, 0)()
+        logs = self.link.watch(chain.id, self.link.address(chain, contract), topics, 0)()
         new = [log for log in logs if log.transaction not in self._answered]
         self._answered |= {log.transaction for log in new}
         return new
 
-    def work(self, _seconds=0):
+    def work(self) -> None:
         """Answer everything that is pending. Tests put this in the place of the client's sleep."""
         account = self.account
         for chain in self.link.venues:
@@ -127,7 +144,9 @@ class ApprovingKeeper:
                 self._decide(chain, "Perps", leaves.CREDIT, account, limit, nonce)
             for _ in self._new(chain, "Perps", "Ordered"):
                 self.publish(chain.id, self.prices[chain.id])
-                self._send(chain, chain.contract("Perps"), "Perps", "fill", account, b"\x01" * 32)
+                self._send(
+                    chain, "Perps", self.link.address(chain, "Perps"), "fill", account, b"\x01" * 32
+                )
         for chain in self.link.chains:
             for log in self._new(chain, "Vault", "WithdrawRequested"):
                 amount, nonce = unsigned(log.data, 0), unsigned(log.data, 2)

@@ -32,7 +32,7 @@ from keeper.flows.client.connection import USDC
 
 VaultChain = Annotated[str, typer.Option("--chain", help="Id or name of the vault's chain.")]
 VenueChain = Annotated[
-    str | None, typer.Option("--chain", help="Chain of the venue, if there are several.")
+    int | None, typer.Option("--chain", help="Chain id of the venue, if there are several.")
 ]
 
 
