@@ -26,7 +26,8 @@ def stage(request, tmp_path, monkeypatch):
     key.write_text('api_key = "a"\nsecret = "b"\npassword = "c"\n')
     key.chmod(0o600)
 
-    def started():
+    def started(**section):
+        world.section |= section
         venue = ExchangeVenue(world.context(name=kind))
         venue._client.api.enableRateLimit = False
         return venue
@@ -96,3 +97,21 @@ async def test_a_key_that_can_withdraw_is_refused(stage):
     assert (check.fatal, check.text) == (True, "the API key can withdraw")
     found, _ = await read(venue, account)
     assert all("can withdraw" in one.unusable for one in (*found.sources, *found.reductions))
+
+
+async def test_profit_is_withdrawn_as_usdc_on_arbitrum_to_the_listed_address(stage):
+    exchange, started, account = stage
+    exchange.can_withdraw = True
+    venue = started(move_profit={"daily_limit": 500, "destinations": {"hyperliquid": SHORT}})
+    found, _ = await read(venue, account)
+    source = found.withdrawals["hyperliquid"].source
+    assert source.unusable == "only USDC is withdrawn"
+    rescue = await prepared(venue, account, source, 400)
+    await venue.execute(rescue)
+    _, reading = await read(venue, account, rescue)
+    assert reading.progress[rescue.id].phase is Phase.IN_TRANSIT, reading.progress
+    transfer, withdrawal = (set(map(str, write.values())) for write in exchange.writes)
+    assert transfer & {"UMFUTURE_MAIN", "UNIFIED", "18"}
+    assert withdrawal & {"ARBITRUM", "ARBI", "USDC-Arbitrum One"}
+    assert withdrawal & {"400", "400.0", "400.00"}
+    assert {SHORT, "USDC"} <= withdrawal

@@ -29,7 +29,8 @@ class CentralExchange:
             dict(parse_qsl(body)) if isinstance(body, str) else body
         )
         writes = len(self.writes)
-        answer = getattr(self, f"_{self.kind}")(parts.path, query)
+        answer = self._withdrawing(parts.path, query) if self.can_withdraw else None
+        answer = getattr(self, f"_{self.kind}")(parts.path, query) if answer is None else answer
         if answer is None:
             return 404, {"unknown": parts.path}
         return (504, None) if self.loses_answers and len(self.writes) > writes else (200, answer)
@@ -50,6 +51,30 @@ class CentralExchange:
     def _transfer(self, query: dict[str, Any], amount: str) -> None:
         self.writes.append(query)
         self.wallet, self.equity = self.wallet - Decimal(amount), self.equity + Decimal(amount)
+
+    def _withdrawing(self, path: str, query: dict[str, Any]) -> Any:
+        """Answer what only a withdrawal asks for: currencies, a transfer out, and itself."""
+        if "withdraw" in path or path.endswith(("/transfer", "/inter-transfer")):
+            self.writes.append(query)
+            answers = {
+                "bybit": {"retCode": 0, "result": {"id": "1"}},
+                "okx": {"code": "0", "data": [{}]},
+            }
+            return answers.get(self.kind, {"id": "1"})
+        return {
+            "/sapi/v1/capital/config/getall": [
+                {"coin": "USDC", "networkList": [{"network": "ARBITRUM"}]}
+            ],
+            "/sapi/v1/margin/allPairs": [],
+            "/v5/asset/coin/query-info": {
+                "retCode": 0,
+                "result": {"rows": [{"coin": "USDC", "chains": [{"chain": "ARBI"}]}]},
+            },
+            "/api/v5/asset/currencies": {
+                "code": "0",
+                "data": [{"ccy": "USDC", "chain": "USDC-Arbitrum One"}],
+            },
+        }.get(path)
 
     def _binance(self, path: str, query: dict[str, Any]) -> Any:
         if path == "/fapi/v1/order":

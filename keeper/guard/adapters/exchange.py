@@ -33,7 +33,7 @@ POLL_S, ACTION_S, WALLET_S, PERMISSIONS_S = 3.0, 3, 30, 600
 EXPIRY_S = 40
 """An exchange refuses a request that was signed longer ago: by default 5 to 30 s."""
 MIN_ORDER = Decimal(6)
-NETWORK = "ARBONE"
+NETWORK = "ARBITRUM"
 """ccxt's name of Arbitrum One, over which profit is withdrawn as USDC."""
 
 
@@ -155,9 +155,10 @@ class ExchangeVenue(base.MarginVenue):
         if draft.outgoing:
             assert self.section.move_profit is not None
             to = self.section.move_profit.destinations[rest.split()[-1]]
+            wallet = {"accountType": "FUND"} if self.section.kind == "bybit" else {}
             calls: list[list[Any]] = [
                 ["transfer", "USDC", amount, kind.trading, kind.funding],
-                ["withdraw", "USDC", amount, to, None, {"network": NETWORK}],
+                ["withdraw", "USDC", amount, to, {"network": NETWORK, **wallet}],
             ]
         elif verb == "transfer":
             calls = [["transfer", rest, amount, kind.funding, kind.trading]]
