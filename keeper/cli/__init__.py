@@ -1,4 +1,4 @@
-"""The commands: one file for each verb of `keeper`.
+"""The command line: one module or package for each `keeper` command.
 
-Logic that a second command or a program needs is in the folder of its subject.
+Logic that other commands or programs also need belongs in the package of its subject.
 """

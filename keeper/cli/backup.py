@@ -14,7 +14,7 @@ app = typer.Typer(no_args_is_help=True, help="Create or restore a backup.")
 
 @app.command()
 def create(
-    file: Annotated[Path, typer.Argument(help="Where to write it, like keeper.tar.gz.")],
+    file: Annotated[Path, typer.Argument(help="Output file, such as keeper.tar.gz.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -31,8 +31,8 @@ def create(
 
 @app.command()
 def restore(
-    file: Annotated[Path, typer.Argument(help="A file of `keeper backup create`.")],
-    home: Annotated[Path, typer.Argument(help="Directory to make; it must not exist or be empty.")],
+    file: Annotated[Path, typer.Argument(help="A file from `keeper backup create`.")],
+    home: Annotated[Path, typer.Argument(help="The home to create: a new or empty directory.")],
     as_json: JsonFlag = False,
 ) -> None:
     """Create a home from a backup. Stop the old keeper permanently first.

@@ -1,4 +1,4 @@
-"""`keeper breaker list | explain`: which breakers are open, what they hold back, and why."""
+"""`keeper breaker list | explain`: the open circuit breakers, their restrictions and causes."""
 
 from pathlib import Path
 from typing import Annotated
@@ -13,11 +13,11 @@ from keeper.margin.breaker import GRADES, Board, TripRule, explain, next_board, 
 from keeper.margin.readings import AgeReading, ExposureReading, Reading
 from keeper.margin.report import cascade_reading
 
-app = typer.Typer(no_args_is_help=True, help="Circuit breakers: which are open, and why.")
+app = typer.Typer(no_args_is_help=True, help="Show the open circuit breakers and their causes.")
 
 
 def judged(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
-    """Return the board of a tick file: its own trips, and those that follow from its figures."""
+    """Return a tick file's recorded breaker trips, plus those that its figures would cause."""
     limits = tick.parameters.breakers
     found = reported(tick, depth)
     readings: list[Reading] = [AgeReading(chain, age) for chain, age in found.ages]
@@ -32,10 +32,13 @@ def list_(
     tick: Annotated[Path, typer.Argument(help="A tick file (keeper.margin.dump).")],
     depth: Annotated[
         int | None,
-        typer.Option(min=1, help="Dollars that move the market by a factor e; as agreed if unset."),
+        typer.Option(
+            min=1, help="Dollars that move the price by a factor of e; by default as agreed."
+        ),
     ] = None,
     insurance: Annotated[
-        int | None, typer.Option(min=0, help="Dollars in the insurance fund: judges cascades too.")
+        int | None,
+        typer.Option(min=0, help="Insurance fund in dollars; enables the cascade check."),
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
@@ -66,15 +69,15 @@ def list_(
             )
             for trip in board
         ]
-        print_table(("breaker", "scope", "holds back", "why"), cells)
+        print_table(("breaker", "scope", "restricts", "why"), cells)
 
 
 @app.command("explain")
 def explain_(
-    rule: Annotated[TripRule | None, typer.Argument(help="One breaker; all without it.")] = None,
+    rule: Annotated[TripRule | None, typer.Argument(help="One breaker; all by default.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Say what a breaker is for, what it holds back and when it lets go."""
+    """Explain a breaker's purpose, the actions that it restricts, and when it resets."""
     rules = list(TripRule) if rule is None else [rule]
     if as_json:
         print_json(

@@ -1,8 +1,10 @@
-"""`keeper challenge`: stop a big decision whose snapshot names a block that its chain never had.
+"""`keeper challenge`: stop a large decision whose snapshot cites a block that is not on its chain.
 
-    LEAF ─▶ archived view: header, decisions, seal ─▶ block of this chain ≠ the endpoint's ─▶ vault
+The command finds the decision's view in the archive, compares the snapshot's block hash with the
+endpoint's, and submits the header, decisions and seal to the vault.
 
-Anyone may; the key only pays for gas. Without a key it says what the chain would be shown.
+Any account may challenge; the key only pays for gas. Without a key, the command only prints the
+comparison.
 """
 
 from pathlib import Path
@@ -27,7 +29,7 @@ app = typer.Typer()
 
 
 async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
-    """Return the hash of a block as the endpoint knows it, or nothing where it has none."""
+    """Return the endpoint's hash of a block, or empty bytes if it does not have the block."""
     asked = "eth_getBlockByNumber", [hex(ref.number), False]
     block = await over(
         settings.endpoints[ref.chain], ref.chain, lambda port: port.endpoints.call(*asked)
@@ -37,15 +39,15 @@ async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
 
 @app.command()
 def challenge(
-    leaf: Annotated[str, typer.Argument(help="The decision that waits, 32 bytes in hex.")],
+    leaf: Annotated[str, typer.Argument(help="Leaf of the delayed decision, 32 bytes in hex.")],
     home: Home = Path(),
     key: Annotated[Path | None, typer.Option(help="File with the key that pays for gas.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Stop a big decision in its delay, by the history of the chain it is on.
+    """Stop a large decision during its delay, by proving that its snapshot cites a false block.
 
-    `keeper account trace` shows the leaves of an account's decisions. The chain checks everything:
-    a challenge of a snapshot that is right is refused, and costs its gas.
+    `keeper account trace` lists the leaves of an account's decisions. The contract verifies the
+    challenge: if the snapshot is correct, the transaction reverts and still costs gas.
     """
     try:
         raw = read_bytes(leaf, 32)
@@ -57,7 +59,9 @@ def challenge(
     decision = next((decision for decision in decided if decision.leaf == raw), None)
     if archived is None or decision is None:
         raise ConfigError(
-            "no sealed view here has this decision", where=leaf, remedy="keeper account trace"
+            "no sealed view in this home has this decision",
+            where=leaf,
+            remedy="keeper account trace",
         )
     refs = [ref for ref in archived.header.cut if ref.chain == decision.chain]
     if decision.kind not in ("Release", "Transfer") or not refs:

@@ -1,8 +1,10 @@
-"""`keeper coins`: coins of the Bitcoin family as collateral, from their owner's side.
+"""`keeper coins`: deposit and withdraw bitcoin or litecoin as collateral.
 
-key       a key that can take coins out alone          register  the hub hears of it, once
-address   where to pay in, and the line to keep        ask       coins are asked for on the hub
-exit      takes out what lay still for 90 days; needs a daemon, the line and the key, no keeper
+key        generate an exit key, which can spend the deposits without the keepers
+register   register the exit key on the hub, once
+address    show the deposit address and the recovery line to keep
+ask        request a withdrawal on the hub
+exit       spend outputs that have not moved for 90 days; needs a daemon, the line and the exit key
 """
 
 import os
@@ -33,19 +35,19 @@ from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 
-app = typer.Typer(no_args_is_help=True, help="Coins of the Bitcoin family as collateral.")
+app = typer.Typer(no_args_is_help=True, help="Use bitcoin or litecoin as collateral.")
 
 COIN = 10**8
 WalletKey = Annotated[Path, typer.Option(help="File with the account owner's wallet key.")]
-Ledger = Annotated[int, typer.Option(help="Chain id of the ledger, where there are several.")]
+Ledger = Annotated[int, typer.Option(help="Id of the UTXO chain, if there are several.")]
 
 
 @app.command()
 def key(
-    file: Annotated[Path, typer.Argument(help="Where to write it; it must not exist.")],
+    file: Annotated[Path, typer.Argument(help="Output file; it must not exist.")],
     as_json: JsonFlag = False,
 ) -> None:
-    """Make a key that can take coins out alone, and show its public half for `register`."""
+    """Generate an exit key, which can withdraw without keepers, and show its public key."""
     secret = secrets.token_bytes(32)
     path = file.expanduser()
     try:
@@ -56,18 +58,18 @@ def key(
             f"cannot write the key: {error.strerror}", where=str(path), remedy="name a new file"
         ) from error
     public = PrivateKey(secret).public_key.format()[1:]
-    print_value("Keep this file as you keep coins", {"public": public}, as_json=as_json)
+    print_value("Protect this file like a wallet key", {"public": public}, as_json=as_json)
 
 
 @app.command()
 def register(
-    public: Annotated[str, typer.Argument(help="The public half, 64 hex digits.")],
+    public: Annotated[str, typer.Argument(help="The public exit key, 64 hex digits.")],
     wallet: WalletKey,
     home: Home = Path(),
     index: Index = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Name the key that can take an account's coins out alone. The first one stands for ever."""
+    """Register an account's exit key. The first key is permanent."""
     try:
         raw = bytes.fromhex(public.strip().removeprefix("0x"))
     except ValueError:
@@ -75,9 +77,11 @@ def register(
     raw = raw[1:] if len(raw) == 33 else raw
     if not is_key(raw):
         raise ConfigError(
-            f"{public!r} is no public key", where="PUBLIC", remedy="`keeper coins key` shows one"
+            f"{public!r} is not a public key", where="PUBLIC", remedy="`keeper coins key` shows one"
         )
-    _say(home, wallet, index, EXIT_KEY_TOKEN, int.from_bytes(raw, "big"), b"\x01" * 20, as_json)
+    _request_on_hub(
+        home, wallet, index, EXIT_KEY_TOKEN, int.from_bytes(raw, "big"), b"\x01" * 20, as_json
+    )
 
 
 @app.command()
@@ -88,28 +92,28 @@ def address(
     chain: Ledger = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show where to pay coins in, and the line that takes them out again without any keeper.
+    """Show the deposit address, and the recovery line that `exit` needs.
 
-    Both change with each committee: ask again before every deposit, and keep every line.
+    Both change with each committee: run this before every deposit, and keep every line.
     """
     state = load_state(home)
     spec = _ledger(state.spec, chain)
     found = deposit_of(state, spec, account_id(state.spec, name, index))
     value = {"address": found.address, "line": found.line, "least": _coins(found.least)}
-    print_value("Pay in here", value, as_json=as_json)
+    print_value("Deposit address", value, as_json=as_json)
 
 
 @app.command()
 def ask(
     amount: Annotated[str, typer.Argument(help="Coins, like 0.5.")],
-    to: Annotated[str, typer.Argument(help="Address that gets them, of the kind P2WPKH.")],
+    to: Annotated[str, typer.Argument(help="The receiving address (P2WPKH).")],
     wallet: WalletKey,
     home: Home = Path(),
     index: Index = 0,
     chain: Ledger = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Ask the keepers to pay coins out; a later request replaces this one."""
+    """Request a withdrawal from the keepers. A later request replaces this one."""
     spec = _ledger(network.load(config.load(home.resolve()).network_file), chain)
     rules = NETWORKS[spec.ledger]
     locking = _locking(rules, to)
@@ -117,26 +121,29 @@ def ask(
         raise ConfigError(
             "keepers pay to addresses of a single key (P2WPKH)",
             where=to,
-            remedy=f"one begins {rules.prefix}1q and has {len(rules.prefix) + 40} characters",
+            remedy=f"use one that starts with {rules.prefix}1q and has {len(rules.prefix) + 40}"
+            " characters",
         )
     units = _units(amount)
     if units < rules.least:
         remedy = f"ask for {_coins(rules.least)} at least"
         raise ConfigError(f"{amount} is not worth its fee", where="AMOUNT", remedy=remedy)
-    _say(home, wallet, index, spec.tokens[0].address, units, locking[2:], as_json)
+    _request_on_hub(home, wallet, index, spec.tokens[0].address, units, locking[2:], as_json)
 
 
 @app.command("exit")
 def exit_(
-    line: Annotated[str, typer.Argument(help="What `address` showed when the coins came.")],
+    line: Annotated[str, typer.Argument(help="The recovery line that `address` showed.")],
     to: Annotated[str, typer.Argument(help="Any segwit address.")],
     key_file: Annotated[Path, typer.Option("--key", help="File that `keeper coins key` wrote.")],
     daemon: Annotated[str, typer.Option(help="http://USER:PASSWORD@HOST:PORT of a daemon.")],
-    rate: Annotated[int, typer.Option(min=1, max=1_000, help="Units per virtual byte.")] = 10,
+    rate: Annotated[
+        int, typer.Option(min=1, max=1_000, help="Fee rate in satoshis per vbyte.")
+    ] = 10,
     dry: Annotated[bool, typer.Option(help="Show the transaction, do not send it.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Take out coins that have not moved for 90 days. No keeper is asked."""
+    """Withdraw deposits that have not moved for 90 days, without the keepers."""
     try:
         way = read_line(line)
         secret = read_secret(key_file)
@@ -144,7 +151,7 @@ def exit_(
             network for network in NETWORKS.values() if to.lower().startswith(network.prefix + "1")
         )
     except StopIteration:
-        raise ConfigError(f"{to!r} is no address of a known ledger", where="TO") from None
+        raise ConfigError(f"{to!r} is not an address of a known chain", where="TO") from None
     except ValueError as error:
         raise ConfigError(str(error), where="LINE") from error
     value = trio.run(_exit, way, secret, _locking(rules, to), daemon, rate, dry)
@@ -164,14 +171,14 @@ async def _exit(
         ]
         if not coins:
             raise ConfigError(
-                "nothing lies at the address of this line",
+                "this line's address has no unspent outputs",
                 where=rpc.name,
-                remedy="the committee moved the coins on: try the line you got after that",
+                remedy="the committee may have moved the coins: try the next line that you saved",
             )
         try:
             made = leave(way, coins, secret, to, rate)
         except ValueError as error:
-            raise ConfigError(str(error), where="the owner's way out") from error
+            raise ConfigError(str(error), where="the exit transaction") from error
         if not dry:
             await rpc.call("sendrawtransaction", [made.encode().hex()])
         return {
@@ -208,10 +215,10 @@ def _coins(units: int) -> str:
 
 
 def _units(text: str) -> int:
-    """Return the units of an amount of coins.
+    """Parse an amount of coins into base units.
 
     Raises:
-        ConfigError: it is no amount, or finer than a unit.
+        ConfigError: it is not a positive number with at most 8 decimals.
     """
     try:
         units = Decimal(text.strip()) * COIN
@@ -219,18 +226,22 @@ def _units(text: str) -> int:
             return int(units)
     except (InvalidOperation, ValueError):
         pass
-    raise ConfigError(f"{text!r} is no amount of coins", where="AMOUNT", remedy="like 0.5")
+    raise ConfigError(
+        f"{text!r} is not a valid amount", where="AMOUNT", remedy="use a number such as 0.5"
+    )
 
 
-def _say(
+def _request_on_hub(
     home: Path, wallet: Path, index: int, token: bytes, amount: int, to: bytes, as_json: bool
 ) -> None:
-    """Ask the hub's vault for a withdrawal: the words that the coins' ledger listens to."""
+    """Send a withdrawal request to the hub's vault, where keepers read requests for UTXO chains."""
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     vault = spec.chain(spec.hub).contract("Vault")
     if vault is None or not spec.has_coins:
-        raise ConfigError("this network takes no coins", where=str(settings.network_file))
+        raise ConfigError(
+            "this network does not accept bitcoin or litecoin", where=str(settings.network_file)
+        )
     data = encode_call("Vault", "request_withdraw", index, token, amount, to)
     sent = send(settings, spec.hub, read_secret(wallet), [BatchCall(vault, data)])
     print_value("Sent on the hub", {"transaction": sent[0]}, as_json=as_json)

@@ -1,14 +1,15 @@
-"""`keeper committee`: operators make a committee's key together, each on its own machine.
+"""`keeper committee`: distributed key generation, run by each operator on its own machine.
 
-    join     each operator    ──▶ card.json: operator address, peer id and address, signed by both
-    create   anyone           ──▶ committee.json from all cards; its config hash is what counts
-    accept   each operator    ──▶ compares the config hash, runs the ceremony, keeps its share
-    status   each operator    what this home holds, and whether it is sound
-    recover  an operator      gets a lost share back from the ceremony's public record
-    reshare  each operator    same key, new shares: after a theft, or for a member that lost its own
+    join      each operator writes card.json: its address, peer id and multiaddr, signed by both
+    keys
+    create    any operator writes committee.json from all cards; its config hash identifies it
+    accept    each operator confirms the config hash, runs the ceremony and stores its share
+    status    shows this home's shares and verifies them
+    recover   restores a lost share from the ceremony's public record
+    reshare   creates new shares of the same key, after a theft or the loss of a share
 
-No dealer, no secret on the wire in the clear, no key file ever overwritten. The ceremony names who
-is waited for and who broke it; it is then started again, without them or with them back.
+There is no trusted dealer, secrets are encrypted in transit, and key files are never overwritten. A
+failed ceremony names the missing or faulty members; restart it with or without them.
 """
 
 import os
@@ -40,7 +41,7 @@ from p2p.transport.multiaddrs import endpoint, is_loopback, wildcard_for
 MAX_RECOVERY = 64 << 20
 """Size limit of a ceremony's recovery record."""
 
-app = typer.Typer(no_args_is_help=True, help="Make and look after the committee's shared key.")
+app = typer.Typer(no_args_is_help=True, help="Generate and recover the committee's threshold key.")
 
 Out = Annotated[Path, typer.Option(help="File to write; it must not exist.")]
 
@@ -49,10 +50,8 @@ ConfigHash = Annotated[
     str, typer.Option("--config", help="The config hash that all operators compared.")
 ]
 Wait = Annotated[float, typer.Option(help="Seconds to wait for the other operators.")]
-Linger = Annotated[float, typer.Option(help="Seconds to go on answering those that are not done.")]
-QuickKeys = Annotated[
-    bool, typer.Option(help="Cheap key files, for devnets whose keys guard nothing.")
-]
+Linger = Annotated[float, typer.Option(help="Seconds to keep answering unfinished members.")]
+QuickKeys = Annotated[bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")]
 
 
 def _opened(home: Path) -> tuple[config.Config, keys.Keys]:
@@ -66,7 +65,7 @@ def _write(path: Path, text: str) -> None:
             file.write(text)
     except FileExistsError as error:
         raise ConfigError(
-            "the file is there already", where=str(path), remedy="choose another name"
+            "the file already exists", where=str(path), remedy="choose another name"
         ) from error
 
 
@@ -78,7 +77,7 @@ def join(
     ],
     out: Out = Path("card.json"),
 ) -> None:
-    """Write this operator's card, for whoever creates the committee file."""
+    """Write this operator's card, from which `create` builds the committee file."""
     place = address.strip().partition("/p2p/")[0]
     endpoint(place)
     settings, opened = _opened(home)
@@ -93,12 +92,12 @@ def create(
     home: Home,
     epoch: Annotated[int, typer.Option(help="Epoch of the committee, at least 1.")] = 1,
     rules: Annotated[
-        int, typer.Option(help="Rules it decides by; 0: those that the network began with.")
+        int, typer.Option(help="Rule version; 0 means the network's initial version.")
     ] = 0,
     out: Out = Path("committee.json"),
     as_json: JsonFlag = False,
 ) -> None:
-    """Write the committee file of some cards; every operator then runs `accept` on it."""
+    """Write the committee file from the members' cards. Every operator then runs `accept`."""
     if rules not in (0, *RULE_SETS):
         known = ", ".join(map(str, RULE_SETS))
         raise ConfigError(f"this release has rules {known}, not {rules}", where="--rules")
@@ -120,7 +119,7 @@ def accept(
     quick_keys: QuickKeys = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Sign the config hash and take part in the key generation; keep the sealed share."""
+    """Sign the config hash, take part in the key generation, and store the encrypted share."""
     settings, opened, plan = _agreed(home, plan_file, config_hash)
     files = committee_files.Files(settings.keys, plan.epoch)
     files.check_free()
@@ -138,7 +137,7 @@ def reshare(
     plan_file: Annotated[Path, typer.Argument(help="The committee file of this epoch.")],
     home: Home,
     dealers: Annotated[
-        str, typer.Option(help="Members that deal their share anew, like 0,1,3: a quorum or more.")
+        str, typer.Option(help="Members that reshare, such as 0,1,3; at least a quorum.")
     ],
     group_file: Annotated[
         Path | None,
@@ -150,10 +149,10 @@ def reshare(
     quick_keys: QuickKeys = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Deal the key of this epoch anew; stop the node first, and start all nodes afterwards.
+    """Create new shares of this epoch's key. Stop the node first, and restart all nodes afterwards.
 
-    The key stays as it is on every chain. Old files are kept under another name: delete them once
-    all members are done, or the reshare protects nothing.
+    The group key stays the same on every chain. The old share files are renamed: delete them once
+    all members have finished, or the old shares remain usable.
     """
     settings, opened, plan = _agreed(home, plan_file, config_hash)
     files = committee_files.Files(settings.keys, plan.epoch)
@@ -168,7 +167,7 @@ def reshare(
     work = keyfile.QUICK if quick_keys else keyfile.SAFE
     for path in files.replace(outcome.share, outcome.recovery, password, work):
         console(err=True).print(f"retired: {path}")
-    _print_made("The key was dealt anew", plan, files, outcome.share, as_json)
+    _print_made("The key was reshared", plan, files, outcome.share, as_json)
 
 
 def _group_of(path: Path | None) -> GroupKey:
@@ -184,7 +183,7 @@ def _members(text: str) -> tuple[int, ...]:
     try:
         return tuple(int(part) for part in text.split(","))
     except ValueError as error:
-        raise ConfigError(f"{text!r} are no members", where="--dealers") from error
+        raise ConfigError(f"{text!r} is not a list of member numbers", where="--dealers") from error
 
 
 def _agreed(
@@ -197,7 +196,7 @@ def _agreed(
     known = {spec.under(rule_set).digest() for rule_set in RULE_SETS}
     if plan.network != spec.id or plan.parameters not in known:
         raise ConfigError(
-            "the committee file is of another network, or of other parameters",
+            "the committee file is for another network or other parameters",
             where=str(plan_file),
             remedy=f"compare it with {settings.network_file}",
         )
@@ -213,10 +212,12 @@ def _run(
     terms: CeremonyTerms | None = None,
     share: KeyShare | None = None,
 ) -> Completed:
-    """Run a ceremony to its end. Raises LocalError that names the culprits."""
+    """Run a ceremony to completion. Raises LocalError with the members at fault."""
     listen, announced = settings.p2p.listen, plan.cards[plan.seat_of(opened)].listen
     if is_loopback(listen) and not is_loopback(announced):
-        listen = wildcard_for(announced, endpoint(listen)[1])  # the card says where others dial
+        listen = wildcard_for(
+            announced, endpoint(listen)[1]
+        )  # the card has the address that peers dial
     ceremony = Ceremony(
         terms or plan.terms(),
         Secret(opened.identity),
@@ -251,13 +252,13 @@ def _print_made(
 
 
 def _agree(plan: CeremonyPlan, config_hash: str, where: Path) -> None:
-    """Have the operator confirm the hash, by option or by hand."""
+    """Have the operator confirm the config hash, by option or at a prompt."""
     if config_hash:
         if committee_files.digest_of(config_hash, "--config") != plan.config:
             raise ConfigError(
                 f"the committee file has config 0x{plan.config.hex()}",
                 where=str(where),
-                remedy="compare the files of all operators; somebody holds another one",
+                remedy="compare the committee files of all operators; one of them differs",
             )
         return
     _show(plan, False)
@@ -326,14 +327,14 @@ def recover(
     record: Annotated[Path, typer.Argument(help="recovery-E.bin of any member of the ceremony.")],
     home: Home,
 ) -> None:
-    """Get this member's lost share back from the public record of the ceremony."""
+    """Recover this member's lost share from the ceremony's public record."""
     settings, opened = _opened(home)
     try:
         held = Recovery.decode(read_file(record, MAX_RECOVERY))
         share = held.open(Secret(opened.identity))
     except ValueError as error:
         raise ConfigError(
-            f"no share can be had from it: {error}",
+            f"cannot recover a share from it: {error}",
             where=str(record),
             remedy="give recovery-E.bin of a ceremony that this home took part in",
         ) from error

@@ -42,7 +42,9 @@ def move_ppm(text: str) -> int:
     except ValueError:
         percent = -100.0
     if not -99 <= percent <= 1000:
-        raise ConfigError(f"{text!r} is no move of a price", where="--shock", remedy="like -12%")
+        raise ConfigError(
+            f"{text!r} is not a valid price change", where="--shock", remedy="use a value like -12%"
+        )
     return round(percent * PPM / 100)
 
 
@@ -76,8 +78,8 @@ def status(folder: Folder, as_json: JsonFlag = False) -> None:
 
 def shock(
     folder: Folder,
-    move: Annotated[str, typer.Option(help="How the price moves, like -12%.")],
-    market: Annotated[str, typer.Option(help="Which market.")] = "ETH-USD",
+    move: Annotated[str, typer.Option(help="The price change, such as -12%.")],
+    market: Annotated[str, typer.Option(help="The market to move.")] = "ETH-USD",
     as_json: JsonFlag = False,
 ) -> None:
     """Move a price of a running devnet, and wait until its feed shows the new price.

@@ -1,4 +1,4 @@
-"""`keeper doctor`: look at everything a node needs, before it starts or while it runs."""
+"""`keeper doctor`: check everything that a node needs, before it starts or while it runs."""
 
 import time
 from collections import Counter
@@ -31,13 +31,13 @@ _MARK = {Grade.FINE: "[green]ok  [/]", Grade.ODD: "[yellow]odd [/]", Grade.BAD: 
 @app.command()
 def doctor(
     at: Annotated[Path, typer.Option("--home", help="The node's home.")] = Path(),
-    offline: Annotated[bool, typer.Option(help="Ask no endpoint and dial nobody.")] = False,
-    strict: Annotated[bool, typer.Option(help="Status 1 for what is only odd, too.")] = False,
+    offline: Annotated[bool, typer.Option(help="Do not contact endpoints or peers.")] = False,
+    strict: Annotated[bool, typer.Option(help="Exit with status 1 on warnings too.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Check machine, home, chains and money, and say how to mend what is not right.
+    """Check the machine, home, chains and funds, and suggest a fix for each problem.
 
-    Nothing is changed and nothing is sent. Status 1 if something keeps the node from its work.
+    Nothing is changed or sent. The exit status is 1 if a problem prevents the node from working.
     """
     found = []
     for finding in examine(at.resolve(), offline=offline):
@@ -67,7 +67,7 @@ def _print(finding: Finding) -> None:
 
 
 def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
-    """Yield every finding, as soon as it is there."""
+    """Yield each finding as soon as its check completes."""
     yield from machine.examine(folder)
     settings, finding = home.settings_of(folder)
     yield finding
@@ -100,7 +100,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
 
 
 def _status(settings: Config) -> Any:
-    """Return what the running node says, or None where none runs."""
+    """Return the running node's status, or None if it is not running."""
     try:
         return fetch(settings.http.host, settings.http.port, timeout_s=2.0)
     except UnreachableError:
@@ -108,19 +108,18 @@ def _status(settings: Config) -> Any:
 
 
 def waiting(status: Any, settings: Config) -> Iterator[Finding]:
-    """Judge whether the running node's policies are those of its file, which it read at start."""
+    """Check that the running node uses the policies in keeper.toml, which it reads at startup."""
     runs = status.get("policies") if isinstance(status, dict) else None
     if runs and runs != settings.rungs:
         yield odd(
             "policies_running",
-            f"the node goes on with {rungs_text(runs)}; keeper.toml says"
-            f" {rungs_text(settings.rungs)}",
+            f"the node still runs {rungs_text(runs)}; keeper.toml has {rungs_text(settings.rungs)}",
             "restart the node",
         )
 
 
 def running(status: Any) -> Iterator[Finding]:
-    """Judge what a running node says of itself."""
+    """Check the status that a running node reports."""
     try:
         reasons = [str(text) for _, text in status["health"]["reasons"]]
         dropped = sum(sum(peer["drops"].values()) for peer in status["peers"])
@@ -129,7 +128,7 @@ def running(status: Any) -> Iterator[Finding]:
     except (KeyError, TypeError, ValueError, AttributeError):
         yield bad(
             "running",
-            "something that is no keeper answers on the http port",
+            "another program answers on the HTTP port",
             "stop it, or choose another http.port in keeper.toml",
         )
         return
@@ -139,34 +138,35 @@ def running(status: Any) -> Iterator[Finding]:
         yield fine("running", f"ready, {linked} peers linked, {dropped} messages dropped")
     yield from calls(status)
     if faults:
-        said = ", ".join(f"{name}: {count}" for name, count in faults.items())
+        text = ", ".join(f"{name}: {count}" for name, count in faults.items())
         last = str(status.get("policy_fault", ""))
         yield odd(
-            "policy_faults", f"{said}; the last: {last}" if last else said, "keeper policy check"
+            "policy_faults", f"{text}; the last: {last}" if last else text, "keeper policy check"
         )
 
 
 FREE_CALLS, PAID_CALLS = 37_500, 187_500
-"""Calls a day that a common free plan and a common small paid one allow: 3 and 15 million credits,
-80 a call."""
+"""Daily calls that a typical free plan and a small paid plan allow: 3 and 15 million credits, at
+80 credits per call.
+"""
 
 
 def calls(status: Any) -> Iterator[Finding]:
-    """Judge how many calls a day the endpoints get."""
+    """Check the number of daily RPC calls per endpoint."""
     for chain, row in sorted(status.get("chains", {}).items()):
         count = row.get("calls_a_day", 0)
         plans = f"common plans allow {FREE_CALLS}, or paid {PAID_CALLS}"
-        said = f"one endpoint gets {count} calls a day; {plans}"
+        text = f"one endpoint gets {count} calls a day; {plans}"
         if count > PAID_CALLS:
-            yield odd(f"calls_{chain}", said, "a larger plan, a node of your own, or fewer markets")
+            yield odd(f"calls_{chain}", text, "a larger plan, a node of your own, or fewer markets")
         elif count:
-            yield fine(f"calls_{chain}", said)
+            yield fine(f"calls_{chain}", text)
 
 
 async def _chains(
     settings: Config, spec: NetworkSpec, mine: Keys | None, up: bool
 ) -> ChainFindings:
-    """Examine the chains over one transport an endpoint."""
+    """Check the chains, with one connection per endpoint."""
     urls = [url for some in settings.endpoints.values() for url in some]
     open_: dict[str, Rpc] = {url: connect(url) for url in urls}
 

@@ -1,10 +1,10 @@
-"""`keeper evidence`: two signed votes of one member that exclude each other.
+"""`keeper evidence`: proof of equivocation, which is two conflicting votes signed by one member.
 
-    list     what this node kept
-    verify   check a pair, this node's or one from a file, against the committee that signed it
-    submit   bring a pair to the Bonds contract: the culprit loses its bond, the reporter is paid
+    list     the evidence that this node stored
+    verify   check a stored pair of votes, or one from a file, against its committee
+    submit   send a pair to the Bonds contract, which slashes the member and pays the reporter
 
-Evidence needs no trust in the node that kept it: the contract recovers the signer from both votes.
+The evidence requires no trust in this node: the contract recovers the signer from both votes.
 """
 
 from pathlib import Path
@@ -27,7 +27,7 @@ from p2p.consensus.voting import Evidence, slash_arguments, verify_evidence
 from p2p.consensus.wal import StoreLog
 from p2p.types import Committee, Kind, Vote
 
-app = typer.Typer(no_args_is_help=True, help="Proof that a member said two things.")
+app = typer.Typer(no_args_is_help=True, help="Show, verify and submit evidence of equivocation.")
 
 Number = Annotated[int, typer.Argument(help="Number of the pair, as `list` shows it.")]
 
@@ -72,10 +72,10 @@ def to_json(pair: Evidence) -> dict[str, Any]:
 
 
 def from_json(value: Any, where: str) -> Evidence:
-    """Return the evidence of a file.
+    """Parse the evidence in a file.
 
     Raises:
-        ConfigError: the file says something else.
+        ConfigError: the content is not evidence.
     """
     try:
         epoch, view, member = (int(value[name]) for name in ("epoch", "view", "member"))
@@ -89,13 +89,13 @@ def from_json(value: Any, where: str) -> Evidence:
         return Evidence(read_bytes(value["config"], 32), first, second)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise ConfigError(
-            f"this is no evidence: {error}",
+            f"invalid evidence: {error}",
             where=where,
             remedy="give one of the objects that `keeper evidence list --json` prints",
         ) from error
 
 
-def _holds(pair: Evidence, committees: dict[bytes, Committee]) -> Committee | None:
+def _verified_committee(pair: Evidence, committees: dict[bytes, Committee]) -> Committee | None:
     committee = committees.get(pair.config)
     if committee is None or not verify_evidence(committee, Ecdsa(), pair):
         return None
@@ -104,13 +104,13 @@ def _holds(pair: Evidence, committees: dict[bytes, Committee]) -> Committee | No
 
 @app.command("list")
 def list_pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Show every pair this node kept, oldest first."""
+    """List the stored pairs of conflicting votes, oldest first."""
     kept, _ = _open(home)
     if as_json:
         print_json([to_json(pair) for pair in kept])
         return
     print_table(
-        ("pair", "epoch", "view", "member", "said", "and"),
+        ("pair", "epoch", "view", "member", "first vote", "second vote"),
         (
             (
                 number,
@@ -122,7 +122,7 @@ def list_pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
             )
             for number, pair in enumerate(kept, 1)
         ),
-        title="Evidence" if kept else "No member was caught saying two things.",
+        title="Evidence" if kept else "No equivocation was recorded.",
     )
 
 
@@ -133,7 +133,7 @@ def verify(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Check that both votes are the member's and exclude each other; status 1 if not."""
+    """Verify that the member signed both votes and that they conflict; exit with 1 if not."""
     kept, committees = _open(home)
     if file is not None:
         try:
@@ -142,7 +142,7 @@ def verify(
             raise ConfigError(f"cannot read evidence: {error}", where=str(file)) from error
     else:
         pair = _pick(kept, number)
-    committee = _holds(pair, committees)
+    committee = _verified_committee(pair, committees)
     rows = {
         "holds": committee is not None,
         "epoch": pair.first.epoch,
@@ -164,13 +164,13 @@ def slash_call(pair: Evidence) -> bytes:
 
 @app.command()
 def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Bring a pair to the hub chain; checked here first, so that no gas is wasted."""
+    """Submit a pair to the hub chain. It is verified locally first, so that no gas is wasted."""
     kept, committees = _open(home)
     pair = _pick(kept, number)
-    committee = _holds(pair, committees)
+    committee = _verified_committee(pair, committees)
     if committee is None:
         raise ConfigError(
-            f"pair {number} does not hold against a committee this node knows",
+            f"pair {number} is not valid for any committee that this node knows",
             remedy="keeper evidence verify",
         )
     vote = pair.first

@@ -1,7 +1,7 @@
-"""`keeper explain VIEW`: why a view was final, skipped or late, and whose messages prove it.
+"""`keeper explain VIEW`: why a view was finalized, skipped or late, and which messages prove it.
 
-Read from the node's own log and journal: what it saw, in its own time. The signers of a
-certificate are proof; everything else is this node's word.
+The explanation comes from this node's log and journal, with its local timestamps. Only the signers
+of a certificate are proven; the rest is this node's own observation.
 """
 
 from dataclasses import dataclass
@@ -24,24 +24,24 @@ app = typer.Typer()
 
 _SENTENCES = {
     "entered": "This keeper entered the view; member {members} leads it.",
-    "leader silent": "Leader {members} had been silent while a quorum spoke: not waited for.",
+    "leader silent": "Leader {members} was inactive while a quorum was active, so it was skipped.",
     "proposal": "The proposal of member {members} arrived.",
     "deadline": "The deadline passed without a certificate; leader {members} gave no valid block.",
-    "not yet": "This keeper could not judge the proposal yet: it lacked {detail}.",
+    "not yet": "This keeper could not validate the proposal yet: it lacked {detail}.",
     "notarized": "A quorum notarized the block: members {members}.",
     "nullified": "A quorum nullified the view: members {members}.",
     "finalized": "A quorum finalized the block: members {members}.",
-    "equivocation": "Member {members} signed two things that exclude each other.",
+    "equivocation": "Member {members} signed two conflicting messages.",
     "proposal too large": "This keeper led, but its proposal was larger than a frame.",
-    "state missing": "This keeper could not go on: {detail}.",
-    "signing again": "This keeper signs again: what it forgot cannot matter any more.",
-    "own vote unknown": "This keeper's key voted here, and its log did not know: it watches.",
+    "state missing": "This keeper could not continue: {detail}.",
+    "signing again": "This keeper votes again: votes lost from its log can no longer conflict.",
+    "own vote unknown": "This keeper's key cast a vote that its log lacks, so it only observes.",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """What a node can tell of a view."""
+    """A node's account of one view."""
 
     verdict: str
     leader: int | None
@@ -56,7 +56,7 @@ def tell(
     is_final: bool,
     view: int,
 ) -> Explanation:
-    """Return the story of a view from what was kept about it."""
+    """Explain a view from its journal entries and certificates."""
     events = {entry.event for entry in entries}
     proof = certificates.get(Kind.FINALIZE) or certificates.get(Kind.NOTARIZE)
     if is_final:
@@ -71,7 +71,7 @@ def tell(
     elif proof is not None:
         verdict = "notarized, not final"
         if "state missing" in events:
-            verdict += ": nobody who was asked has the state after it, which the next block needs"
+            verdict += ": no queried peer has its resulting state, which the next block needs"
     else:
         verdict = "open: no certificate reached this keeper"
     lines = tuple((_clock(entry.at_ms), _sentence(entry)) for entry in entries)
@@ -87,11 +87,11 @@ def _why(entries: tuple[JournalEntry, ...]) -> str:
             return f"the leader's block is {entry.event} {entry.detail}".rstrip()
     events = {entry.event for entry in entries}
     if "leader silent" in events:
-        return "its leader was silent while a quorum spoke"
+        return "its leader was inactive while a quorum was active"
     if "equivocation" in events:
-        return "its leader or a voter said two things"
+        return "its leader or a voter equivocated"
     if "not yet" in events:
-        return "too many keepers lacked data to judge the block in time"
+        return "too many keepers lacked data to validate the block in time"
     if "proposal" in events:
         return "a block arrived, but its votes did not reach a quorum in time"
     return "no valid proposal arrived before the deadline"
@@ -116,7 +116,7 @@ def run(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Say why a view was final, skipped or late, and whose messages prove it."""
+    """Explain why a view was finalized, skipped or late, and which messages prove it."""
     path = config.load(home.resolve()).store_file
     if not path.exists():
         raise ConfigError("this home has no database yet", where=str(path), remedy="keeper run")
@@ -135,7 +135,7 @@ def run(
         store.close()
     if not entries and not held and not final:
         raise ConfigError(
-            f"this node knows nothing of view {view} of epoch {epoch}",
+            f"this node has no record of view {view} of epoch {epoch}",
             remedy="it was not running then, or the view is older than its journal",
         )
     story = tell(committee, entries, held, final, view)

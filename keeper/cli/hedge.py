@@ -1,4 +1,4 @@
-"""`keeper hedge`: what a running node holds of each coin, what it would trade, and why it did."""
+"""`keeper hedge`: a running node's exposure per asset, its planned trades, and its past trades."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,23 +11,23 @@ from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError
 from keeper.settings import config
 
-app = typer.Typer(help="Exposure kept small over all chains.", no_args_is_help=True)
+app = typer.Typer(help="Inspect the hedging policy's exposure and trades.", no_args_is_help=True)
 
 HomeOption = Annotated[Path, typer.Option(help="The node's home.")]
 
 
-def told(home: Path) -> dict[str, Any]:
-    """Return what a running node says of its hedging.
+def hedging_status(home: Path) -> dict[str, Any]:
+    """Return the hedging status of a running node.
 
     Raises:
-        ConfigError: it runs no such policy.
-        UnreachableError: it does not answer.
+        ConfigError: the node runs no hedging policy.
+        UnreachableError: the node does not answer.
     """
     settings = config.load(home.resolve())
     value = fetch(settings.http.host, settings.http.port).get("hedging")
     if value is None:
         raise ConfigError(
-            "this node hedges nothing",
+            "this node runs no hedging policy",
             where=str(home / "keeper.toml"),
             remedy="keeper policy promote hedging --home HOME, then start it again",
         )
@@ -36,12 +36,12 @@ def told(home: Path) -> dict[str, Any]:
 
 @app.command()
 def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
-    """What is open of each coin, and what trading costs at each venue."""
-    value = told(home)
+    """Show the open exposure per asset and the trading cost at each venue."""
+    value = hedging_status(home)
     if as_json:
         print_json({"coins": value["coins"], "places": value["places"]})
         return
-    print_table(("coin", "what is open"), [(x["coin"], x["says"]) for x in value["coins"]], "Coins")
+    print_table(("coin", "exposure"), [(x["coin"], x["says"]) for x in value["coins"]], "Coins")
     rows = [
         (
             one["chain"],
@@ -57,7 +57,7 @@ def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
     heads = (
         "chain",
         "market",
-        "room, USD",
+        "capacity, USD",
         "fee, ppm",
         "longs pay a day, ppm",
         "wait, s",
@@ -68,8 +68,8 @@ def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
 
 @app.command()
 def plan(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
-    """What the policy asks for on the newest view; below live mode nothing is sent."""
-    coins = told(home)["coins"]
+    """Show the trades that the policy wants on the latest view. Only live mode sends them."""
+    coins = hedging_status(home)["coins"]
     if as_json:
         print_json(coins)
         return
@@ -79,8 +79,8 @@ def plan(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
 
 @app.command()
 def explain(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
-    """The last trades: when, where, why, and what became of them."""
-    trades = told(home)["trades"]
+    """Show the latest trades with their time, chain, state and reason."""
+    trades = hedging_status(home)["trades"]
     if as_json:
         print_json(trades)
         return

@@ -41,10 +41,10 @@ _BETWEEN = re.compile(r",\s*(?=(?:https?|wss?)://|/)")
 
 
 def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
-    """Return endpoints per chain of `CHAIN=URL[,URL…]` texts.
+    """Parse `CHAIN=URL[,URL…]` values into endpoints per chain.
 
     Raises:
-        ConfigError: a text has another form.
+        ConfigError: a value has another form.
     """
     found: dict[ChainId, tuple[str, ...]] = {}
     for value in values:
@@ -52,7 +52,7 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
         chain = chain_id(name)
         if chain is None or not url:
             raise ConfigError(
-                f"{value!r} is no endpoint",
+                f"{value!r} is not a valid endpoint",
                 where="--rpc",
                 remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545;"
                 f" CHAIN is an ID or one of {', '.join(known.chain_ids())}",
@@ -62,8 +62,8 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
     return found
 
 
-def _alone(context: typer.Context, alone: bool) -> bool:
-    """Let `--network` be missing with `--alone`, and only then."""
+def _allow_no_network(context: typer.Context, alone: bool) -> bool:
+    """Make `--network` optional if `--standalone` is given."""
     if alone:
         context.default_map = {"network_file": NOWHERE}
     return alone
@@ -89,7 +89,7 @@ def init(
             "--standalone",
             "--alone",
             is_eager=True,
-            callback=_alone,
+            callback=_allow_no_network,
             help="Work without a network; `keeper join` joins one later.",
         ),
     ] = False,
@@ -98,19 +98,17 @@ def init(
     address: Address = "",
     http_port: Annotated[int, typer.Option(help="Port of health and status.")] = 9640,
     bootstrap: Annotated[
-        list[str] | None, typer.Option(help="Address of a keeper to start from; repeat for more.")
+        list[str] | None, typer.Option(help="Multiaddr of a bootstrap peer; repeatable.")
     ] = None,
     password_file: Annotated[
-        Path | None, typer.Option(help="File whose first line opens the keys.")
+        Path | None, typer.Option(help="File whose first line is the keys' password.")
     ] = None,
     operator_key: Annotated[
         Path | None,
-        typer.Option(
-            help="An operator key that you have: a keystore, or 64 hex digits, in a file."
-        ),
+        typer.Option(help="Import the operator key from a keystore or a file with 64 hex digits."),
     ] = None,
     quick_keys: Annotated[
-        bool, typer.Option(help="Cheap key files, for devnets whose keys guard nothing.")
+        bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
@@ -121,7 +119,7 @@ def init(
     """
     if alone and network_file != NOWHERE:
         raise ConfigError(
-            "one of two ways is needed, and not both",
+            "these options exclude each other",
             where="--network, --standalone",
             remedy="name the network.json of a network, or use --standalone (--alone) without one",
         )

@@ -56,7 +56,7 @@ def join(
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
     address: Address = "",
     bootstrap: Annotated[
-        list[str] | None, typer.Option(help="Address of a keeper to start from; repeat for more.")
+        list[str] | None, typer.Option(help="Multiaddr of a bootstrap peer; repeatable.")
     ] = None,
     bond: Annotated[
         str, typer.Option(help="Bond in the hub's native token, like 2.5: post it, then run.")
@@ -115,7 +115,7 @@ def join(
         return
     if not folder.is_dir():
         raise ConfigError(
-            "a network is joined with a home",
+            "joining a network requires a home",
             where=str(folder),
             remedy="name it: --home HOME; `keeper init --network` makes a new one",
         )
@@ -126,7 +126,7 @@ def join(
         _make(running, home, p2p_port if given else free_port())
     for one in policy or ():
         _set_live(home, one)
-    if not has_bond(home):  # an earlier try may have been stopped before it had one
+    if not has_bond(home):  # an earlier attempt may have stopped before bonding
         keys = load(home / "keys", PASSWORD)
         trio.run(_fund, running, keys)
         join_bond(home, to_checksum_address(keys.address[::-1]), BOND)

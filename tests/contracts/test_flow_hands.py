@@ -157,7 +157,7 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     world.call("DevToken", "approve", world.at["Intents"], 99, sender="alice")
     signed.write_text(json.dumps(made))
     error = refused(home, "intent", "open-for", str(signed), "--key", bob)
-    assert "lets the settler take 99 of the 100" in error
+    assert "allowance is 99, but the order's input is 100" in error
     elsewhere, signature = gasless.signed_order(made, "signed.json")
     assert gasless.plain(elsewhere, signature) == made
 

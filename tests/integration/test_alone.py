@@ -146,8 +146,8 @@ def test_what_cannot_be_is_refused_before_anything_is_written(tmp_path: Path) ->
         ([good, "--mode=lively"], "lively"),
         ([good, "--http-port=70000"], "at most 65535"),
         (["--rpc=1=htp:/127.0.0.1"], "is not a URL"),
-        (["--rpc=one=http://127.0.0.1"], "is no endpoint"),
-        ([good, "--network=network.json"], "one of two ways"),
+        (["--rpc=one=http://127.0.0.1"], "is not a valid endpoint"),
+        ([good, "--network=network.json"], "exclude each other"),
     ):
         with pytest.raises(ConfigError, match=said):
             init(home, *more)

@@ -110,7 +110,7 @@ def test_operators_make_one_key_and_never_another_over_it(homes: list[Path]) -> 
 
     with pytest.raises(KeyFileError, match="never overwritten"):
         keeper("accept", str(plan_file), "--home", str(homes[0]), "--config", config)
-    with pytest.raises(ConfigError, match="somebody holds another"):
+    with pytest.raises(ConfigError, match="one of them differs"):
         keeper("accept", str(plan_file), "--home", str(homes[0]), "--config", "0x" + "11" * 32)
 
     (row,) = json.loads(keeper("status", "--home", str(homes[1]), "--json"))

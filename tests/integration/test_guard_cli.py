@@ -105,7 +105,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             (("add", other, "--venue", "aave"), "owes nothing at aave"),
             ((*add, "aave", "--floor", "1.4"), "already below the floor 1.400"),
             ((*add, "aave", "--floor", "1.3", "--target", "1.2"), "is not above the floor"),
-            ((*add, "aave", "--from", "USDC"), "names no funds"),
+            ((*add, "aave", "--from", "USDC"), "is not CHAIN:ASSET"),
             ((*add, "aave", "--from", "42161:USDC"), "this home has no endpoint of it"),
             ((*add, "aave", "--max", "much"), "is not possible"),
             (("explain", owner), "is not under guard"),

@@ -47,11 +47,11 @@ KINDS = ("collateral", "debt", "perp")
 
 
 def about(decision: Decision, account: bytes) -> bool:
-    """Return whether a decision names an account."""
+    """Return whether a decision refers to an account."""
     return account in decision.fields
 
 
-def _flight(decision: Decision) -> dict[str, Any]:
+def _decision_row(decision: Decision) -> dict[str, Any]:
     return {
         "kind": decision.kind,
         "chain": decision.chain,
@@ -83,7 +83,7 @@ def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
 
 
 def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
-    """Return an account's part of the houses that it lends to, and what of it leaves, ppm."""
+    """Return an account's share of each liquidity pool and the part being withdrawn, in ppm."""
     houses = decode(state.book.rules.get(LEDGER_STATE, b"")).houses
     return [
         {
@@ -187,7 +187,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         "legs": [_leg(leg) for leg in legs],
         "orders": _orders(state, account),
         "lent": _lent(state, account),
-        "outstanding": [_flight(d) for d in state.book.outstanding if about(d, account)],
+        "outstanding": [_decision_row(d) for d in state.book.outstanding if about(d, account)],
     }
     value |= margin_facts(margin)
     if as_json:
@@ -206,24 +206,24 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         )
     if value["lent"]:
         parts = [(r["chain"], f"{r['part_ppm'] / 10_000:.4f} %") for r in value["lent"]]
-        print_table(("chain", "part of the house"), parts, "Lent: keeper house show")
-    flying = [(r["kind"], r["chain"], moment(r["expiry"])) for r in value["outstanding"]]
-    print_table(("decision", "chain", "until"), flying, "On the way")
+        print_table(("chain", "share of the pool"), parts, "Liquidity pools: keeper house show")
+    pending = [(r["kind"], r["chain"], moment(r["expiry"])) for r in value["outstanding"]]
+    print_table(("decision", "chain", "until"), pending, "Pending decisions")
 
 
 @app.command()
 def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag = False) -> None:
-    """List every decision about an account that this node holds, oldest first."""
+    """List this node's archived decisions about an account, oldest first."""
     _, spec, archive = open_archive(home)
     account = account_id(spec, name, index)
     held = archive.newest_book()
-    flying = {decision.leaf for decision in held[1].outstanding} if held is not None else set()
+    pending = {decision.leaf for decision in held[1].outstanding} if held is not None else set()
     found = [
         {
             "view": view.header.view,
             "sealed": view.seal is not None,
-            "on_its_way": decision.leaf in flying,
-            **_flight(decision),
+            "on_its_way": decision.leaf in pending,
+            **_decision_row(decision),
             "fields": [list(f) if isinstance(f, tuple) else f for f in decision.fields],
         }
         for view in archive.since(0)
@@ -233,7 +233,7 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
     if as_json:
         print_json(found)
         return
-    columns = ("view", "decision", "chain", "until", "sealed", "on its way")
+    columns = ("view", "decision", "chain", "until", "sealed", "pending")
     cells = [
         (
             r["view"],

@@ -1,7 +1,7 @@
-"""What verbs share that read a contract or send an owner's transactions.
+"""Helpers for commands that read a contract or send an owner's transactions.
 
-A key file holds 64 hex digits, or is a keystore. It belongs to whoever owns the tokens, not to the
-keeper: a node's own keys never sign for a trader.
+A key file is a keystore or holds 64 hex digits. It belongs to the owner of the tokens: a keeper's
+own keys never sign for a trader.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,10 +27,10 @@ T = TypeVar("T")
 
 
 def read_secret(path: Path) -> bytes:
-    """Return the private key of a file; the password of a keystore is asked for.
+    """Return the private key in a file, and prompt for the password if it is a keystore.
 
     Raises:
-        KeyFileError: it has none, or the password is another one.
+        KeyFileError: the file has no key, or the password is wrong.
     """
     return keys.read_secret(
         path.expanduser(), lambda: str(typer.prompt("Password of the keystore", hide_input=True))
@@ -38,11 +38,11 @@ def read_secret(path: Path) -> bytes:
 
 
 def notes_of(settings: config.Config) -> Notes:
-    """Return what earlier tries have left under way."""
+    """Return the record of transactions that earlier attempts left unconfirmed."""
     return Notes(settings.home / "under-way.json")
 
 
-async def _as_owner(
+async def _with_sender(
     settings: config.Config,
     chain: ChainId,
     key: bytes | Sender,
@@ -60,17 +60,17 @@ async def _as_owner(
 def send(
     settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
 ) -> list[str]:
-    """Send transactions on one chain, wait until they are mined, return their hashes.
+    """Send transactions on one chain, wait until they are mined, and return their hashes.
 
-    Each hash is told on stderr as soon as there is one. Whoever repeats a verb whose transactions
-    are still under way goes on waiting for those; see `CliSender`.
+    Each hash is printed to stderr as soon as it is known. A repeated command waits for the pending
+    transactions of the earlier attempt; see `CliSender`.
 
     Raises:
-        LocalError: one was refused, reverted, or is not mined yet.
+        LocalError: a transaction was rejected, reverted, or is not mined yet.
         RemoteFault: no endpoint answers.
     """
     try:
-        return trio.run(_as_owner, settings, chain, key, lambda owner: owner.send(sends))
+        return trio.run(_with_sender, settings, chain, key, lambda owner: owner.send(sends))
     except NotSigned as fault:
         raise UnreachableError(fault.detail, where=fault.culprit, remedy=fault.remedy) from fault
 
@@ -78,12 +78,12 @@ def send(
 def resumes(
     settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
 ) -> bool:
-    """Return whether `send` would go on with what an earlier try of these calls has left.
+    """Return whether `send` would resume an earlier attempt of these calls.
 
     Raises:
         RemoteFault: no endpoint answers.
     """
-    found: bool = trio.run(_as_owner, settings, chain, key, lambda owner: owner.resumes(sends))
+    found: bool = trio.run(_with_sender, settings, chain, key, lambda owner: owner.resumes(sends))
     return found
 
 
@@ -96,7 +96,7 @@ async def _call(settings: config.Config, chain: ChainId, method: str, *params: A
 def ask(
     settings: config.Config, chain: ChainId, to: bytes, name: str, function: str, *args: object
 ) -> tuple[Any, ...]:
-    """Return what a view function of one of our contracts answers at the head.
+    """Call a view function of a network contract at the latest block.
 
     Raises:
         RemoteFault: no endpoint answers.

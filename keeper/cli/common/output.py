@@ -1,4 +1,4 @@
-"""What every verb has in common: `--home`, `--json`, a table for people or JSON for machines."""
+"""Options and output that all commands share: `--home`, `--json`, tables and JSON."""
 
 import json
 import os
@@ -20,16 +20,16 @@ from keeper.common.text import printable
 from keeper.transactions.request import FIRST_TIME
 
 Home = Annotated[Path, typer.Option(help="The node's home.")]
-Index = Annotated[int, typer.Option(min=0, help="Which of the owner's accounts.")]
-JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON for machines.")]
+Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin account.")]
+JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 PIPED = 10_000
-"""Columns where no terminal says how many: another program reads whole lines."""
+"""Console width when the output is piped, so that lines are not wrapped."""
 
 
 def console(*, err: bool = False) -> Console:
-    """Return a console that obeys NO_COLOR, and is plain and breaks no line when piped."""
+    """Return a console that obeys NO_COLOR, and neither styles nor wraps piped output."""
     out = Console(stderr=err, highlight=False)
     if not out.is_terminal and "COLUMNS" not in os.environ:
         out.width = PIPED
@@ -41,20 +41,20 @@ def printable_lines(text: str) -> str:
     return "\n".join(printable(line) for line in text.split("\n"))
 
 
-def print_out(what: RenderableType) -> None:
-    """Print something; a pipe gets no blanks at the ends of its lines."""
+def print_out(content: RenderableType) -> None:
+    """Print a renderable. Piped output has no trailing spaces."""
     out = console()
-    what = printable_lines(what) if isinstance(what, str) else what
+    content = printable_lines(content) if isinstance(content, str) else content
     if out.is_terminal:
-        out.print(what)
+        out.print(content)
         return
-    with out.capture() as said:
-        out.print(what)
-    sys.stdout.write("".join(f"{line.rstrip()}\n" for line in said.get().splitlines()))
+    with out.capture() as captured:
+        out.print(content)
+    sys.stdout.write("".join(f"{line.rstrip()}\n" for line in captured.get().splitlines()))
 
 
 def print_json(value: Any) -> None:
-    """Print one JSON value on one line; bytes are 0x text."""
+    """Print one JSON value on one line, with bytes as 0x-prefixed hex."""
 
     def plain(item: object) -> object:
         if isinstance(item, bytes):
@@ -65,12 +65,12 @@ def print_json(value: Any) -> None:
 
 
 def moment(at: int) -> str:
-    """Return when a decision ends: a time, or a block where its contracts count those."""
+    """Format a decision's expiry: a time, or a block number if its contracts count blocks."""
     return f"block {at}" if at < FIRST_TIME else datetime.fromtimestamp(at, UTC).isoformat(" ")
 
 
 def until(at: int) -> dict[str, Any]:
-    """Return the same for machines."""
+    """Return a decision's expiry as a JSON field."""
     return {"until_block" if at < FIRST_TIME else "until": at}
 
 
@@ -90,7 +90,7 @@ def print_rows(title: str, rows: Iterable[tuple[str, object]]) -> None:
 
 
 def print_value(title: str, value: Mapping[str, object], *, as_json: bool) -> None:
-    """Print names and values: two columns for people, an object for machines."""
+    """Print names and values as two columns or as a JSON object."""
     if as_json:
         print_json(value)
     else:
@@ -106,15 +106,15 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title:
 
 
 def print_sent(transactions: Sequence[str], title: str = "Sent") -> None:
-    """Print the hashes of transactions that a verb has sent."""
+    """Print the hashes of the transactions that a command sent."""
     print_table(("transaction",), [(transaction,) for transaction in transactions], title)
 
 
 def address_of(text: str, where: str) -> bytes:
-    """Return the 20 bytes of an address.
+    """Parse an address into 20 bytes.
 
     Raises:
-        ConfigError: it is none, or is the zero address, or a letter of it was mistyped.
+        ConfigError: it is malformed, is the zero address, or has a wrong checksum.
     """
     try:
         return read_address(text)

@@ -1,17 +1,17 @@
 """`keeper flow plan | check | reduce | draft | open | lock | status | trace | pay | escape`.
 
-    plan    offers.json ─▶ the best route now ─▶ legs.json (keeper/cli/flow/plan.py)
-    check   flow.json, plan.json ─▶ is the plan sound, and does the flow carry it out?
-    reduce  an account's positions at all venues ─▶ legs.json (keeper/cli/flow/reduce.py)
-    draft   legs.json ─▶ flow.json with its times, the same file for every payer
-    open    flow.json ─▶ id; with a payer's key: place its deposits, or lock where there are none
-    lock    with a payer's key: once all deposits are placed, lock its legs
-    status  every flow of the newest certified cut: legs, outcome, what each chain has taken
-    trace   one flow: its legs, then every outcome this node holds
-    pay     send settled legs and lost deposits to whom they belong; anyone may
-    escape  take legs back when no outcome came for days
+    plan     find the best route from offers.json, and write legs.json (plan.py)
+    check    verify plan.json, and that flow.json implements it (check.py)
+    reduce   write legs.json that reduces an account's positions at all venues (reduce.py)
+    draft    add deadlines to legs.json, and write the flow.json that all payers share
+    open     show a flow's id; with a payer's key, place its deposits, or lock if there are none
+    lock     lock a payer's legs once all deposits are placed
+    status   the flows in the latest certified cut: legs, outcome and settlement on each chain
+    trace    one flow's legs and archived outcomes
+    pay      pay out settled legs and forfeited deposits; any account may call it
+    escape   reclaim legs after days without an outcome
 
-Nobody has to announce a flow: keepers see its legs, and decide when they are the whole flow.
+A flow needs no announcement: keepers observe its legs and decide once all of them are present.
 """
 
 import json
@@ -47,7 +47,9 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.settlement.flow import FlowState
 from keeper.transactions.batch_sender import BatchCall
 
-app = typer.Typer(no_args_is_help=True, help="Atomic flows: all legs on all chains, or none.")
+app = typer.Typer(
+    no_args_is_help=True, help="Run atomic flows, which settle on all chains or on none."
+)
 
 app.command("plan")(plan.plan)
 app.command("reduce")(reduce.reduce)
@@ -72,15 +74,15 @@ def draft(
     out: Annotated[Path, typer.Option(help="Where to write the flow.")],
     home: Home = Path(),
     within_s: Annotated[
-        int, typer.Option("--within", min=1, max=MAX_WAIT_S, help="Seconds until all is locked.")
+        int, typer.Option("--within", min=1, max=MAX_WAIT_S, help="Seconds allowed for locking.")
     ] = 900,
     deposits_s: Annotated[
         int, typer.Option("--deposits-within", min=1, help="Seconds until deposits are placed.")
     ] = 300,
-    number: Annotated[int, typer.Option(help="Tell flows with the very same legs apart.")] = 0,
+    number: Annotated[int, typer.Option(help="Distinguishes flows with identical legs.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Give legs their times, and write the one flow that every payer opens."""
+    """Add deadlines to legs, and write the flow file that every payer opens."""
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     wanted = [leg for path in legs for leg in read_legs(spec, read_json(path), str(path))]
@@ -114,7 +116,7 @@ def lock(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Lock a payer's legs; refused while a deposit is missing: till then nobody has to lock."""
+    """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
     settings = config.load(home.resolve())
     flow = read_flow(network.load(settings.network_file), read_json(file), str(file))
     for at, leg in enumerate(flow.legs):
@@ -134,7 +136,7 @@ def _stage(settings: config.Config, flow: Flow, index: int) -> int:
 
 
 def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) -> list[str]:
-    """Approve, then pledge or lock every leg of one payer that is not; return the transactions."""
+    """Approve, then pledge or lock a payer's remaining legs. Return the transaction hashes."""
     payer, sent, mine = address_of(secret), list[str](), False
     wanted = LOCKED if function == "prepare" else PLEDGED
     for index, leg in enumerate(flow.legs):
@@ -176,7 +178,7 @@ def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
 
 
 def effect(leg: FlowLeg) -> str:
-    """Return what a leg does on commit, in words."""
+    """Describe the effect of a leg on commit."""
     if leg.trades:
         does = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
         return f"{does} {symbol_text(leg.market)} of account {leg.account}"
@@ -238,16 +240,16 @@ def _find(state: CertifiedState, name: str) -> dict[str, Any]:
     return found[0]
 
 
-Name = Annotated[str, typer.Argument(help="The id of a flow, or how it begins.")]
+Name = Annotated[str, typer.Argument(help="A flow id, or a prefix of it.")]
 
 
 @app.command()
 def status(
-    name: Annotated[str, typer.Argument(help="How the id begins; every flow if empty.")] = "",
+    name: Annotated[str, typer.Argument(help="A prefix of the id; all flows by default.")] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show flows of the newest certified cut."""
+    """Show the flows in the latest certified cut."""
     state = load_state(home)
     found = [_find(state, name)] if name else flows_of(state)
     if as_json:
@@ -259,13 +261,13 @@ def status(
         for flow in found
         for leg in flow["legs"]
     ]
-    columns = ("flow", "outcome", "leg", "chain", "amount", "does", "its chain says", "leg is")
+    columns = ("flow", "outcome", "leg", "chain", "amount", "does", "on its chain", "leg state")
     print_table(columns, cells, "Flows")
 
 
 @app.command()
 def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Show one flow, and every outcome for it that this node holds, oldest first."""
+    """Show one flow and this node's archived outcomes for it, oldest first."""
     flow = _find(load_state(home), name)
     _, _, archive = open_archive(home)
     found: list[dict[str, Any]] = [
@@ -284,7 +286,7 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         print_json(flow | {"decisions": found})
         return
     rows = [("id", "0x" + flow["flow"].hex()), ("outcome", flow["outcome"])]
-    rows += [("late", ", ".join(f"leg {at}" for at in flow["late"]) or "nobody")]
+    rows += [("late", ", ".join(f"leg {at}" for at in flow["late"]) or "none")]
     rows += [
         (
             f"leg {leg['index']}",
@@ -300,11 +302,11 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
 @app.command()
 def pay(
     name: Name,
-    key: Annotated[Path, typer.Option(help="Key file of whoever pays the gas.")],
+    key: Annotated[Path, typer.Option(help="Key file that pays the gas.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Send every settled leg and every lost deposit to whom they belong."""
+    """Pay out a flow's settled legs and forfeited deposits to their recipients."""
     state = load_state(home)
     flow, secret = _find(state, name), read_secret(key)
     settings = config.load(home.resolve())
@@ -312,7 +314,7 @@ def pay(
     for call in payments(state.spec, state.tables, flow["flow"]):
         try:
             sent += send(settings, call.chain, secret, [BatchCall(call.to, call.data)])
-        except LocalError as error:  # one that nobody can be paid keeps nobody else waiting
+        except LocalError as error:  # one failed payment must not block the others
             refused.append((call.chain, str(error)))
     if as_json:
         rows = [{"chain": chain, "error": error} for chain, error in refused]
@@ -332,10 +334,10 @@ def escape(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Take a payer's legs back when no outcome came for days: for a quorum that is lost for good.
+    """Reclaim a payer's legs after days without an outcome, if the quorum is permanently lost.
 
-    An escrow refuses it before, and where there is an outcome. It trades atomicity away: an outcome
-    that comes after all finds these legs gone.
+    The escrow refuses this earlier, or if it has an outcome. It gives up atomicity: a later outcome
+    no longer applies to these legs.
     """
     settings = config.load(home.resolve())
     flow = read_flow(network.load(settings.network_file), read_json(file), str(file))

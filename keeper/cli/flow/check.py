@@ -1,10 +1,10 @@
-"""`keeper flow check`: whether a flow carries a plan out, and whether the plan is a good one.
+"""`keeper flow check`: verify a route plan, and that a flow implements it.
 
-    plan.json ─▶ its lanes as this node sees them ─▶ can each carry its part, and is nothing that
-                 the plan leaves out better by more than the gap?
-    flow.json ─▶ every payment of the plan, and whatever else is in it
+    plan.json   each lane must be able to carry its part, and no unused lane may be better by more
+                than the allowed gap
+    flow.json   must contain every payment of the plan; other legs are listed
 
-For whoever is asked to pay a part: the files are somebody else's, the state is this node's own.
+A payer runs this on files from another party. The lane state comes from this node.
 """
 
 from pathlib import Path
@@ -25,23 +25,25 @@ from keeper.settings import config
 
 def check(
     file: Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")],
-    plan: Annotated[Path, typer.Option("--plan", help="plan.json of whoever planned it.")],
+    plan: Annotated[Path, typer.Option("--plan", help="The planner's plan.json.")],
     offers: Annotated[Path, typer.Option("--offers", help="JSON list of makers' offers.")],
     home: Home = Path(),
     gap_ppm: Annotated[
         int,
-        typer.Option("--gap", min=0, max=PPM, help="How far below its bound it may be, in ppm."),
+        typer.Option("--gap", min=0, max=PPM, help="Allowed gap to the optimal bound, in ppm."),
     ] = 1_000,
     deposit_ppm: Annotated[
         int, typer.Option("--deposit", min=0, max=PPM, help="Deposit to expect, in ppm.")
     ] = 10_000,
     as_json: JsonFlag = False,
 ) -> None:
-    """Check the plan behind a flow before paying a part of it; status 1 if anything is wrong.
+    """Check the plan behind a flow before you pay a part of it; exit with 1 on any problem.
 
-    The lanes are those of the offers, as this node sees them now: what the makers hold, owe and
-    took lately, and what is stopped. What makers gave for this flow already counts as theirs.
-    Legs that are no part of the plan are listed: they are for you to agree to, or not.
+    The lanes come from the offers and this node's current state: the makers' balances, obligations
+    and
+    recent fees, and the circuit breakers. Funds that makers have already committed to this flow
+    count
+    as available. Legs outside the plan are listed for you to review.
     """
     state = load_state(home)
     settings = config.load(home.resolve())
@@ -62,7 +64,7 @@ def check(
     faults = list(found.faults)
     if planned.deposit_ppm != deposit_ppm:
         expected = f"not {deposit_ppm} ppm: see --deposit"
-        faults.append(f"the plan reckons with deposits of {planned.deposit_ppm} ppm, {expected}")
+        faults.append(f"the plan assumes deposits of {planned.deposit_ppm} ppm, {expected}")
     if seconds == 0:
         faults.append("the account may be liquidated before anything arrives")
     beyond = [{"index": leg.index, **plain_leg(leg)} for leg in found.beyond]
@@ -94,7 +96,7 @@ def _show(value: dict[str, Any], beyond: list[dict[str, Any]]) -> None:
             (leg["index"], leg["chain"], leg["payer"], leg["amount"], _does(leg)) for leg in beyond
         ]
         columns = ("leg", "chain", "payer", "amount", "does")
-        print_table(columns, cells, "Legs that are no part of the plan")
+        print_table(columns, cells, "Legs outside the plan")
     for fault in value["faults"]:
         console().print(f"[red]wrong[/]: {fault}", soft_wrap=True)
     if not value["faults"]:

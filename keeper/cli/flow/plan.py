@@ -1,10 +1,10 @@
-"""`keeper flow plan`: collateral to a margin account, over the makers' lanes as they are now.
+"""`keeper flow plan`: route collateral to a margin account over the makers' current lanes.
 
-offers.json, newest certified cut ─▶ what each maker holds and owes, what is stopped ─┐
-escrows' logs up to the cut ───────▶ what it kept lately, and how long it took ───────┴▶ lanes
-amount, or health to reach ─▶ route within the time the account surely holds ─▶ legs, plan
+offers.json, latest certified cut ─▶ makers' balances and obligations, breakers ─┐
+escrow logs up to the cut ─────────▶ makers' recent fees and delivery times ─────┴▶ lanes
+amount or target health ─▶ a route that arrives while the account is still safe ─▶ legs, plan
 
-The plan is for whoever is asked to pay a part of it: keeper/cli/flow/check.py.
+Other payers verify the plan with `keeper flow check`.
 """
 
 import json
@@ -43,11 +43,11 @@ def plan(
     offers: Annotated[Path, typer.Argument(help="JSON list of makers' offers.")],
     origin: Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")],
     target: Annotated[str, typer.Option("--to", help="Where they are needed, as chain:SYMBOL.")],
-    account: Annotated[str, typer.Option(help="Margin account that gets them, 32 bytes.")],
-    payer: Annotated[str, typer.Option(help="Whose funds they are, an address.")],
+    account: Annotated[str, typer.Option(help="The receiving margin account, 32 bytes.")],
+    payer: Annotated[str, typer.Option(help="Address of the funds' owner.")],
     out: Annotated[Path, typer.Option(help="Where to write the legs.")],
     home: Home = Path(),
-    amount: Annotated[int, typer.Option(min=0, help="What must arrive; 0: see --health.")] = 0,
+    amount: Annotated[int, typer.Option(min=0, help="Amount to deliver; 0 uses --health.")] = 0,
     health_ppm: Annotated[
         int, typer.Option("--health", min=0, help="Health to reach, in ppm, instead of an amount.")
     ] = 0,
@@ -60,10 +60,11 @@ def plan(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Find the best way for collateral now, and write its legs for `keeper flow draft`.
+    """Find the best route for collateral, and write its legs for `keeper flow draft`.
 
-    Each offer: maker, origin, destination, asset, fee_ppm, p50_ms, p95_ms, and fee_fixed or not.
-    Fee and times are what the escrows show of the maker lately, once that is enough to go by.
+    An offer has maker, origin, destination, asset, fee_ppm, p50_ms, p95_ms and optionally
+    fee_fixed.
+    Once the escrows show enough deliveries by a maker, its observed fee and times are used instead.
     """
     state = load_state(home)
     settings = config.load(home.resolve())
@@ -89,7 +90,7 @@ def plan(
         raise ConfigError(f"the route cannot be paid: {error}", where=str(offers)) from error
     made = plan_of(graph, found)
     if faults := overdrawn(graph, made):
-        remedy = "leave all of its offers to there but one out, or ask for less"
+        remedy = "keep only one of this maker's offers to that destination, or request less"
         raise ConfigError(faults[0], where=str(offers), remedy=remedy)
     out.write_text(json.dumps([plain_leg(leg) for leg in legs], indent=2) + "\n")
     if plan_out is not None:
@@ -101,12 +102,14 @@ def plan(
 def _wanted(
     state: CertifiedState, account: bytes, place: Place, amount: int, health_ppm: int
 ) -> tuple[int, int]:
-    """Return what must arrive, and within how many seconds (0: the account is in no danger)."""
+    """Return the amount that must arrive and the deadline in seconds (0 if there is no risk)."""
     exposed = _exposed(state, account)
     if exposed is None:
         if not amount:
             raise ConfigError(
-                "the account has no health to reach", where="--health", remedy="give an --amount"
+                "the account has no positions, so it has no health factor",
+                where="--health",
+                remedy="give an --amount",
             )
         return amount, 0
     legs, margin = exposed
@@ -114,11 +117,14 @@ def _wanted(
     price = state.book.prices.get(place.asset)
     if not amount:
         if asset is None or price is None:
-            raise ConfigError(f"{symbol_text(place.asset)} counts for nothing", where="--to")
+            raise ConfigError(
+                f"{symbol_text(place.asset)} is not accepted as collateral, or has no price",
+                where="--to",
+            )
         short = need(margin.equity, margin.requirement, health_ppm)
         amount = units_of(short, price.price_e8, asset.decimals, asset.haircut_ppm)
     if not amount:
-        raise ConfigError("the account is that healthy already", where="--health")
+        raise ConfigError("the account already has that health factor", where="--health")
     seconds = _seconds(state, legs, margin)
     if not seconds:
         raise ConfigError(
@@ -130,10 +136,10 @@ def _wanted(
 
 
 def _exposed(state: CertifiedState, account: bytes) -> tuple[tuple[Leg, ...], AccountMargin] | None:
-    """Return an account's legs and margin, or None where it has no positions to lose.
+    """Return an account's legs and margin, or None if it has no positions at risk.
 
     Raises:
-        ConfigError: it has some of which no price is agreed.
+        ConfigError: one of its markets has no agreed price.
     """
     legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())
     if not legs:
@@ -145,7 +151,7 @@ def _exposed(state: CertifiedState, account: bytes) -> tuple[tuple[Leg, ...], Ac
 
 
 def seconds_held(state: CertifiedState, account: bytes) -> int | None:
-    """Return for how many seconds an account surely stays healthy, or None: it is in no danger."""
+    """Return the seconds for which an account is sure to stay healthy; None if not at risk."""
     exposed = _exposed(state, account)
     return None if exposed is None else _seconds(state, *exposed)
 
@@ -162,7 +168,7 @@ def conditions(
     deposit_ppm: int,
     flow: Flow | None = None,
 ) -> Mapping[MakerOffer, Condition]:
-    """Read what every lane is like now; what makers gave for `flow` counts as theirs still."""
+    """Read the state of each lane. Funds that makers committed to `flow` count as available."""
     parameters = state.parameters
     price, asset = state.book.prices.get(place.asset), parameters.margin.asset_of.get(place.asset)
     if price is None or asset is None:
@@ -172,15 +178,15 @@ def conditions(
         )
     if state.differing:
         raise ConfigError(
-            "the endpoint does not show what the keepers agreed on",
+            "the endpoint's data differs from the certified state",
             where=f"chain {state.differing[0]}",
-            remedy="set another endpoint; keeper doctor says more",
+            remedy="set another endpoint; keeper doctor has details",
         )
     chains = {spec.id for spec in state.spec.chains}
-    strange = {chain for offer in offers for chain in (offer.origin, offer.destination)} - chains
-    if strange:
+    unknown = {chain for offer in offers for chain in (offer.origin, offer.destination)} - chains
+    if unknown:
         raise ConfigError(
-            f"offers for chain {min(strange)}, which the network does not have", where="OFFERS"
+            f"offers for chain {min(unknown)}, which the network does not have", where="OFFERS"
         )
     limit = units_of(parameters.breakers.lane_capacity, price.price_e8, asset.decimals, 0)
     promised = owed(state.spec, state.tables, () if flow is None else (flow.id,))
@@ -200,7 +206,7 @@ def conditions(
 
 
 def _given(settings: config.Config, flow: Flow, chain: ChainId, token: bytes, payer: bytes) -> int:
-    """Return what a payer has placed and locked of a token for a flow that is not settled."""
+    """Return the amount of a token that a payer has deposited or locked for an unsettled flow."""
     given = 0
     for leg in flow.legs:
         if (leg.chain, leg.token, leg.payer) == (chain, token, payer):

@@ -1,7 +1,7 @@
-"""`keeper flow reduce`: positions at several venues down together, until an account is healthy.
+"""`keeper flow reduce`: reduce positions at several venues atomically to restore an account.
 
-newest certified cut ─▶ margin, positions ─▶ the least share of each that reaches --health
-governance's limit per market ─▶ legs.json for `keeper flow draft`
+From the latest certified cut, it finds the smallest share of each position that reaches --health,
+checks the governance limit per market, and writes legs.json for `keeper flow draft`.
 """
 
 import json
@@ -24,10 +24,10 @@ from keeper.settings import config
 
 
 def reduce(
-    owner: Annotated[str, typer.Option(help="Whose positions they are, an address.")],
+    owner: Annotated[str, typer.Option(help="Address of the positions' owner.")],
     out: Annotated[Path, typer.Option(help="Where to write the legs.")],
     home: Home = Path(),
-    index: Annotated[int, typer.Option(min=0, help="Which of the owner's margin accounts.")] = 0,
+    index: Annotated[int, typer.Option(min=0, help="Index of the owner's margin account.")] = 0,
     health_ppm: Annotated[
         int, typer.Option("--health", min=PPM, help="Health to reach, in ppm.")
     ] = 1_150_000,
@@ -36,17 +36,19 @@ def reduce(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Plan to reduce an account's positions at all venues at once, by the same share of each.
+    """Plan to reduce an account's positions at all venues at once, each by the same share.
 
-    The owner locks the legs by `keeper flow draft` and `keeper flow open`: all are reduced or none.
+    The owner locks the legs with `keeper flow draft` and `keeper flow open`. Either all positions
+    are
+    reduced or none.
     """
     state = load_state(home)
     settings = config.load(home.resolve())
     try:
-        who, only = read_address(owner), {symbol(text) for text in market or ()}
+        address, only = read_address(owner), {symbol(text) for text in market or ()}
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
-    account = state.spec.account(who, index)
+    account = state.spec.account(address, index)
     legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())
     positions = [leg for leg in reducible(state.spec, legs) if not only or leg.market in only]
     if not 0 < len(positions) <= MAX_LEGS:
@@ -63,7 +65,9 @@ def reduce(
     try:
         found = plan(engine, legs, positions, fees, health_ppm)
     except Unpriced as error:
-        raise ConfigError(f"no margin without a price: {error}", where="--owner") from error
+        raise ConfigError(
+            f"cannot compute the margin without a price: {error}", where="--owner"
+        ) from error
     if found is None:
         raise ConfigError(
             f"closing all of it does not bring the health to {health_ppm} ppm",
@@ -71,17 +75,17 @@ def reduce(
             remedy="bring collateral: keeper flow plan",
         )
     if not found.closes:
-        raise ConfigError("the account is that healthy already", where="--health")
-    most = state.parameters.liquidation.window_value
+        raise ConfigError("the account already has that health factor", where="--health")
+    limit = state.parameters.liquidation.window_value
     for (chain, name), value in found.values(engine).items():
-        if value > most:
+        if value > limit:
             raise ConfigError(
-                f"{value} µUSD of {symbol_text(name)} on chain {chain} is more than the {most} "
+                f"{value} µUSD of {symbol_text(name)} on chain {chain} is more than the {limit} "
                 "that flows may close in a window",
                 where="--health",
-                remedy="aim lower, and do it again when it is done",
+                remedy="choose a lower --health, and repeat after the flow has settled",
             )
-    rows = [plain_leg(leg) for leg in legs_of(state.spec, found, who, index)]
+    rows = [plain_leg(leg) for leg in legs_of(state.spec, found, address, index)]
     out.write_text(json.dumps(rows, indent=2) + "\n")
     _show(found, rows, as_json)
 

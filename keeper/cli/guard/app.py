@@ -62,7 +62,9 @@ def place_of(text: str) -> tuple[ChainId, bytes]:
     name, colon, asset = text.partition(":")
     chain = int(name) if name.isdecimal() else chain_ids().get(name.lower())
     if not colon or chain is None or not asset.isascii() or not 0 < len(asset) <= 32:
-        raise ConfigError(f"{text!r} names no funds", where="--from", remedy="like 42161:USDC")
+        raise ConfigError(
+            f"{text!r} is not CHAIN:ASSET", where="--from", remedy="for example 42161:USDC"
+        )
     return ChainId(chain), symbol(asset)
 
 
@@ -81,7 +83,7 @@ def add(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Guard an account, or change the given options of one. A running keeper takes it up."""
+    """Guard an account, or change its options. A running keeper applies the change."""
 
     def given(name: str, value: str) -> str | None:
         source = context.get_parameter_source(name)

@@ -1,4 +1,4 @@
-"""`keeper guard backtest`: what the guard would have saved over past prices."""
+"""`keeper guard backtest`: simulate the guard on historical prices."""
 
 import random
 from pathlib import Path
@@ -82,14 +82,16 @@ def backtest(
     positions: Annotated[
         int, typer.Option(min=1, max=10_000, help="How many loans or pairs.")
     ] = 100,
-    seed: Annotated[int, typer.Option(help="Draws their health factors, funds and delays.")] = 1,
+    seed: Annotated[int, typer.Option(help="Seed for health factors, funds and delays.")] = 1,
     block_time: Annotated[
         int, typer.Option(min=1, max=30, help="Seconds per block: 2 on Base, 12 on Ethereum.")
     ] = BLOCK_S,
     pair: Annotated[
         bool, typer.Option("--pair", help="Replay hedged pairs of perpetuals in place of loans.")
     ] = False,
-    leverage: Annotated[int, typer.Option(min=2, max=25, help="Of each leg of a pair.")] = 10,
+    leverage: Annotated[
+        int, typer.Option(min=2, max=25, help="Leverage of each leg of a pair.")
+    ] = 10,
     reserve: Annotated[str, typer.Option(help="A pair's reserve, of one leg's value.")] = "10%",
     as_json: JsonFlag = False,
 ) -> None:
@@ -160,10 +162,10 @@ def _rows(outcomes: BacktestOutcomes) -> list[tuple[str, object]]:
 
 
 def loans_of(start: MarketView, market: str, rng: random.Random) -> list[Case]:
-    """Return the loans of dollars against one coin, with funds drawn in proportion to them.
+    """Return the USDC loans against one asset, with random funds in proportion to their debt.
 
     Raises:
-        ValueError: no account has one.
+        ValueError: no account has such a loan.
     """
     prices = {price.market: price for price in start.prices}
     coin = market_of(market) if market else None
@@ -182,7 +184,7 @@ def loans_of(start: MarketView, market: str, rng: random.Random) -> list[Case]:
             health = worth * THRESHOLD_PPM // debt
             found.append(Case(health, here, elsewhere, case.latency, case.order, debt))
     if not found:
-        raise ValueError("no account owes dollars against that coin, which is what the guard keeps")
+        raise ValueError("no account owes dollars against that asset, so there is nothing to guard")
     return found
 
 

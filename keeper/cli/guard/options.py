@@ -29,7 +29,7 @@ _GROUPED = re.compile(r"[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
 """A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
 
 
-def number_of(text: str, where: str, least: str, most: str) -> int:
+def number_of(text: str, where: str, minimum: str, maximum: str) -> int:
     """Return a decimal number in millionths.
 
     Raises:
@@ -40,11 +40,11 @@ def number_of(text: str, where: str, least: str, most: str) -> int:
         value = Decimal(plain.replace(",", "") if _GROUPED.fullmatch(plain) else plain)
     except InvalidOperation:
         value = Decimal("NaN")
-    if not value.is_finite() or not Decimal(least) <= value <= Decimal(most):
+    if not value.is_finite() or not Decimal(minimum) <= value <= Decimal(maximum):
         raise ConfigError(
             f"{text!r} is not possible",
             where=where,
-            remedy=f"a number from {least} to {most}, with a point before its fraction",
+            remedy=f"a number from {minimum} to {maximum}, with a point before its fraction",
         )
     return int(value * PPM)
 

@@ -93,7 +93,7 @@ def open_order(
         begun = None
     asked_for = begun or asked(home, row, wanted, now)
     made = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=asked_for)
-    if begun and nonce:  # it may be open already, and have taken the number before
+    if begun and nonce:  # an order that is already open used the previous nonce
         before = resolve(spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=begun)
         (locked,) = ask(settings, origin.id, settler, "Intents", "orders", before.order_id)
         made = before if int(locked[0], 16) else made
@@ -102,7 +102,7 @@ def open_order(
 
 
 def _begun(settings: config.Config, settler: bytes, order: Order, now: int) -> OnchainOrder | None:
-    """Return this very order where an earlier try has left it under way, with its deadline."""
+    """Return this order with its deadline if an earlier attempt left it unconfirmed."""
     for to, data in notes_of(settings).calls():
         deadline = int.from_bytes(data[36:68], "big")
         found = OnchainOrder(deadline, order.encode())
@@ -133,7 +133,7 @@ def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
         for spec in state.spec.chains
         if spec.id in state.tables
     }
-    flying = {
+    pending = {
         decision.fields[0]: decision.kind
         for decision in state.book.outstanding
         if decision.kind in ("Filled", "Unfilled")
@@ -147,7 +147,7 @@ def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
             "input_amount": order.input_amount,
             "output_amount": order.amount,
             "fill_deadline": order.fill_deadline,
-            "state": _state(order, delivered.get(order.destination, {}), flying),
+            "state": _state(order, delivered.get(order.destination, {}), pending),
         }
         for spec in state.spec.chains
         if spec.id in state.tables
@@ -156,24 +156,24 @@ def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
 
 
 def _state(
-    order: OpenOrder, delivered: Mapping[tuple[bytes, bytes], bytes], flying: Mapping[Any, str]
+    order: OpenOrder, delivered: Mapping[tuple[bytes, bytes], bytes], pending: Mapping[Any, str]
 ) -> str:
     filled = (order.id, order.data_hash) in delivered
     if order.closed:
         return "filled and paid" if filled else "refunded"
-    if order.id in flying:
+    if order.id in pending:
         return "paying the filler" if filled else "refunding"
     return "filled" if filled else "open"
 
 
 @app.command()
 def escape(
-    name: Annotated[str, typer.Argument(help="An order's id, or how it begins.")],
+    name: Annotated[str, typer.Argument(help="An order id, or a prefix of it.")],
     key: Annotated[Path, typer.Option(help="Key file that pays the gas.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Give an order's input back to its user; the settler refuses until days after the deadline."""
+    """Refund an order's input without keepers. The settler allows it days after the deadline."""
     state = load_state(home)
     found = [row for row in orders_of(state) if row["order"].hex().startswith(_prefix(name))]
     if not name or len(found) != 1:
@@ -194,7 +194,7 @@ def collect(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Send what a token refused when an order was closed; without a key, show how much it is."""
+    """Collect a payout that failed when an order closed. Without a key, show the amount."""
     settings = config.load(home.resolve())
     try:
         spec = network.load(settings.network_file).chain(ChainId(chain))
@@ -228,7 +228,7 @@ def _sent(sent: list[str], as_json: bool) -> None:
 @app.command()
 def status(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(help="How the id begins; every order if empty.")] = "",
+    name: Annotated[str, typer.Argument(help="A prefix of the id; all orders by default.")] = "",
     network: Network = None,
     key: KeyFile = None,
     owner: Annotated[str, typer.Option(help="The owner's address, instead of --key.")] = "",

@@ -1,9 +1,9 @@
-"""`keeper intent sign | open-for`: orders that a user only signs, and anybody opens.
+"""`keeper intent sign | open-for`: gasless orders, signed by a user and opened by any account.
 
 order.json, key ─▶ GaslessCrossChainOrder ─▶ EIP-712 signature ─▶ signed.json
-signed.json ─▶ is it the user's signature? may the settler take the input? ─▶ openFor
+signed.json ─▶ verify the signature and the settler's allowance ─▶ openFor
 
-The user lets the settler take the input once, and needs no coin for gas from then on.
+The user approves the settler once, and needs no gas after that.
 """
 
 import json
@@ -40,9 +40,9 @@ def sign(
     ] = 600,
     as_json: JsonFlag = False,
 ) -> None:
-    """Sign an order that anybody may open; its user pays no gas.
+    """Sign an order that any account may open, so that its user pays no gas.
 
-    The settler takes the input when it is opened: the user must have approved it for the token.
+    The settler takes the input when the order is opened, so the user must have approved the token.
     """
     settings = config.load(home.resolve())
     spec, row = network.load(settings.network_file), read_object(order)
@@ -53,7 +53,7 @@ def sign(
     signed = GaslessOrder(
         origin_settler=settler_of(origin),
         user=address_of(secret),
-        nonce=secrets.randbits(256),  # used once, in no order
+        nonce=secrets.randbits(256),  # an unordered, single-use nonce
         origin_chain=origin.id,
         open_deadline=min(now + open_within_s, inner.fill_deadline),
         fill_deadline=inner.fill_deadline,
@@ -64,17 +64,17 @@ def sign(
 
 
 def plain(order: GaslessOrder, signature: bytes) -> dict[str, Any]:
-    """Return what `signed_order` reads."""
+    """Return the JSON object that `signed_order` parses."""
     numbers = {name: getattr(order, name) for name in _NUMBERS}
     texts = {name: "0x" + getattr(order, name).hex() for name in _BYTES}
     return numbers | texts | {"signature": "0x" + signature.hex()}
 
 
 def signed_order(row: dict[str, Any], where: str) -> tuple[GaslessOrder, bytes]:
-    """Return an order and its user's signature.
+    """Parse an order and its user's signature.
 
     Raises:
-        ConfigError: a field is missing or impossible, or it is not the user's signature.
+        ConfigError: a field is missing or invalid, or the user did not sign it.
     """
     try:
         fields: dict[str, Any] = {name: row[name] for name in _NUMBERS}
@@ -96,8 +96,8 @@ def signed_order(row: dict[str, Any], where: str) -> tuple[GaslessOrder, bytes]:
 
 
 def open_for(
-    file: Annotated[Path, typer.Argument(help="What keeper intent sign wrote.")],
-    key: Annotated[Path, typer.Option(help="Key file of whoever pays the gas.")],
+    file: Annotated[Path, typer.Argument(help="The output of keeper intent sign.")],
+    key: Annotated[Path, typer.Option(help="Key file that pays the gas.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -107,17 +107,18 @@ def open_for(
     order, signature = signed_order(read_object(file), str(file))
     origin = next((chain for chain in spec.chains if chain.id == order.origin_chain), None)
     if origin is None or origin.contract("Intents") != order.origin_settler:
-        raise ConfigError("its settler is none of this network's", where=str(file))
+        raise ConfigError("the order's settler does not belong to this network", where=str(file))
     inner = decode_order(order.order_data)
-    (lets,) = ask(
+    (allowance,) = ask(
         *(settings, origin.id, inner.input_token, "DevToken", "allowance"),
         *(order.user, order.origin_settler),
     )
-    if lets < inner.input_amount:
+    if allowance < inner.input_amount:
         raise ConfigError(
-            f"the user lets the settler take {lets} of the {inner.input_amount} that it gives",
+            f"the settler's allowance is {allowance}, but the order's input is"
+            f" {inner.input_amount}",
             where=f"token 0x{inner.input_token.hex()} on chain {origin.id}",
-            remedy="the user approves the settler once",
+            remedy="the user must approve the settler for this token",
         )
     data = encode_call("Intents", "openFor", _struct(order), signature, b"")
     sent = send(settings, origin.id, read_secret(key), [BatchCall(order.origin_settler, data)])

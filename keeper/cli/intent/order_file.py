@@ -34,10 +34,10 @@ DEFAULT_WITHIN_S, MAX_WITHIN_S = 3_600, 365 * 86_400
 
 
 def read_object(path: Path) -> dict[str, Any]:
-    """Return the JSON object of a file.
+    """Return the JSON object in a file.
 
     Raises:
-        ConfigError: it is none.
+        ConfigError: the content is not a JSON object.
     """
     found = read_json(path)
     if not isinstance(found, dict):
@@ -146,7 +146,8 @@ def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> Onchain
     """Return an order with its deadline.
 
     Raises:
-        ConfigError: it is to arrive before an account's health falls, and that may be at any time.
+        ConfigError: the deadline depends on an account that may fall below `health_ppm` at any
+            time.
     """
     if "health_ppm" not in row:
         return OnchainOrder(now + within_s(row), order.encode())
@@ -158,10 +159,10 @@ def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> Onchain
 
 
 def _need(order: Order, health_ppm: int) -> MarginNeed:
-    """Return what an order brings as the need of the account that it goes into.
+    """Return an order's output as the margin need of the receiving account.
 
     Raises:
-        ConfigError: it goes to an address, which has no health.
+        ConfigError: the recipient is an address, not a margin account.
     """
     if not any(order.vault):
         raise ConfigError(
@@ -179,10 +180,10 @@ def _need(order: Order, health_ppm: int) -> MarginNeed:
 
 
 def _seconds(home: Path, need: MarginNeed) -> int:
-    """Return how long an account's health surely stays above its floor.
+    """Return the seconds for which an account's health factor is sure to stay above its floor.
 
     Raises:
-        ConfigError: no time is left, or the account or its health is not known.
+        ConfigError: no time is left, or the account or its health factor is unknown.
     """
     state = load_state(home)
     legs = accounts(state.spec, state.tables, state.book.rules).get(need.account, ())
@@ -202,7 +203,7 @@ def _seconds(home: Path, need: MarginNeed) -> int:
 
 
 def print_order(made: ResolvedOrder, sent: list[str], as_json: bool) -> None:
-    """Show an order, its id and what a filler needs."""
+    """Print an order, its id and the data that a filler needs."""
     (fill,) = made.fill_instructions
     value = {
         "order": made.order_id,

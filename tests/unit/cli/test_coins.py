@@ -50,10 +50,10 @@ def _payee() -> str:
 @pytest.mark.parametrize(
     ("amount", "to", "said"),
     [
-        ("0,5", _payee(), "no amount of coins"),
-        ("0.000000001", _payee(), "no amount of coins"),
-        ("-1", _payee(), "no amount of coins"),
-        ("nan", _payee(), "no amount of coins"),
+        ("0,5", _payee(), "not a valid amount"),
+        ("0.000000001", _payee(), "not a valid amount"),
+        ("-1", _payee(), "not a valid amount"),
+        ("nan", _payee(), "not a valid amount"),
         ("0.0009", _payee(), "not worth its fee"),
         ("1", "bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4", "not a litecoin-regtest address"),
         ("1", _payee()[:-1] + "q", "mistyped"),
@@ -70,7 +70,7 @@ def test_mistakes_are_named(
 
 def test_a_word_that_is_no_key_is_not_registered(sent: list[tuple[object, ...]]) -> None:
     for text in ("", "0x12", "ff" * 32, "zz" * 32):  # the third is no point of the curve
-        with pytest.raises(ConfigError, match="no public key"):
+        with pytest.raises(ConfigError, match="not a public key"):
             coins.register(text, Path("eth.key"))
     assert sent == []
 

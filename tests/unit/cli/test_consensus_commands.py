@@ -110,7 +110,7 @@ def test_a_file_that_is_no_evidence_is_refused(home: Path, tmp_path: Path, text:
 def test_a_pair_that_does_not_exist_or_hold_is_not_submitted(home: Path) -> None:
     with pytest.raises(ConfigError, match="no pair 3"):
         run(evidence.app, "submit", "3", "--home", home)
-    with pytest.raises(ConfigError, match="does not hold"):
+    with pytest.raises(ConfigError, match="is not valid for any committee"):
         run(evidence.app, "submit", "2", "--home", home)
 
 
@@ -132,16 +132,16 @@ def test_a_skipped_view_is_explained(home: Path) -> None:
     assert len(value["events"]) == 4
     newest = json.loads(run(explain.app, "--home", home, "--json")[1])
     assert (newest["view"], newest["verdict"]) == (9, "open: no certificate reached this keeper")
-    with pytest.raises(ConfigError, match="knows nothing"):
+    with pytest.raises(ConfigError, match="has no record"):
         run(explain.app, "99", "--home", home)
 
 
 @pytest.mark.parametrize(
     ("events", "verdict"),
     [
-        (("leader silent",), "its leader was silent while a quorum spoke"),
-        (("equivocation",), "its leader or a voter said two things"),
-        (("proposal", "not yet"), "too many keepers lacked data to judge the block in time"),
+        (("leader silent",), "its leader was inactive while a quorum was active"),
+        (("equivocation",), "its leader or a voter equivocated"),
+        (("proposal", "not yet"), "too many keepers lacked data to validate the block in time"),
         (("proposal",), "a block arrived, but its votes did not reach a quorum in time"),
         (("deadline",), "no valid proposal arrived before the deadline"),
     ],

@@ -141,7 +141,7 @@ def test_a_committee_is_made_in_its_home_of_what_can_be(
         "committee", "create", "card.json", "--home", ".", "--rules", 99
     )
     Path("other.bin").write_bytes(b"\0other")
-    assert "no share can be had" in refused("committee", "recover", "other.bin", "--home", ".")
+    assert "cannot recover a share" in refused("committee", "recover", "other.bin", "--home", ".")
 
 
 CCTP = """
@@ -178,7 +178,9 @@ def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Pat
     words = ["devnet", "up", "--report", tmp_path / "no" / "report.json"]
     assert "no such folder" in refused(*words)
     # the devnet makes its own folder; what is refused next is the price
-    assert "is no move" in refused(*words, "--dir", tmp_path / "no", "--shock", "up")
+    assert "is not a valid price change" in refused(
+        *words, "--dir", tmp_path / "no", "--shock", "up"
+    )
 
 
 def test_the_address_of_a_member_has_a_port(tmp_path: Path) -> None:

@@ -307,7 +307,7 @@ def test_a_node_that_waits_for_its_restart_is_told(folder: Path) -> None:
     assert not list(cli.waiting({"health": {}}, settings)), "a node of 0.1.0 names none"
     (found,) = cli.waiting({"policies": {kind: now | {"policy": "mine"}}}, settings)
     assert (found.grade, found.remedy) == (ODD, "restart the node")
-    assert "goes on with mine in" in found.says
+    assert "still runs mine in" in found.says
 
 
 # --- chains ---------------------------------------------------------------------------------------
