@@ -150,8 +150,8 @@ def _print_state(state: AccountState) -> None:
 def show(
     context: typer.Context,
     name: Annotated[
-        str, typer.Argument(help="The owner's address; with a home, also an account id.")
-    ] = "",
+        str | None, typer.Argument(help="The owner's address; with a home, also an account id.")
+    ] = None,
     network: Network = None,
     key: KeyFile = None,
     rpc: Rpc = None,
@@ -160,6 +160,7 @@ def show(
     as_json: JsonFlag = False,
 ) -> None:
     """Show an account's balances and positions on every chain, and its margin."""
+    name = name or ""
     if not name and key is None:
         raise ConfigError("no account is named", remedy="give the owner's address, or --key FILE")
     network = named_network(context, network)
