@@ -14,7 +14,7 @@ PEER, OTHER = peer_id_of(SEED), peer_id_of(bytes([2]) * 32)
 HOME = ("/ip4/10.0.0.1/tcp/4001",)
 
 
-def test_newest_record_wins_before_what_the_operator_wrote() -> None:
+def test_the_newest_record_precedes_configured_addresses() -> None:
     book = AddressBook([(PEER, "/ip4/10.0.0.9/tcp/1")])
     assert book.addresses(PEER) == ("/ip4/10.0.0.9/tcp/1",)
     assert book.learn(make_record(SEED, PEER, 5, HOME))
@@ -23,7 +23,7 @@ def test_newest_record_wins_before_what_the_operator_wrote() -> None:
     assert book.bootstrap() == (PEER,)
 
 
-def test_a_host_is_known_by_who_lives_there() -> None:
+def test_a_host_is_known_if_a_peer_has_an_address_there() -> None:
     book = AddressBook([(OTHER, "/ip4/10.0.0.9/tcp/1")])
     assert book.learn(make_record(SEED, PEER, 5, (*HOME, "junk")))
     assert [book.lives(host) for host in ("10.0.0.9", "10.0.0.1", "10.0.0.2", "")] == [
@@ -31,18 +31,18 @@ def test_a_host_is_known_by_who_lives_there() -> None:
     ]  # fmt: skip
 
 
-def test_a_record_travels() -> None:
+def test_record_round_trip() -> None:
     record = make_record(SEED, PEER, 5, HOME)
     assert unpack_records(pack_records([record])) == (record,)
 
 
-def test_only_the_peer_itself_can_move_it() -> None:
+def test_a_record_signed_by_another_peer_is_rejected() -> None:
     forged = make_record(bytes([2]) * 32, PEER, 9, HOME)
     with pytest.raises(ValueError, match="not signed by its peer"):
         AddressBook().learn(forged)
 
 
-def test_keeps_only_whom_it_may() -> None:
+def test_records_of_other_peers_are_dropped() -> None:
     book = AddressBook()
     book.learn(make_record(SEED, PEER, 5, HOME))
     book.keep_only(frozenset())
@@ -80,7 +80,7 @@ def test_fields_of_a_record_are_exact() -> None:
     assert unpack_records(row()) == (AddressRecord(PEER, 1, ("/a",), bytes(64)),)
 
 
-def test_our_own_word_outdoes_that_of_an_earlier_life() -> None:
+def test_our_record_supersedes_that_of_an_earlier_run() -> None:
     now, before = ("/ip4/127.0.0.1/tcp/1",), ("/ip4/127.0.0.1/tcp/2",)
     network = Libp2pNetwork(SEED, now[0])
     network.addresses = now
@@ -116,17 +116,17 @@ async def test_a_name_is_looked_up_when_it_is_dialled() -> None:
         "/dns4/\N{SNOWMAN}/tcp/4001",
     ],
 )
-async def test_what_a_peer_says_of_itself_may_be_no_address(place: str) -> None:
+async def test_an_invalid_peer_address_resolves_to_nothing(place: str) -> None:
     assert await resolved(place) == ()
 
 
 @pytest.mark.parametrize("place", ["example.org:4001", "/ip4/example.org/tcp/4001"])
-def test_what_is_announced_must_be_an_address(place: str) -> None:
+def test_an_announced_address_must_be_valid(place: str) -> None:
     with pytest.raises(LocalError, match="not a TCP multiaddr"):
         Libp2pNetwork(SEED, "/ip4/127.0.0.1/tcp/0", announce=(place,))
 
 
-def test_to_allow_the_same_peers_again_wakes_nobody() -> None:
+def test_allowing_the_same_peers_again_has_no_effect() -> None:
     network = Libp2pNetwork(SEED, "/ip4/127.0.0.1/tcp/0")
     network.allow(frozenset({OTHER}), frozenset())
     waited = network._changed

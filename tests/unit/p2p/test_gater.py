@@ -24,7 +24,7 @@ from p2p.score_store import StoredScores
 from p2p.scoring import Ignore, PeerStanding, Reject
 from p2p.transport.links import MESSAGE, frame, serve_link
 
-ME, MEMBER, BONDED, STRANGER, *OTHERS = (peer_id_of(bytes([i]) * 32) for i in range(9))
+ME, MEMBER, BONDED, FOLLOWER, *OTHERS = (peer_id_of(bytes([i]) * 32) for i in range(9))
 LIMITS = Limits(frames_per_s=10, frames_burst=5, queue_frames=2, followers=1)
 
 
@@ -50,18 +50,18 @@ def test_roles_and_the_quota_of_followers() -> None:
     gate = bench.gate
     assert gate.role(MEMBER) is Role.COMMITTEE
     assert gate.role(BONDED) is Role.BONDED
-    assert gate.admits(STRANGER) is None
-    gate.connected(STRANGER, True)
+    assert gate.admits(FOLLOWER) is None
+    gate.connected(FOLLOWER, True)
     another = peer_id_of(bytes([9]) * 32)
     assert gate.admits(another) is Reason.NOT_ADMITTED
-    assert gate.admits(STRANGER) is None, "who is in may connect again"
+    assert gate.admits(FOLLOWER) is None, "a connected follower may connect again"
     assert gate.admits(BONDED) is None
-    gate.connected(STRANGER, False)
+    gate.connected(FOLLOWER, False)
     assert gate.admits(another) is None
     assert gate.admits(ME) is Reason.DUPLICATE
 
 
-def test_metrics_forget_who_is_no_keeper_any_more() -> None:
+def test_metrics_drop_the_labels_of_former_keepers() -> None:
     bench = Bench()
     for peer in OTHERS:
         bench.gate.allow(frozenset({ME, MEMBER}), frozenset({peer}))
@@ -108,7 +108,7 @@ def test_requests_have_their_own_rate() -> None:
 
 def test_a_follower_gets_a_share_of_every_rate() -> None:
     bench = Bench()
-    spoken = sum(bench.gate.admit_message(STRANGER, 1, 10) for _ in range(2000))
+    spoken = sum(bench.gate.admit_message(FOLLOWER, 1, 10) for _ in range(2000))
     assert spoken == int(LIMITS.frames_burst * LIMITS.follower_share)
     other = peer_id_of(bytes([77]) * 32)
     asked = sum(bench.gate.admit_request(other) for _ in range(1000))
@@ -116,7 +116,7 @@ def test_a_follower_gets_a_share_of_every_rate() -> None:
     assert sum(bench.gate.admit_message(BONDED, 1, 10) for _ in range(2000)) == LIMITS.frames_burst
 
 
-def test_an_offender_is_cut_once_named_and_silenced() -> None:
+def test_an_offender_is_disconnected_once_and_banned() -> None:
     bench = Bench()
     bench.take(MEMBER)
     for _ in range(5):
@@ -135,20 +135,20 @@ def test_an_offender_is_cut_once_named_and_silenced() -> None:
     "verdict",
     [*map(Ignore, Reason), *map(Reject, (Reason.RATE_LIMITED, Reason.RECONNECTING))],
 )
-def test_a_member_pays_for_nothing_that_an_honest_one_does(verdict: Ignore | Reject) -> None:
+def test_a_member_gets_no_points_for_honest_behaviour(verdict: Ignore | Reject) -> None:
     bench = Bench()
     bench.gate.report(MEMBER, verdict, 10_000)
     assert bench.drops(MEMBER) == {verdict.reason: 10_000}
     assert (bench.gate.scores.score(MEMBER, 0.0), bench.cut) == (0.0, [])
 
 
-def test_the_control_a_keeper_without_a_seat_pays() -> None:
+def test_a_bonded_keeper_without_a_seat_gets_points_for_a_flood() -> None:
     bench = Bench()
     bench.gate.report(BONDED, Ignore(Reason.RATE_LIMITED), 10_000)
     assert bench.cut == [(BONDED, Reason.RATE_LIMITED)]
 
 
-def test_a_member_over_its_rate_is_read_later_not_less() -> None:
+def test_a_member_over_its_rate_is_throttled_without_loss() -> None:
     bench = Bench()
     taken = 0
     for _ in range(100):
@@ -159,8 +159,8 @@ def test_a_member_over_its_rate_is_read_later_not_less() -> None:
     assert bench.gate.wait(BONDED, 1) == 0
 
 
-class Said:
-    """A stream on which a member said much before it was read."""
+class BackloggedStream:
+    """A stream with a backlog of frames from a member."""
 
     def __init__(self, frames: int) -> None:
         self.muxed_conn = SimpleNamespace(peer_id=SimpleNamespace(to_bytes=lambda: MEMBER))
@@ -183,12 +183,12 @@ async def test_two_streams_of_a_member_lose_nothing_either(autojump_clock: objec
 
     async with trio.open_nursery() as nursery:
         for _ in range(2):
-            stream: Any = Said(500)
+            stream: Any = BackloggedStream(500)
             nursery.start_soon(serve_link, stream, gate, take)
     assert kept == 1000
 
 
-def test_what_piled_up_while_we_stood_still_is_no_flood() -> None:
+def test_a_backlog_after_a_local_stall_is_not_penalized() -> None:
     bench = Bench()
     bench.gate.beat()
     bench.now = 30.0
@@ -201,11 +201,11 @@ def test_what_piled_up_while_we_stood_still_is_no_flood() -> None:
     assert bench.cut == [(BONDED, Reason.RATE_LIMITED)]
 
 
-def test_a_committee_never_refuses_more_members_than_can_lie() -> None:
+def test_at_most_f_members_are_banned() -> None:
     store = Store(":memory:")
     bench = Bench(StoredScores(store))
-    members = frozenset({MEMBER, BONDED, *OTHERS})  # with us eight: two may lie
-    bench.gate.allow(frozenset(), members)  # judged before they had a seat
+    members = frozenset({MEMBER, BONDED, *OTHERS})  # eight including us, so f = 2
+    bench.gate.allow(frozenset(), members)  # scored before they became members
     for peer in sorted(members):
         for _ in range(30):
             bench.gate.report(peer, Reject(Reason.MALFORMED))
@@ -224,17 +224,17 @@ def test_a_committee_never_refuses_more_members_than_can_lie() -> None:
     store.close()
 
 
-def test_long_frames_are_for_keepers_and_who_was_one() -> None:
+def test_only_current_and_former_keepers_may_send_large_frames() -> None:
     bench = Bench()
     long = LIMITS.frame_bytes
     assert [bench.gate.frame_limit(peer) for peer in (MEMBER, BONDED)] == [long, long]
-    assert bench.gate.frame_limit(STRANGER) == FOLLOWER_FRAME_BYTES
-    bench.gate.allow(frozenset({STRANGER}), frozenset())
+    assert bench.gate.frame_limit(FOLLOWER) == FOLLOWER_FRAME_BYTES
+    bench.gate.allow(frozenset({FOLLOWER}), frozenset())
     assert bench.gate.frame_limit(MEMBER) == long, "it may not have heard"
-    assert bench.gate.frame_limit(STRANGER) == long
+    assert bench.gate.frame_limit(FOLLOWER) == long
 
 
-def test_revocation_names_who_lost_a_place() -> None:
+def test_allow_returns_the_removed_peers() -> None:
     bench = Bench()
     assert bench.gate.allow(frozenset({BONDED}), frozenset()) == (MEMBER,)
     assert bench.gate.role(MEMBER) is Role.FOLLOWER
@@ -244,15 +244,15 @@ def test_scores_survive_a_restart() -> None:
     store = Store(":memory:")
     bench = Bench(StoredScores(store))
     for _ in range(3):
-        bench.gate.report(STRANGER, Reject(Reason.MALFORMED))
+        bench.gate.report(FOLLOWER, Reject(Reason.MALFORMED))
     again = Bench(StoredScores(store))
     again.now = 1.0
-    assert again.gate.admits(STRANGER) is Reason.REFUSED
-    assert again.gate.scores.standing(STRANGER, 1.0) is PeerStanding.REFUSED
+    assert again.gate.admits(FOLLOWER) is Reason.REFUSED
+    assert again.gate.scores.standing(FOLLOWER, 1.0) is PeerStanding.REFUSED
     store.close()
 
 
-def test_rows_tell_what_an_operator_asks() -> None:
+def test_peer_rows_show_latency_and_traffic() -> None:
     bench = Bench()
     bench.gate.round_trip(MEMBER, 0.1)
     bench.gate.round_trip(MEMBER, 0.2)
@@ -265,13 +265,13 @@ def test_rows_tell_what_an_operator_asks() -> None:
     assert [row.peer for row in bench.gate.peers()] == sorted([MEMBER, BONDED])
 
 
-def test_strangers_share_one_name_in_metrics() -> None:
+def test_followers_share_one_metric_label() -> None:
     bench = Bench()
     for number in range(50):
-        stranger = peer_id_of(number.to_bytes(32, "big"))
-        bench.gate.admit_message(stranger, 1, 10)
-        bench.gate.report(stranger, Reject(Reason.MALFORMED))
-        bench.gate.round_trip(stranger, 0.1)
+        follower = peer_id_of(number.to_bytes(32, "big"))
+        bench.gate.admit_message(follower, 1, 10)
+        bench.gate.report(follower, Reject(Reason.MALFORMED))
+        bench.gate.round_trip(follower, 0.1)
     bench.gate.report(MEMBER, Reject(Reason.MALFORMED))
     text = bench.metrics.exposition().decode()
     assert 'keeper_p2p_dropped_total{peer="follower",reason="malformed"} 50.0' in text
@@ -280,7 +280,7 @@ def test_strangers_share_one_name_in_metrics() -> None:
     assert named == {"follower", peer_id_text(MEMBER)}
 
 
-def test_counters_of_strangers_are_bounded() -> None:
+def test_counters_of_followers_are_bounded() -> None:
     bench = Bench()
     for number in range(2000):
         bench.gate.admit_message(peer_id_of(number.to_bytes(32, "big")), 1, 10)

@@ -29,7 +29,7 @@ def test_equals_the_id_libp2p_derives() -> None:
     assert peer_id_text(peer_id_of(SEED)) == theirs.to_base58()
 
 
-def test_text_goes_both_ways() -> None:
+def test_text_round_trip() -> None:
     peer = peer_id_of(SEED)
     assert peer_id_from_text(peer_id_text(peer)) == peer
 
@@ -37,7 +37,7 @@ def test_text_goes_both_ways() -> None:
 @pytest.mark.parametrize(
     "text", ["", "12D3KooW", "QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N", "0OIl"]
 )
-def test_refuses_what_is_no_ed25519_id(text: str) -> None:
+def test_rejects_text_that_is_not_an_ed25519_id(text: str) -> None:
     with pytest.raises(ValueError):
         peer_id_from_text(text)
 
@@ -57,8 +57,8 @@ def test_key_of_junk_is_an_error() -> None:
         public_key_of(b"\x12\x20" + bytes(32))
 
 
-def test_what_no_keeper_uses_of_the_library_is_there_and_not_loaded() -> None:
-    """A module that is gone from the library, or asked for more, shows here after an upgrade."""
+def test_stubbed_modules_exist_in_the_library_and_are_not_loaded() -> None:
+    """Detects a py-libp2p upgrade that removes a stubbed module or imports more from it."""
     spared = {"zeroconf", "httpx", "requests", "aioquic", "dns"}
     check = f"import sys, p2p.transport.host; print(*sorted({spared} & {{*sys.modules}}))"
     loaded = subprocess.run([sys.executable, "-c", check], check=True, capture_output=True)

@@ -1,4 +1,4 @@
-"""The inbox: bounded per peer, fair between peers, newest win."""
+"""The inbox is bounded per peer, fair between peers, and drops the oldest frames."""
 
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -34,7 +34,7 @@ def test_takes_peers_in_turn() -> None:
     assert drain(box) == [(b"a", b"1"), (b"b", b"x"), (b"a", b"2"), (b"a", b"3")]
 
 
-def test_newest_win_and_the_loss_is_told() -> None:
+def test_the_oldest_frames_are_dropped_and_reported() -> None:
     box, dropped = inbox()
     for number in b"12345":
         put(box, b"a", bytes([number]))
@@ -52,7 +52,7 @@ def test_bytes_are_bounded_but_one_frame_always_fits() -> None:
     assert dropped == [b"a"]
 
 
-def test_forgets_who_was_cut_off() -> None:
+def test_frames_of_a_disconnected_peer_are_dropped() -> None:
     box, _ = inbox()
     put(box, b"a", b"1")
     put(box, b"b", b"2")

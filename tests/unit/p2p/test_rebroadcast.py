@@ -1,4 +1,4 @@
-"""What is said again of others: at once to far members, to near ones only if they may lack it."""
+"""Rebroadcasts go to distant members at once, and to near ones only if they may need them."""
 
 from collections.abc import Sequence
 
@@ -27,11 +27,11 @@ def echoes(far: Sequence[int] = ()) -> Rebroadcaster:
     return Rebroadcaster(COMMITTEE, ME, lambda member: member not in far)
 
 
-def told(effects: Sequence[Effect]) -> list[int]:
+def recipients(effects: Sequence[Effect]) -> list[int]:
     return [effect.member for effect in effects if isinstance(effect, Send)]
 
 
-def test_own_words_and_what_is_no_message_never_wait() -> None:
+def test_own_messages_and_other_effects_are_never_delayed() -> None:
     said = [Broadcast(vote(Kind.NOTARIZE, ME)), Noted(5, "entered"), Broadcast(BLOCK)]
     held = echoes().hold(said[:2], 0.0)
     assert list(held) == said[:2]
@@ -39,27 +39,27 @@ def test_own_words_and_what_is_no_message_never_wait() -> None:
 
 def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None:
     one, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
-    assert told(one.hold([effect], 1.0)) == [3]
+    assert recipients(one.hold([effect], 1.0)) == [3]
     assert one.deadline == 1.0 + HOLD_S
     assert one.due(1.0) == []
-    assert told(one.due(1.0 + HOLD_S)) == [1, 2]
+    assert recipients(one.due(1.0 + HOLD_S)) == [1, 2]
     assert one.due(9.0) == []
 
 
-def test_where_everybody_is_far_nothing_changes() -> None:
+def test_nothing_is_delayed_if_all_members_are_distant() -> None:
     effects = [Broadcast(certificate(Kind.NOTARIZE)), Send(2, vote(Kind.FINALIZE, 1))]
     assert list(echoes(far=(1, 2, 3)).hold(effects, 0.0)) == effects
 
 
-def test_who_shows_to_have_a_certificate_is_not_told() -> None:
+def test_a_certificate_is_not_sent_to_a_member_that_has_it() -> None:
     one = echoes()
     one.heard(1, vote(Kind.FINALIZE, 1))  # which needs the certificate of N
     one.hold([Broadcast(certificate(Kind.NOTARIZE))], 0.0)
     one.heard(2, certificate(Kind.NOTARIZE))
-    assert told(one.due(1.0)) == [3]
+    assert recipients(one.due(1.0)) == [3]
 
 
-def test_nobody_is_told_what_all_members_said_themselves() -> None:
+def test_nothing_is_rebroadcast_after_all_members_voted() -> None:
     one = echoes()
     for member in range(3):
         one.heard(member, vote(Kind.FINALIZE, member))
@@ -68,20 +68,20 @@ def test_nobody_is_told_what_all_members_said_themselves() -> None:
     assert one.due(1.0) == []
 
 
-def test_what_a_member_says_of_another_counts_for_nothing() -> None:
+def test_relayed_votes_do_not_suppress_a_rebroadcast() -> None:
     one = echoes()
     one.hold([Broadcast(certificate(Kind.FINALIZE))], 0.0)
     for member in range(4):
         one.heard(2, vote(Kind.FINALIZE, member))
-    assert told(one.due(1.0)) == [1, 2, 3]
+    assert recipients(one.due(1.0)) == [1, 2, 3]
 
 
-def test_an_honest_vote_for_another_block_keeps_the_proof_on_its_way() -> None:
+def test_a_vote_for_another_block_keeps_the_rebroadcast() -> None:
     one = echoes()
     for member, digest in ((0, DIGEST), (1, DIGEST), (2, DIGEST), (3, OTHER)):
         one.heard(member, vote(Kind.FINALIZE, member, digest))
     one.hold([Broadcast(certificate(Kind.FINALIZE))], 0.0)
-    assert told(one.due(1.0)) == [1, 2, 3]
+    assert recipients(one.due(1.0)) == [1, 2, 3]
 
 
 def test_a_block_goes_to_those_that_did_not_vote_for_it() -> None:
@@ -90,4 +90,4 @@ def test_a_block_goes_to_those_that_did_not_vote_for_it() -> None:
     one.heard(2, vote(Kind.NOTARIZE, 2))
     one.heard(3, vote(Kind.NOTARIZE, 3, OTHER))
     one.hold([Send(2, BLOCK), Send(3, BLOCK)], 0.0)
-    assert told(one.due(1.0)) == [3]
+    assert recipients(one.due(1.0)) == [3]

@@ -1,4 +1,4 @@
-"""Scores: what adds up, what decays, what never costs anything."""
+"""Peer scores: penalties, decay, bans and rate limits."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def test_three_strikes() -> None:
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.REFUSED
 
 
-def test_refusal_ends_and_doubles_up_to_a_limit() -> None:
+def test_a_ban_expires_and_doubles_up_to_a_limit() -> None:
     scores, now, length = Scores(), 0.0, REFUSAL_S
     for _ in range(9):
         offend(scores, Reason.OVERSIZE, 3, now)
@@ -64,7 +64,7 @@ def test_honest_traffic_never_mutes(reason: Reason) -> None:
     assert scores.standing(PEER, 600.0) is PeerStanding.GOOD
 
 
-def test_what_is_only_ignored_costs_little_whatever_the_reason() -> None:
+def test_ignored_messages_cost_few_points_for_any_reason() -> None:
     scores = Scores()
     for _ in range(100):
         scores.judge(PEER, Ignore(Reason.MALFORMED), 0.0)
@@ -84,7 +84,7 @@ def test_acceptance_is_free_and_leaves_no_entry() -> None:
     assert scores.records() == ()
 
 
-def test_records_carry_a_refusal_over_a_restart() -> None:
+def test_a_ban_survives_a_restart() -> None:
     scores = Scores()
     offend(scores, Reason.BAD_SIGNATURE, 3)
     again = Scores(scores.records())
@@ -92,7 +92,7 @@ def test_records_carry_a_refusal_over_a_restart() -> None:
     assert again.standing(PEER, REFUSAL_S) is not PeerStanding.REFUSED
 
 
-def test_others_are_judged_while_records_are_made(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     scores = Scores()
     offend(scores, Reason.BAD_SIGNATURE, 1)
 
@@ -104,7 +104,7 @@ def test_others_are_judged_while_records_are_made(monkeypatch: pytest.MonkeyPatc
     assert scores.records() == ((PEER,),)
 
 
-def test_drops_are_named_most_first() -> None:
+def test_drops_are_sorted_by_frequency() -> None:
     scores = Scores()
     scores.judge(PEER, Ignore(Reason.STALE), 0.0)
     scores.judge(PEER, Ignore(Reason.DUPLICATE), 0.0)
@@ -112,7 +112,7 @@ def test_drops_are_named_most_first() -> None:
     assert scores.drops(PEER) == ((Reason.DUPLICATE, 2), (Reason.STALE, 1))
 
 
-def test_strangers_cannot_grow_the_table() -> None:
+def test_the_score_table_is_bounded() -> None:
     scores = Scores()
     for number in range(PEERS_HELD + 100):
         scores.judge(number.to_bytes(4, "big"), Reject(Reason.MALFORMED), 0.0)

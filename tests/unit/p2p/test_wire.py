@@ -1,4 +1,4 @@
-"""Strict in: whatever is not the one encoding of a well-formed message is refused."""
+"""The decoder accepts only the canonical encoding of a well-formed message."""
 
 import contextlib
 from dataclasses import replace
@@ -42,7 +42,7 @@ def refused(raw: bytes) -> Reason:
 
 
 @pytest.mark.parametrize("message", [VOTE, SEEN, PROOF, BLOCK, BEAT, Need(1), Sync(1, 0)])
-def test_what_is_encoded_is_decoded(message: Message) -> None:
+def test_round_trip(message: Message) -> None:
     assert decode(encode(message)) == message
 
 
@@ -111,7 +111,7 @@ def test_two_encodings_of_one_value_are_refused() -> None:
     assert refused(raw[:-1]) is Reason.MALFORMED
 
 
-def test_size_is_judged_before_anything_is_parsed() -> None:
+def test_size_is_checked_before_parsing() -> None:
     assert refused(bytes(MAX_FRAME + 1)) is Reason.OVERSIZE
     fat = msgpack.packb([1, 5, bytes(2000)])
     assert refused(fat) is Reason.OVERSIZE

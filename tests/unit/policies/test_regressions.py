@@ -44,7 +44,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
     (
         "zero bids meet a reserve",
         "tests/unit/snapshot/competition/test_award.py",
-        "test_below_the_reserve_nobody_wins",
+        "test_a_bid_below_the_reserve_does_not_win",
     ),
     (
         "frames split anywhere still parse",

@@ -1,4 +1,4 @@
-"""The application: payloads are byte-equal everywhere, and a lie in any field is named."""
+"""The snapshot application derives identical payloads everywhere and names any wrong field."""
 
 from dataclasses import replace
 
@@ -42,7 +42,7 @@ def seen(*observations: SignedObservation) -> Candidate:
 
 
 def proposal(tables: MemoryTables) -> tuple[Candidate, Valid]:
-    """Return what a leader proposes, and what everybody must find."""
+    """Return a leader's proposal and the verdict that every validator must reach."""
     heads = [tables.head(2), tables.head(3)]
     candidate = seen(*(signed(member, body(1, heads)) for member in range(3)))
     made = application(tables, (EchoRule(),)).propose(candidate)
@@ -59,8 +59,8 @@ def test_a_payload_recomputed_by_another_keeper_is_byte_equal() -> None:
     assert other.validate(candidate) == right
 
 
-def test_it_tells_that_a_question_is_to_be_asked_again() -> None:
-    """A keeper asks again when a block is indexed, and only then is there something to ask."""
+def test_waits_is_set_while_an_input_is_missing() -> None:
+    """A keeper retries after indexing a block only if `waits` is set."""
     candidate, right = proposal(world())
     tables = world(2)
     other = application(tables, (EchoRule(),))
@@ -134,7 +134,7 @@ def lie(payload: bytes, change: str) -> bytes:
         ("attachment", Reason.MALFORMED, "attaches too much"),
     ],
 )
-def test_a_leader_that_lies_is_refused_with_the_field(
+def test_a_tampered_payload_is_rejected_with_the_wrong_field(
     change: str, reason: Reason, field: str
 ) -> None:
     tables = world()
@@ -237,7 +237,7 @@ def newest(keeper: SnapshotApplication) -> Snapshot:
     return list(keeper.states.values())[-1]
 
 
-def test_a_book_survives_its_bytes_and_bad_bytes_are_refused() -> None:
+def test_state_round_trip_and_bad_bytes() -> None:
     tables = world()
     keeper = application(tables, (EchoRule(),))
     run_views({0: keeper}, [tables.head(3)], 3)
@@ -248,7 +248,7 @@ def test_a_book_survives_its_bytes_and_bad_bytes_are_refused() -> None:
         decode_state(book.encode() + b"\0")
 
 
-def test_a_view_is_derived_once_by_whoever_proposes_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_keeper_derives_a_view_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     derived = []
 
     def counted(*arguments: object) -> object:
@@ -259,7 +259,7 @@ def test_a_view_is_derived_once_by_whoever_proposes_it(monkeypatch: pytest.Monke
     tables = MemoryTables()
     head = tables.add(1, [balance_log(ALICE, 5_000_000)])
     leader, other = application(tables), application(tables)
-    run_views({0: leader}, [head], 3)  # proposes, judges its own and adopts
+    run_views({0: leader}, [head], 3)  # proposes, validates and adopts its own block
     assert derived == [1, 2, 3]
     derived.clear()
     run_views({0: application(tables), 1: other}, [head], 3)

@@ -1,4 +1,4 @@
-"""What is archived comes back, and an account is proven from it to a stranger by the seal alone."""
+"""Archived views are read back unchanged, and a seal alone proves an account."""
 
 import lzma
 from dataclasses import replace
@@ -68,7 +68,7 @@ def test_a_view_comes_back_as_it_was_and_its_seal_is_kept_once() -> None:
     assert [one.header.view for one in archive.since(1)] == [2, 3]
 
 
-def test_only_the_newest_book_is_kept_and_it_is_the_state() -> None:
+def test_only_the_newest_state_is_kept() -> None:
     archive, made = filled(3)
     assert archive.newest_book() == (3, made[-1][1].book)
     assert Archive(Store(":memory:")).newest_book() is None
@@ -120,7 +120,7 @@ def test_an_account_is_proven_by_the_seal_and_a_changed_file_is_not() -> None:
         assert fault(replace(fact, group_key=GROUP_KEY ^ 1), is_sealed) is not None
 
 
-def test_what_is_not_sealed_or_not_known_is_not_proven() -> None:
+def test_unsealed_views_and_unknown_accounts_have_no_proof() -> None:
     archive, made = filled(1)
     archived = archive.get(1)
     assert archived is not None

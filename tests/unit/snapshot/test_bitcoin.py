@@ -1,4 +1,4 @@
-"""Coins secure new credit up to what their keepers have at stake, and are old later than others."""
+"""Bitcoin collateral counts up to the committee's bonds, and has a longer usual age."""
 
 from types import SimpleNamespace
 
@@ -25,7 +25,7 @@ def context(held: int, bonded: int):
         IndexedLog(
             BONDS, (BOND, who.rjust(32, b"\0")), b"".join(n.to_bytes(32, "big") for n in row)
         )
-        for who in (*MEMBERS, b"\x99" * 20)  # who is in no committee answers for nothing
+        for who in (*MEMBERS, b"\x99" * 20)  # a non-member's bond does not count
         for row in ((bonded, 0, 1),)
     ]
     specs = {HUB: HUB_SPEC, CHAIN: COIN_SPEC}

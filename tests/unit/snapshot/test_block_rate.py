@@ -1,4 +1,4 @@
-"""A decision lives from its chain's head on, and long enough, however fast the chain is."""
+"""A decision's lifetime starts at its chain's head and suffices at any block rate."""
 
 from dataclasses import replace
 from fractions import Fraction
@@ -40,7 +40,7 @@ def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> World:
 
 @pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
 @pytest.mark.parametrize(("lag_s", "a_second"), [(0, 1), (1_200, 1), (1_200, 4), (10, 4)])
-def test_where_finality_lags_decisions_arrive_alive(
+def test_decisions_do_not_expire_early_when_finality_lags(
     network: NetworkSpec, lag_s: int, a_second: int
 ) -> None:
     world = lagging(network, lag_s, a_second)
@@ -55,7 +55,7 @@ def test_where_finality_lags_decisions_arrive_alive(
 
 @pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
 @pytest.mark.parametrize("a_second", [4, 1, Fraction(1, 12)])
-def test_what_keepers_forget_its_chain_refuses(
+def test_a_decision_that_keepers_dropped_is_rejected_on_chain(
     network: NetworkSpec, a_second: int | Fraction
 ) -> None:
     world = World(network=network)

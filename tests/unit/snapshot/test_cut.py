@@ -1,4 +1,4 @@
-"""The cut and the prices follow the many, never a minority."""
+"""A minority of members cannot move the cut or the prices."""
 
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
 from keeper.common.units import ChainId
@@ -78,7 +78,7 @@ def test_the_lower_median_of_fresh_answers() -> None:
     assert prices([10, 20, 30, 40], [0, 0, 0, 0]) == AgreedPrice(MARKET, 20, stale=False)
 
 
-def test_a_liar_cannot_move_the_median_outside_honest_answers() -> None:
+def test_a_byzantine_member_cannot_move_the_median_outside_honest_answers() -> None:
     assert prices([100, 101, 102, 10**15], [0, 0, 0, 0]) == AgreedPrice(MARKET, 101, stale=False)
 
 
@@ -87,7 +87,7 @@ def test_fewer_than_a_quorum_of_fresh_answers_is_stale() -> None:
     assert prices([10, 20, 30], [0, 0, 61]) is None
 
 
-def test_a_feed_that_speaks_when_its_price_moves_is_fresh_until_its_heartbeat() -> None:
+def test_a_deviation_feed_is_fresh_until_its_heartbeat() -> None:
     still = [0, 600, 660, 660]
     assert prices([20] * 4, still, heartbeat_s=600) == AgreedPrice(MARKET, 20, stale=False)
     late = prices([20] * 4, [0, 600, 661, 661], parent=15, heartbeat_s=600)

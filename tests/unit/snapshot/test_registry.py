@@ -1,4 +1,4 @@
-"""The state tree that goes on from the parent's is the tree made anew."""
+"""An incrementally updated state tree equals one built from scratch."""
 
 import random
 
@@ -10,7 +10,7 @@ from keeper.snapshot.state import Registered
 from tests.support import margin_books as support
 
 
-def test_a_tree_that_went_on_is_the_tree_made_anew() -> None:
+def test_an_incremental_tree_equals_a_rebuilt_one() -> None:
     draw, names = random.Random(6), [keccak(bytes([i])) for i in range(60)]
     legs: dict[bytes, tuple[Leg, ...]] = {}
     registry: dict[bytes, Registered] = {}
@@ -22,7 +22,7 @@ def test_a_tree_that_went_on_is_the_tree_made_anew() -> None:
             if draw.random() < 0.3:
                 after.pop(name)
         if turn % 9 == 8:
-            known, tree = {}, Tree()  # the book came from a peer
+            known, tree = {}, Tree()  # the state came from a peer
         before = registry
         registry = register(before, known, after)
         kept = [name for name in before if registry[name] is before[name]]

@@ -1,4 +1,4 @@
-"""One core alone, message by message: what it refuses, what it says, what it never says."""
+"""A single consensus core, message by message: what it rejects and how it votes."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -54,8 +54,8 @@ TIMING = Timing(genesis=0.0, tick_s=1.0, bound_s=0.1, grace_s=0.05, skip_s=3.0, 
 D = keccak(b"some block")
 
 
-class Obedient(ToyApplication):
-    """Says what a test tells it to."""
+class ScriptedApplication(ToyApplication):
+    """An application that returns the verdict which the test sets."""
 
     answer: Verdict | None = None
     fails = False
@@ -73,7 +73,7 @@ class Bench:
         self.log = MemoryLog()
         if opened:
             self.log.write((OpenedLog(COMMITTEE.config),))
-        self.application = Obedient(COMMITTEE.config)
+        self.application = ScriptedApplication(COMMITTEE.config)
         probe = Consensus(COMMITTEE, 0, SIGNERS[0], self.application, self.log, TIMING)
         self.leader = probe.leader(1)
         self.me = next(i for i in range(4) if i not in (self.leader, probe.leader(2)))
@@ -97,7 +97,7 @@ class Bench:
 
 
 def begin(core: Consensus) -> None:
-    """Let everybody say that nothing is final yet: the epoch begins."""
+    """Start the epoch: every member reports that nothing is final yet."""
     config = core.committee.config
     for member in set(range(core.committee.size)) - {core.me}:
         core.receive(member, Heartbeat(1, config, 1, 0, config, (), 1, 500), 0.5)
@@ -138,7 +138,7 @@ def refusals(effects: Sequence[Effect]) -> list[Reason]:
     return [effect.reason for effect in effects if isinstance(effect, Refused)]
 
 
-def said(effects: Sequence[Effect]) -> list[Kind]:
+def votes_cast(effects: Sequence[Effect]) -> list[Kind]:
     return [
         effect.message.kind
         for effect in effects
@@ -159,11 +159,11 @@ def test_a_signer_that_is_not_the_member_is_refused() -> None:
 def test_a_valid_block_gets_a_vote_after_its_body_is_written(bench: Bench) -> None:
     body = block(bench)
     effects = bench.hear(bench.leader, body)
-    assert said(effects) == [Kind.NOTARIZE]
+    assert votes_cast(effects) == [Kind.NOTARIZE]
     written = [r for e in effects if isinstance(e, Persist) for r in e.records]
     assert [type(record) for record in written] == [Proposal, Vote]
     assert isinstance(effects[0], Persist)
-    assert said(bench.hear(bench.leader, body)) == [], "once"
+    assert votes_cast(bench.hear(bench.leader, body)) == [], "once"
 
 
 @pytest.mark.parametrize(
@@ -184,58 +184,60 @@ def test_a_valid_block_gets_a_vote_after_its_body_is_written(bench: Bench) -> No
         (History((), replace(proof(Kind.FINALIZE, 5), epoch=2)), Reason.OTHER_EPOCH),
     ],
 )
-def test_what_is_refused(bench: Bench, message: Message, reason: Reason) -> None:
+def test_invalid_messages_are_refused_with_their_reason(
+    bench: Bench, message: Message, reason: Reason
+) -> None:
     sender = bench.others[0]
     if isinstance(message, Vote):
         message = replace(message, signer=sender)
     effects = bench.hear(sender, message)
     assert refusals(effects) == [reason]
-    assert said(effects) == []
+    assert votes_cast(effects) == []
 
 
-def passed_on(effects: Sequence[Effect]) -> dict[int, Message]:
+def relayed(effects: Sequence[Effect]) -> dict[int, Message]:
     return {effect.member: effect.message for effect in effects if isinstance(effect, Send)}
 
 
-def test_a_small_committee_passes_on_what_a_signer_said(bench: Bench) -> None:
+def test_a_small_committee_relays_votes_from_their_signer(bench: Bench) -> None:
     a, b, c = bench.others
     first = vote(a, Kind.NOTARIZE, 1)
-    assert passed_on(bench.hear(a, first)) == {b: first, c: first}
+    assert relayed(bench.hear(a, first)) == {b: first, c: first}
     assert bench.hear(a, first) == (), "once"
     second = vote(b, Kind.NOTARIZE, 1)
-    assert passed_on(bench.hear(a, second)) == {}, "it was passed on already"
+    assert relayed(bench.hear(a, second)) == {}, "it was passed on already"
     effects = bench.hear(b, vote(c, Kind.NOTARIZE, 1))
     assert any(isinstance(e, Broadcast) and isinstance(e.message, Certificate) for e in effects), (
         "what was passed on counts"
     )
-    assert passed_on(bench.hear(c, vote(c, Kind.NOTARIZE, 1))) == {}, "a certificate says it"
+    assert relayed(bench.hear(c, vote(c, Kind.NOTARIZE, 1))) == {}, "a certificate says it"
 
 
-def test_who_passes_on_a_forged_vote_answers_for_it(bench: Bench) -> None:
+def test_relaying_a_forged_vote_is_blamed_on_the_relay(bench: Bench) -> None:
     a, b = bench.others[:2]
     forged = replace(vote(b, Kind.NOTARIZE, 1), digest=keccak(b"x"))
     effects = bench.hear(a, forged)
     assert [e.member for e in effects if isinstance(e, Refused)] == [a]
-    assert passed_on(effects) == {}
+    assert relayed(effects) == {}
     nobody = bench.hear(a, replace(vote(b, Kind.NOTARIZE, 1), signer=200))
     assert refusals(nobody) == [Reason.NOT_A_MEMBER]
 
 
-def test_a_block_is_passed_on_without_what_nobody_checked(bench: Bench) -> None:
+def test_a_block_is_relayed_without_its_unverified_certificates(bench: Bench) -> None:
     bad = replace(proof(Kind.NULLIFY, 3), view=4)
     body = replace(block(bench), certificates=(bad,))
     effects = bench.hear(bench.leader, body)
     assert refusals(effects) == [Reason.BAD_SIGNATURE]
     bare = replace(body, certificates=())
     others = set(bench.others) - {bench.leader}
-    assert passed_on(effects) == dict.fromkeys(others, bare)
+    assert relayed(effects) == dict.fromkeys(others, bare)
     assert digest_of(bare) == digest_of(body)
     fresh = Bench()
     other = min(others)
-    assert passed_on(fresh.hear(other, block(fresh))) == {}, "not its leader's word"
+    assert relayed(fresh.hear(other, block(fresh))) == {}, "not its leader's word"
 
 
-def test_two_votes_meet_at_everybody(bench: Bench) -> None:
+def test_a_relayed_conflicting_vote_exposes_its_signer(bench: Bench) -> None:
     a, b = bench.others[:2]
     bench.hear(a, vote(a, Kind.NOTARIZE, 1))
     effects = bench.hear(b, vote(a, Kind.NOTARIZE, 1, keccak(b"what it told another")))
@@ -253,7 +255,7 @@ def test_in_a_larger_committee_a_vote_comes_from_its_signer() -> None:
     signature = signers[2].sign(vote_hash(committee, Kind.NOTARIZE, 1, D))
     said_by_2 = Vote(1, Kind.NOTARIZE, 1, D, 2, signature)
     assert refusals(core.receive(1, said_by_2, 1.1)) == [Reason.BAD_SIGNATURE]
-    assert passed_on(core.receive(2, said_by_2, 1.1)) == {}
+    assert relayed(core.receive(2, said_by_2, 1.1)) == {}
 
 
 def test_old_votes_are_stale(bench: Bench) -> None:
@@ -276,7 +278,7 @@ def test_a_proposal_comes_from_the_leader_of_its_view(bench: Bench) -> None:
         assert refusals(bench.hear(bench.leader, changed)) == [reason]
     far = block(bench, view=VIEWS_AHEAD + 2)
     assert refusals(bench.hear(far.signer, far)) == [Reason.TOO_FAR_AHEAD]
-    assert said(bench.hear(other, body)) == [Kind.NOTARIZE], "who relays it does not matter"
+    assert votes_cast(bench.hear(other, body)) == [Kind.NOTARIZE], "the relay does not matter"
 
 
 @pytest.mark.parametrize(
@@ -295,68 +297,68 @@ def test_a_wrong_block_is_nullified_at_once(
     bench: Bench, changes: dict[str, Any], detail: str
 ) -> None:
     effects = bench.hear(bench.leader, block(bench, **changes))
-    assert said(effects) == [Kind.NULLIFY]
+    assert votes_cast(effects) == [Kind.NULLIFY]
     notes = [e.detail for e in effects if isinstance(e, Noted) and e.event.startswith("wrong")]
     assert len(notes) == 1
     assert detail in notes[0]
 
 
-def test_an_application_that_fails_over_a_block_costs_one_view(bench: Bench) -> None:
+def test_an_exception_in_validation_costs_one_view(bench: Bench) -> None:
     bench.application.fails = True
     effects = bench.hear(bench.leader, block(bench))
-    assert said(effects) == [Kind.NULLIFY]
+    assert votes_cast(effects) == [Kind.NULLIFY]
     assert any("KeyError" in e.detail for e in effects if isinstance(e, Noted))
 
 
-def test_a_keeper_that_cannot_tell_says_nothing_and_votes_later(bench: Bench) -> None:
+def test_a_keeper_that_cannot_validate_yet_votes_later(bench: Bench) -> None:
     bench.application.answer = NotYet("block 7 of chain 1")
     effects = bench.hear(bench.leader, block(bench))
-    assert said(effects) == []
+    assert votes_cast(effects) == []
     assert "block 7 of chain 1" in [e.detail for e in effects if isinstance(e, Noted)]
-    assert said(bench.do(bench.core.retry(1.2))) == []
+    assert votes_cast(bench.do(bench.core.retry(1.2))) == []
     bench.application.answer = None
-    assert said(bench.do(bench.core.retry(1.3))) == [Kind.NOTARIZE]
+    assert votes_cast(bench.do(bench.core.retry(1.3))) == [Kind.NOTARIZE]
     bench.application.answer = Wrong(Reason.WRONG_CUT)
-    assert said(bench.do(bench.core.retry(1.4))) == []
+    assert votes_cast(bench.do(bench.core.retry(1.4))) == []
 
 
 def test_nullify_then_notarize_is_allowed_but_never_finalize(bench: Bench) -> None:
     deadline = bench.core.deadline
     assert deadline is not None
-    assert said(bench.do(bench.core.tick(deadline))) == [Kind.NULLIFY]
+    assert votes_cast(bench.do(bench.core.tick(deadline))) == [Kind.NULLIFY]
     body = block(bench)
-    assert said(bench.hear(bench.leader, body, deadline)) == [Kind.NOTARIZE]
+    assert votes_cast(bench.hear(bench.leader, body, deadline)) == [Kind.NOTARIZE]
     effects = bench.hear(
         bench.others[0], proof(Kind.NOTARIZE, 1, digest_of(body)), deadline
     )  # fmt: skip
-    assert said(effects) == []
+    assert votes_cast(effects) == []
     assert bench.core.view == 2
 
 
-def test_finalize_then_nothing_else(bench: Bench) -> None:
+def test_no_nullify_vote_follows_a_finalize_vote(bench: Bench) -> None:
     effects = bench.hear(bench.others[0], proof(Kind.NOTARIZE, 1))
-    assert said(effects) == [Kind.FINALIZE], "R3: own vote absent"
+    assert votes_cast(effects) == [Kind.FINALIZE], "R3: own vote absent"
     for other in bench.others:
-        assert said(bench.hear(other, vote(other, Kind.NULLIFY, 1))) == []
+        assert votes_cast(bench.hear(other, vote(other, Kind.NULLIFY, 1))) == []
     assert [v.kind for v in bench.log.votes(1, 1)] == [Kind.FINALIZE]
 
 
 def test_another_notarized_block_than_ours_is_not_finalized_by_us(bench: Bench) -> None:
     bench.hear(bench.leader, block(bench))
-    assert said(bench.hear(bench.others[0], proof(Kind.NOTARIZE, 1))) == []
+    assert votes_cast(bench.hear(bench.others[0], proof(Kind.NOTARIZE, 1))) == []
 
 
 def test_f_plus_1_nullify_votes_are_joined(bench: Bench) -> None:
     a, b = bench.others[:2]
-    assert said(bench.hear(a, vote(a, Kind.NULLIFY, 1))) == []
+    assert votes_cast(bench.hear(a, vote(a, Kind.NULLIFY, 1))) == []
     effects = bench.hear(b, vote(b, Kind.NULLIFY, 1))
-    assert said(effects) == [Kind.NULLIFY]
+    assert votes_cast(effects) == [Kind.NULLIFY]
     proofs = [e.message for e in effects if isinstance(e, Broadcast)]
     assert any(isinstance(m, Certificate) and m.kind is Kind.NULLIFY for m in proofs)
     assert bench.core.view == 2
 
 
-def test_two_words_of_a_member_are_evidence_once(bench: Bench) -> None:
+def test_conflicting_votes_are_reported_as_evidence_once(bench: Bench) -> None:
     a = bench.others[0]
     bench.hear(a, vote(a, Kind.NOTARIZE, 1))
     effects = bench.hear(a, vote(a, Kind.FINALIZE, 1, keccak(b"other")))
@@ -370,15 +372,15 @@ def test_two_words_of_a_member_are_evidence_once(bench: Bench) -> None:
     )
 
 
-def test_two_certificates_expose_who_signed_both(bench: Bench) -> None:
-    """What a network split by f + 1 liars looks like from inside, when it heals."""
+def test_conflicting_certificates_expose_their_common_signers(bench: Bench) -> None:
+    """A keeper sees this after a network that f + 1 Byzantine members split has healed."""
     bench.hear(bench.others[0], proof(Kind.NOTARIZE, 1, signers=(0, 2, 3)))
     effects = bench.hear(bench.others[0], proof(Kind.FINALIZE, 1, keccak(b"x"), (1, 2, 3)))
     culprits = {e.evidence.culprit for e in effects if isinstance(e, Equivocated)}
     assert culprits == {2, 3}
 
 
-def test_questions_are_answered_from_the_log(bench: Bench) -> None:
+def test_requests_are_answered_from_the_log(bench: Bench) -> None:
     body = block(bench)
     bench.hear(bench.leader, body)
     effects = bench.hear(bench.others[0], Need(1))
@@ -388,7 +390,7 @@ def test_questions_are_answered_from_the_log(bench: Bench) -> None:
     assert bench.hear(bench.others[0], Sync(1, 0)) == ()
 
 
-def test_who_starts_is_told_the_newest_vote_of_its_own_key(bench: Bench) -> None:
+def test_a_starting_member_gets_its_own_newest_vote(bench: Bench) -> None:
     asker = bench.others[1]
     (answer,) = bench.hear(asker, Need(OWN_VOTE))
     assert answer == Send(asker, bench.core.heartbeat(1.1)), "there is none: it need not wait"
@@ -399,7 +401,7 @@ def test_who_starts_is_told_the_newest_vote_of_its_own_key(bench: Bench) -> None
     assert answer_need(StoreLog(Store(":memory:")), 1, OWN_VOTE) == (), "what a release before says"
 
 
-def test_who_starts_with_an_empty_log_votes_at_once_only_where_an_epoch_begins() -> None:
+def test_an_empty_log_votes_at_once_only_at_the_start_of_an_epoch() -> None:
     for final, waits in ((COMMITTEE.config, False), (D, True)):
         log = MemoryLog()
         log.write((OpenedLog(COMMITTEE.config),))
@@ -413,17 +415,17 @@ def test_who_starts_with_an_empty_log_votes_at_once_only_where_an_epoch_begins()
         assert core.may_vote
 
 
-def test_while_a_view_does_not_end_everything_is_said_again(bench: Bench) -> None:
+def test_votes_are_resent_until_the_view_ends(bench: Bench) -> None:
     bench.hear(bench.leader, block(bench))
     now = bench.core.deadline or 0.0
     bench.do(bench.core.tick(now))
     for _ in range(3):
         now = bench.core.deadline or 0.0
         effects = bench.do(bench.core.tick(now))
-        assert said(effects) == [Kind.NOTARIZE, Kind.NULLIFY]
+        assert votes_cast(effects) == [Kind.NOTARIZE, Kind.NULLIFY]
 
 
-def test_a_missing_body_is_asked_of_those_who_signed_for_it(bench: Bench) -> None:
+def test_a_missing_body_is_requested_from_its_signers(bench: Bench) -> None:
     signers = [bench.others[0], bench.others[1], bench.others[2]]
     bench.hear(bench.others[0], proof(Kind.FINALIZE, 1, signers=sorted(signers)))
     asked = set()
@@ -436,14 +438,14 @@ def test_a_missing_body_is_asked_of_those_who_signed_for_it(bench: Bench) -> Non
     assert asked == set(signers)
 
 
-def test_a_core_that_was_not_opened_says_nothing(bench: Bench) -> None:
+def test_a_core_with_an_unopened_log_does_not_vote(bench: Bench) -> None:
     silent = Bench(opened=False)
-    assert said(silent.hear(silent.leader, block(silent))) == []
+    assert votes_cast(silent.hear(silent.leader, block(silent))) == []
     deadline = silent.core.deadline or 0.0
-    assert said(silent.do(silent.core.tick(deadline))) == []
+    assert votes_cast(silent.do(silent.core.tick(deadline))) == []
 
 
-def test_a_member_that_asks_too_much_is_not_answered(bench: Bench) -> None:
+def test_requests_of_a_member_are_rate_limited(bench: Bench) -> None:
     bench.hear(bench.leader, block(bench))
     asker, other = bench.others[:2]
     answered = 0
@@ -459,16 +461,16 @@ def test_a_member_that_asks_too_much_is_not_answered(bench: Bench) -> None:
 
 
 def test_a_member_that_only_claims_to_be_ahead_leaves_turns_to_others(bench: Bench) -> None:
-    liar, honest = bench.others[:2]
+    byzantine, honest = bench.others[:2]
     asked: list[int] = []
     for step in range(300):
         now = 2.0 + step * 0.01
-        for member in (liar, liar, honest):  # the liar is always quicker
+        for member in (byzantine, byzantine, honest):  # the Byzantine member is always first
             beat = Heartbeat(1, COMMITTEE.config, 90, 90, D, (), 1, 0)
             effects = bench.hear(member, beat, now)
             asked += [e.member for e in effects if isinstance(e, Send)]
     assert asked.count(honest) >= 4
-    assert 4 <= asked.count(liar) <= asked.count(honest) + 1
+    assert 4 <= asked.count(byzantine) <= asked.count(honest) + 1
     alone = [
         e
         for step in range(300)
@@ -477,10 +479,10 @@ def test_a_member_that_only_claims_to_be_ahead_leaves_turns_to_others(bench: Ben
         )
         if isinstance(e, Send)
     ]
-    assert len(alone) >= 4, "who alone is ahead is asked again and again"
+    assert len(alone) >= 4, "the only member ahead is asked repeatedly"
 
 
-def test_a_clock_set_back_moves_what_is_due_with_it(bench: Bench) -> None:
+def test_a_backward_clock_jump_shifts_the_timers(bench: Bench) -> None:
     asker = bench.others[0]
     bench.hear(bench.leader, block(bench), 5000.0)
     bench.do(bench.core.tick(5000.0))
@@ -506,8 +508,8 @@ def test_rejected_bodies_do_not_pile_up(bench: Bench) -> None:
     assert len(bench.core.chain.bodies) <= VIEWS_KEPT + 2
 
 
-class Wordy(ToyApplication):
-    """Decides a lot in every view."""
+class LargePayloads(ToyApplication):
+    """An application with a large payload in every view."""
 
     def propose(self, candidate: Candidate) -> Proposed | None:
         made = super().propose(candidate)
@@ -515,10 +517,10 @@ class Wordy(ToyApplication):
 
 
 def leading(size: Callable[[int], int]) -> tuple[Consensus, list[Proposal], list[str]]:
-    """Let a core lead view 1 of 31 members that say so many bytes each; return what it did."""
+    """Let a core lead view 1 of 31 members with observations of the given sizes."""
     committee = make_committee(31)
     signers = [CheapSigner(member.address) for member in committee.members]
-    application, log = Wordy(committee.config), MemoryLog()
+    application, log = LargePayloads(committee.config), MemoryLog()
     log.write((OpenedLog(committee.config),))
     me = Consensus(committee, 0, signers[0], application, log, TIMING).leader(1)
     core = Consensus(committee, me, signers[me], application, log, TIMING)
@@ -535,7 +537,7 @@ def leading(size: Callable[[int], int]) -> tuple[Consensus, list[Proposal], list
     return core, proposals, [effect.event for effect in effects if isinstance(effect, Noted)]
 
 
-def test_liars_that_say_too_much_do_not_keep_a_leader_from_proposing() -> None:
+def test_oversized_observations_do_not_block_a_proposal() -> None:
     core, proposals, _ = leading(lambda member: MAX_BODY if member < 10 else MAX_BODY // 2)
     assert core.committee.faults == 10
     assert [len(body.observations) for body in proposals] == [core.committee.quorum]
@@ -543,8 +545,8 @@ def test_liars_that_say_too_much_do_not_keep_a_leader_from_proposing() -> None:
     assert len(encode(proposals[0])) <= MAX_FRAME
 
 
-def test_a_leader_that_cannot_propose_says_so_and_goes_on() -> None:
+def test_a_leader_reports_an_oversized_proposal_and_nullifies() -> None:
     core, proposals, events = leading(lambda member: MAX_BODY)
     assert not proposals
     assert "proposal too large" in events
-    assert said(core.tick(core.deadline or 0.0)) == [Kind.NULLIFY]
+    assert votes_cast(core.tick(core.deadline or 0.0)) == [Kind.NULLIFY]

@@ -1,4 +1,4 @@
-"""Both logs keep the same promises; the one on disk keeps them over a restart."""
+"""Both logs behave alike, and the one on disk survives a restart."""
 
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -82,7 +82,7 @@ def test_an_empty_log_is_not_opened(log: Callable[[], VoteLog]) -> None:
     assert not log().restore(1, keccak(b"another")).opened
 
 
-def test_what_is_needed_to_go_on_is_restored(log: Callable[[], VoteLog]) -> None:
+def test_the_state_needed_to_resume_is_restored(log: Callable[[], VoteLog]) -> None:
     old, new = replace(BODY, view=2), replace(BODY, view=4)
     written: list[Record] = [
         old, BODY, new,
@@ -115,7 +115,7 @@ def test_what_is_needed_to_go_on_is_restored(log: Callable[[], VoteLog]) -> None
     assert log().restore(2, CONFIG).final is None, "epochs do not mix"
 
 
-def test_whatever_view_may_be_asked_about_has_an_answer(log: Callable[[], VoteLog]) -> None:
+def test_a_request_for_the_highest_view_is_answered(log: Callable[[], VoteLog]) -> None:
     last = decode(encode(Need((1 << VIEW_BITS) - 1)))
     assert isinstance(last, Need)
     assert answer_need(log(), 1, last.view) == ()
@@ -128,7 +128,7 @@ def test_the_first_vote_of_a_kind_is_the_one_that_counts(log: Callable[[], VoteL
     assert log().votes(1, 5) == (first,)
 
 
-def test_blocks_too_large_to_be_proven_together_hold_nobody_up(log: Callable[[], VoteLog]) -> None:
+def test_blocks_too_large_for_one_history_do_not_stall_a_sync(log: Callable[[], VoteLog]) -> None:
     seen = SignedObservation(1, CONFIG, 7, *[bytes(32)] * 3, bytes(MAX_BODY), 0, SIG)
     parent, before = CONFIG, 0
     for view, size, attached in ((1, 250, 0), (2, 250, 0), (3, 1, 0), (4, 256, 15), (5, 1, 0)):
@@ -158,7 +158,7 @@ def test_evidence_is_kept_in_order(log: Callable[[], VoteLog]) -> None:
     assert log().evidence()[0] == pair
 
 
-def test_who_lies_in_every_view_fills_no_disk(log: Callable[[], VoteLog]) -> None:
+def test_evidence_per_member_is_bounded(log: Callable[[], VoteLog]) -> None:
     def pair(view: int, signer: int) -> Evidence:
         votes = (vote(Kind.NULLIFY, view), vote(Kind.FINALIZE, view))
         return Evidence(CONFIG, *(replace(one, signer=signer) for one in votes))
@@ -170,7 +170,7 @@ def test_who_lies_in_every_view_fills_no_disk(log: Callable[[], VoteLog]) -> Non
     assert kept == [*((1, view) for view in range(1, PAIRS_KEPT + 1)), (2, 40)]
 
 
-def test_the_whole_chain_is_told_from_the_log(log: Callable[[], VoteLog]) -> None:
+def test_the_final_chain_is_served_from_the_log(log: Callable[[], VoteLog]) -> None:
     cluster = Cluster(4, 3, weather=Weather(calm_at=1.0)).run(5.0)
     keeper = cluster.keepers[0]
     source = keeper.log
@@ -247,7 +247,7 @@ def test_the_journal_keeps_notes_and_committees(tmp_path: Path) -> None:
     store.close()
 
 
-def test_what_is_noted_while_the_journal_is_written_is_kept(
+def test_notes_added_during_a_flush_are_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = Store(tmp_path / "keeper.db")
@@ -291,9 +291,7 @@ def test_old_views_are_forgotten_and_evidence_is_not(tmp_path: Path, kind: str) 
 
 
 @pytest.mark.parametrize("kind", ["memory", "disk"])
-def test_the_epoch_before_is_remembered_as_long_as_its_views_are_young(
-    tmp_path: Path, kind: str
-) -> None:
+def test_the_previous_epoch_is_kept_until_its_views_are_pruned(tmp_path: Path, kind: str) -> None:
     store = Store(tmp_path / "keeper.db")
     log = MemoryLog(100) if kind == "memory" else StoreLog(store, 100)
     for epoch, view in ((1, 150), (1, 200), (2, 256)):

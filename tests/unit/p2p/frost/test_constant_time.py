@@ -1,4 +1,4 @@
-"""No secret reaches a variable-time multiplication: read from the syntax tree, not from habit.
+"""No secret reaches a variable-time multiplication: a taint analysis of the syntax tree.
 
     multiply, ec_pubkey_tweak_mul     variable time: a public scalar only
     int.from_bytes, pow, %            Python integers: never of a secret

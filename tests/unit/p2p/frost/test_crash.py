@@ -1,9 +1,9 @@
-"""SIGKILL at every step of signing, and a restart that is asked for another digest.
+"""SIGKILL at every step of signing, followed by a restart and a request for another digest.
 
-A child process runs the real signer over the real database and kills itself at a given point: any
-SQL statement of the lock (before and after it reaches the disk), and before and after anything
-leaves. Whatever left the process over all its lives is collected and judged: never two shares from
-one nonce pair, never two digests for one view.
+A child process runs the real signer on the real database and kills itself at a given point: any SQL
+statement of the lock (before and after it reaches the disk), or before and after any message is
+sent. The messages of all runs must never hold two shares from one nonce pair, or two digests for
+one view.
 """
 
 import os
@@ -36,7 +36,7 @@ GROUP, SHARES = deal(3, 4)
 
 @dataclass
 class Killer:
-    """Counts the steps of a life, and ends it at one of them."""
+    """Counts the steps of a run and kills the process at one of them."""
 
     at: int
     done: int = 0
@@ -49,7 +49,7 @@ class Killer:
 
 @dataclass
 class Life:
-    """What left one life of the signer, and whether it was killed."""
+    """The frames that one run of the signer sent, and whether it was killed."""
 
     frames: list[bytes] = field(default_factory=list)
     killed: bool = False
@@ -89,7 +89,7 @@ def live(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out
 
 
 def run(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]) -> Life:
-    """Fork a life and collect what left it."""
+    """Fork one run of the signer and collect its frames."""
     read, write = os.pipe()
     child = os.fork()
     if child == 0:
@@ -114,7 +114,7 @@ def run(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]) -> L
 
 
 def nonces_of(member: SealSigner) -> Nonces:
-    """What the coordinator was promised, read from the child's own pool."""
+    """Return the nonces reserved for the coordinator, read from the child's pool."""
     pairs = member._pool._pairs[Identifier(COORDINATOR + 1)]
     points = tuple((n.commitments.hiding, n.commitments.binding) for n in pairs.values())
     return Nonces(1, member._pool.boot, min(pairs), points)
@@ -138,7 +138,7 @@ def request_for(root: bytes, nonces: Nonces, attempt: int, skip: int = 0) -> Sig
 
 
 def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[SealSigner], list[bytes]]:
-    """A coordinator that asks with nonces of an earlier life, then twice with fresh ones."""
+    """A coordinator that requests with nonces of an earlier run, then twice with fresh ones."""
 
     def talk(member: SealSigner) -> list[bytes]:
         own = nonces_of(member)
@@ -151,7 +151,7 @@ def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[SealSigner],
 
 
 def verdict(lives: list[Life], talks: list[bytes]) -> set[bytes]:
-    """Judge everything that left: return the digests that got a valid share."""
+    """Check all sent frames, and return the digests that got a valid share."""
     spent: dict[tuple[int, int], int] = {}
     signed: set[bytes] = set()
     for life, root in zip(lives, talks, strict=True):
@@ -174,7 +174,7 @@ def verdict(lives: list[Life], talks: list[bytes]) -> set[bytes]:
 
 
 STEPS = 40
-"""More than a life has, so the last ones are not killed at all."""
+"""More than a run has, so the last cases are not killed."""
 
 
 def test_the_steps_cover_the_whole_of_signing(tmp_path: Path) -> None:
@@ -203,7 +203,7 @@ def test_killed_at_any_step_it_never_signs_two_digests_or_reuses_a_nonce(
 
 
 def test_without_its_lock_it_would_sign_two_digests(tmp_path: Path) -> None:
-    """The judge is awake: lives on two databases do what one database forbids."""
+    """Control: with two separate databases, the check detects two signed digests."""
     other = Store(tmp_path / "1.db")
     SqliteSignLock(other).next_boot()
     other.close()

@@ -1,4 +1,4 @@
-"""Key shares: values that hide their secret, files that are sealed and never overwritten."""
+"""Key shares hide their secret, and key files are encrypted and never overwritten."""
 
 import copy
 import logging
@@ -89,7 +89,7 @@ def test_wiped_secret_is_unusable() -> None:
         secret.reveal()
 
 
-def test_sealed_file_round_trip(tmp_path: Path) -> None:
+def test_key_file_round_trip(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
     share = shares[Identifier(2)]
@@ -102,7 +102,7 @@ def test_sealed_file_round_trip(tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["share.key"]
 
 
-def test_sealed_file_is_never_overwritten(tmp_path: Path) -> None:
+def test_key_file_is_never_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
     keyfile.save_key_share(path, shares[Identifier(1)], b"a", seeded(1), keyfile.QUICK)
@@ -113,10 +113,10 @@ def test_sealed_file_is_never_overwritten(tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["share.key"]
 
 
-def test_a_file_that_a_kill_left_half_written_keeps_no_other_out(
+def test_a_leftover_temporary_file_does_not_block_the_next_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In a container the next life has the same process number."""
+    """In a container, the restarted process has the same pid."""
 
     def killed(*_: object) -> None:
         raise KeyboardInterrupt
@@ -130,7 +130,7 @@ def test_a_file_that_a_kill_left_half_written_keeps_no_other_out(
     assert (tmp_path / "share-1.key").read_bytes() == b"whole"
 
 
-def test_sealed_file_refusals(tmp_path: Path) -> None:
+def test_key_file_errors(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
     keyfile.save_key_share(path, shares[Identifier(1)], b"right", seeded(1), keyfile.QUICK)

@@ -1,4 +1,4 @@
-"""Nonces ahead of need: one taker each, one life at a time, never more than the bound."""
+"""Precomputed nonces: each has one coordinator, belongs to one run, and the stock is bounded."""
 
 from collections.abc import Sequence
 
@@ -16,7 +16,7 @@ def pool(boot: int = 1) -> NoncePool:
     return NoncePool(shares[ONE], boot, seeded(("pool", boot)))
 
 
-def test_a_pair_is_taken_once_by_whom_it_was_promised_to() -> None:
+def test_a_pair_is_taken_once_and_only_by_its_coordinator() -> None:
     held = pool()
     batch = held.publish(TWO, 2)
     handle = NonceHandle(1, batch.first)
@@ -43,7 +43,7 @@ def test_pairs_are_all_different_and_the_oldest_go_first() -> None:
     assert len(set(points)) == 2 * (MAX_AHEAD + 4)
 
 
-def test_a_book_forgets_an_earlier_life() -> None:
+def test_commitments_of_an_earlier_run_are_dropped() -> None:
     book, old, new = CommitmentBook(), pool(1), pool(2)
     assert book.add(ONE, old.publish(TWO, 3))
     assert book.ahead(ONE) == 3
@@ -55,7 +55,7 @@ def test_a_book_forgets_an_earlier_life() -> None:
     assert entry.handle == NonceHandle(2, 0)
 
 
-def test_a_book_takes_no_counter_twice() -> None:
+def test_a_nonce_counter_is_accepted_only_once() -> None:
     book, held = CommitmentBook(), pool()
     batch = held.publish(TWO, 3)
     assert book.add(ONE, batch)
@@ -71,7 +71,7 @@ def test_a_book_takes_no_counter_twice() -> None:
     assert book.take(THREE) is None
 
 
-def test_who_missed_the_first_nonces_asks_for_more() -> None:
+def test_a_coordinator_that_missed_the_first_nonces_requests_more() -> None:
     links_are_up = False
 
     def wire(_from: int, _to: int, message: SigningMessage) -> Sequence[SigningMessage]:

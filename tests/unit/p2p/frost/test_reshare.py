@@ -1,4 +1,4 @@
-"""Refresh, reshare and repair keep the key, make old shares worthless, and name who lies."""
+"""Resharing keeps the key, invalidates old shares, and identifies faulty dealers."""
 
 from collections.abc import Mapping, Sequence
 
@@ -78,7 +78,7 @@ def test_old_and_new_shares_do_not_mix() -> None:
     assert group.verifying_key == new.verifying_key
 
 
-def test_a_lying_dealer_of_a_reshare_is_named() -> None:
+def test_a_cheating_dealer_of_a_reshare_is_blamed() -> None:
     group, shares = deal(3, 4)
     chosen, receivers = ids[:3], ids[:4]
     dealings = {i: reshare.reshare(shares[i], chosen, receivers, 3, seeded(i)) for i in chosen}

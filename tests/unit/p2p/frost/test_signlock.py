@@ -31,7 +31,7 @@ def test_a_view_is_locked_to_one_digest_across_restarts(tmp_path: Path) -> None:
     store.close()
 
 
-def test_lives_are_counted(tmp_path: Path) -> None:
+def test_boot_numbers_increase(tmp_path: Path) -> None:
     boots = []
     for _ in range(3):
         store = Store(tmp_path / "node.db")
@@ -40,7 +40,7 @@ def test_lives_are_counted(tmp_path: Path) -> None:
     assert boots == [1, 2, 3]
 
 
-def test_a_life_after_an_old_backup_is_newer_than_those_it_forgot() -> None:
+def test_the_boot_number_increases_even_after_an_old_backup() -> None:
     store = Store(":memory:")
     lives = [SqliteSignLock(store).next_boot(now) for now in (1_000, 1_000, 1_005, 900)]
     assert lives == [1_000, 1_001, 1_005, 1_006]
@@ -67,10 +67,10 @@ def test_old_views_are_pruned_and_refused_for_ever() -> None:
     store.close()
 
 
-def test_of_an_epoch_that_is_over_only_a_floor_stays() -> None:
+def test_a_finished_epoch_keeps_only_its_floor() -> None:
     store = Store(":memory:")
     lock = SqliteSignLock(store)
-    for epoch in range(1, 20):  # views count on over epochs
+    for epoch in range(1, 20):  # view numbers continue across epochs
         for view in range(epoch * KEPT, epoch * KEPT + KEPT // 4 + 1):
             lock.acquire(epoch, view, A)
     assert {epoch for epoch in range(30) if lock.load(epoch).digests} == {18, 19}

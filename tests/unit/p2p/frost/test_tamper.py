@@ -153,7 +153,7 @@ def test_a_nonce_is_promised_to_one_coordinator() -> None:
     assert isinstance(replies(net.signers[2].receive(1, request, NOW))[0], Share)
 
 
-def test_a_coordinator_cannot_ask_for_ever() -> None:
+def test_the_attempts_of_a_coordinator_are_limited() -> None:
     net, request = net_with_a_request()
     for attempt in range(2):
         net.signers[2].receive(1, dataclasses.replace(request, attempt=attempt), NOW)
@@ -210,11 +210,11 @@ def test_junk_is_malformed_or_oversize(raw: bytes) -> None:
 
 
 def test_random_junk_never_crashes_the_decoder() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     for _ in range(2000):
-        raw = bytes([0x90 | chance.randrange(16), 1, 32 + chance.randrange(8)])
+        raw = bytes([0x90 | rng.randrange(16), 1, 32 + rng.randrange(8)])
         with pytest.raises(RemoteFault):
-            messages.decode(TR, raw + chance.randbytes(chance.randrange(40)) + b"\xff")
+            messages.decode(TR, raw + rng.randbytes(rng.randrange(40)) + b"\xff")
 
 
 # ---- the primitives
@@ -471,7 +471,7 @@ def test_tampered_shares_name_their_dealer(name: str) -> None:
 
 
 def test_a_coefficient_that_cancels_all_others_does_not_crash() -> None:
-    """The last dealer may aim at the identity; it cannot deal shares of such a polynomial."""
+    """The last dealer can make a sum the identity, but cannot deal shares of that polynomial."""
     crew = participants()
     packages = {i: member.round1() for i, member in crew.items()}
     group, last = TR.group, Identifier(4)

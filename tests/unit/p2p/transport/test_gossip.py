@@ -1,4 +1,4 @@
-"""What a gossip host leaves behind when the library crashed and another one takes its place."""
+"""A gossip host that is replaced after a crash leaks no resources."""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""What of a peer's gossip control the router may see; the rest is what hurts stock."""
+"""The filter that protects the router from a peer's gossip control messages."""
 
 import pytest
 from libp2p.pubsub.pb import rpc_pb2
@@ -18,49 +18,49 @@ TOPIC = min(TOPICS)
 ID = b"\xab" * 46
 
 
-def test_what_an_honest_peer_says_passes() -> None:
-    said = rpc_pb2.ControlMessage()
+def test_honest_control_messages_pass() -> None:
+    control = rpc_pb2.ControlMessage()
     for topic in sorted(TOPICS):
-        said.graft.add(topicID=topic)
-        said.prune.add(topicID=topic, backoff=1)
-        said.ihave.add(topicID=topic, messageIDs=[ID])
-    said.iwant.add(messageIDs=[ID])
-    said.idontwant.add(messageIDs=[ID])
-    assert lean(said) == said
+        control.graft.add(topicID=topic)
+        control.prune.add(topicID=topic, backoff=1)
+        control.ihave.add(topicID=topic, messageIDs=[ID])
+    control.iwant.add(messageIDs=[ID])
+    control.idontwant.add(messageIDs=[ID])
+    assert lean(control) == control
     assert not lean(rpc_pb2.ControlMessage()).ByteSize()
 
 
-def test_topics_that_a_stranger_invents_are_not_remembered() -> None:
-    said = rpc_pb2.ControlMessage()
-    said.graft.add(topicID="invented")
-    said.prune.add(topicID="invented", backoff=1 << 60)
-    said.ihave.add(topicID="invented", messageIDs=[ID])
-    assert not lean(said).ByteSize()
+def test_unknown_topics_are_dropped() -> None:
+    control = rpc_pb2.ControlMessage()
+    control.graft.add(topicID="invented")
+    control.prune.add(topicID="invented", backoff=1 << 60)
+    control.ihave.add(topicID="invented", messageIDs=[ID])
+    assert not lean(control).ByteSize()
 
 
-def test_a_prune_names_nobody_to_dial_and_ends() -> None:
-    said = rpc_pb2.ControlMessage()
-    prune = said.prune.add(topicID=TOPIC, backoff=1 << 60)
+def test_a_prune_loses_its_peer_list_and_its_backoff_is_capped() -> None:
+    control = rpc_pb2.ControlMessage()
+    prune = control.prune.add(topicID=TOPIC, backoff=1 << 60)
     prune.peers.add(peerID=b"whom to dial", signedPeerRecord=b"where")
-    (kept,) = lean(said).prune
+    (kept,) = lean(control).prune
     assert not kept.peers
     assert kept.backoff == BACK_OFF_MAX_S
 
 
-def test_an_id_is_sent_again_once_and_few_are() -> None:
-    said = rpc_pb2.ControlMessage()
-    said.iwant.add(messageIDs=[ID] * 5000)
-    said.iwant.add(messageIDs=[ID, *(b"%046d" % number for number in range(5000))])
-    (kept,) = lean(said).iwant
+def test_iwant_ids_are_deduplicated_and_bounded() -> None:
+    control = rpc_pb2.ControlMessage()
+    control.iwant.add(messageIDs=[ID] * 5000)
+    control.iwant.add(messageIDs=[ID, *(b"%046d" % number for number in range(5000))])
+    (kept,) = lean(control).iwant
     assert len(kept.messageIDs) == len(set(kept.messageIDs)) == RESENT_MAX
 
 
 def test_ids_are_bounded_in_number_and_length() -> None:
-    said = rpc_pb2.ControlMessage()
-    said.ihave.add(topicID=TOPIC, messageIDs=[b"a" * (ID_MAX + 1), *[ID] * 5000])
-    said.idontwant.add(messageIDs=[b"a" * (ID_MAX + 1)])
-    said.idontwant.add(messageIDs=[b"%046d" % number for number in range(5000)])
-    kept = lean(said)
+    control = rpc_pb2.ControlMessage()
+    control.ihave.add(topicID=TOPIC, messageIDs=[b"a" * (ID_MAX + 1), *[ID] * 5000])
+    control.idontwant.add(messageIDs=[b"a" * (ID_MAX + 1)])
+    control.idontwant.add(messageIDs=[b"%046d" % number for number in range(5000)])
+    kept = lean(control)
     assert list(kept.ihave[0].messageIDs) == [ID] * WANTED_MAX
     assert len(kept.idontwant[0].messageIDs) == UNWANTED_MAX
     assert all(len(one) <= ID_MAX for one in kept.idontwant[0].messageIDs)
@@ -68,10 +68,10 @@ def test_ids_are_bounded_in_number_and_length() -> None:
 
 @pytest.mark.parametrize("kind", ["ihave", "iwant", "graft", "prune", "idontwant"])
 def test_too_many_entries_are_a_fault(kind: str) -> None:
-    said = rpc_pb2.ControlMessage()
+    control = rpc_pb2.ControlMessage()
     for _ in range(ENTRIES_MAX):
-        getattr(said, kind).add()
-    lean(said)
-    getattr(said, kind).add()
+        getattr(control, kind).add()
+    lean(control)
+    getattr(control, kind).add()
     with pytest.raises(ValueError, match="too many"):
-        lean(said)
+        lean(control)

@@ -1,4 +1,4 @@
-"""The host's lives: what ends one does not end the keeper."""
+"""A crash of the host restarts it and does not stop the keeper."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -10,8 +10,8 @@ from keeper.common.errors import LocalError
 from p2p.transport.host import Libp2pNetwork
 
 
-class Mortal(Libp2pNetwork):
-    """A host whose lives end as told; the last one does not."""
+class CrashingHost(Libp2pNetwork):
+    """A host whose runs raise the given errors, after which it keeps running."""
 
     def __init__(self, *ends: Exception) -> None:
         super().__init__(bytes(32), "/ip4/127.0.0.1/tcp/0")
@@ -30,7 +30,7 @@ class Mortal(Libp2pNetwork):
 
 
 async def test_a_port_that_is_not_free_again_yet_is_tried_again(autojump_clock: object) -> None:
-    host = Mortal(RuntimeError("the library"), LocalError("in use"), LocalError("in use"))
+    host = CrashingHost(RuntimeError("the library"), LocalError("in use"), LocalError("in use"))
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             await nursery.start(host.run)
@@ -38,6 +38,6 @@ async def test_a_port_that_is_not_free_again_yet_is_tried_again(autojump_clock: 
             nursery.cancel_scope.cancel()
 
 
-async def test_a_first_start_that_fails_is_told() -> None:
+async def test_a_failed_first_start_raises() -> None:
     with pytest.raises(LocalError, match="in use"):
-        await Mortal(LocalError("in use")).run()
+        await CrashingHost(LocalError("in use")).run()

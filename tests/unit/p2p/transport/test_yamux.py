@@ -67,7 +67,7 @@ class Wire:
 
 
 class End:
-    """A running muxer and what it told."""
+    """A running muxer and the faults that it reported."""
 
     def __init__(self, nursery: trio.Nursery, cost: float = 1.0) -> None:
         self.wire, self.faults = Wire(), list[Reason]()
@@ -106,7 +106,7 @@ async def test_a_frame_that_never_ends_ends_the_connection(
     assert await end.ended() == pytest.approx(BODY_S)
 
 
-async def test_an_answer_leaves_nothing_behind_though_the_peer_never_ends_it(end: End) -> None:
+async def test_a_request_releases_its_stream_even_if_the_peer_never_closes_it(end: End) -> None:
     for number in range(2, 42, 2):
         end.wire.send(WINDOW, ACK, number, 0)
         end.wire.send(DATA, 0, number, 7, b"\0" + (2).to_bytes(4, "big") + b"ok")
@@ -117,7 +117,7 @@ async def test_an_answer_leaves_nothing_behind_though_the_peer_never_ends_it(end
     assert end.muxer._streams == {}
 
 
-async def test_a_peer_that_takes_nothing_loses_the_connection(
+async def test_a_peer_that_does_not_read_is_disconnected(
     end: End, autojump_clock: MockClock
 ) -> None:
     end.wire.send(WINDOW, SYN, 1, 0)
@@ -179,9 +179,7 @@ async def test_a_follower_opens_fewer_streams(autojump_clock: MockClock) -> None
         assert end.faults == [Reason.RATE_LIMITED]
 
 
-async def test_a_stream_that_ended_gives_its_place_back(
-    end: End, autojump_clock: MockClock
-) -> None:
+async def test_a_closed_stream_frees_its_slot(end: End, autojump_clock: MockClock) -> None:
     for number in range(1, 2 * STREAMS_INBOUND + 9, 2):
         end.wire.send(WINDOW, SYN, number, 0)
         await end.muxer.accept_stream()
@@ -212,7 +210,7 @@ async def test_data_beyond_the_window_ends_the_connection(
     ],
     ids=["length", "type", "a number of ours"],
 )
-async def test_what_breaks_the_rules_is_named(
+async def test_protocol_violations_are_reported(
     end: End, autojump_clock: MockClock, frame: tuple[int, int, int, int], reason: Reason
 ) -> None:
     end.wire.send(*frame)
@@ -220,8 +218,8 @@ async def test_what_breaks_the_rules_is_named(
     assert end.faults == [reason]
 
 
-class Question:
-    """A stream that carries half a question and then nothing."""
+class PartialRequest:
+    """A stream that carries half a request and then stalls."""
 
     def __init__(self) -> None:
         self.said = [b"\0\0\0\x09half"]
@@ -243,7 +241,7 @@ class Question:
         self.was_reset = True
 
 
-async def test_half_a_question_holds_its_place_for_a_while_only(autojump_clock: MockClock) -> None:
+async def test_an_incomplete_request_times_out(autojump_clock: MockClock) -> None:
     limits = Limits()
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
     answerer, faults = RequestServer(gate), list[Reason]()
@@ -252,7 +250,7 @@ async def test_half_a_question_holds_its_place_for_a_while_only(autojump_clock: 
     async def handle(stream: Any) -> None:
         await answerer.handle(StreamProtocol.SYNC, stream)
 
-    question = Question()
+    question = PartialRequest()
     began = trio.current_time()
     await guarded(handle, lambda _peer, reason: faults.append(reason))(question)  # type: ignore[arg-type]
     assert trio.current_time() - began == pytest.approx(limits.request_read_s)
@@ -276,14 +274,14 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
     answerer.serve(StreamProtocol.SYNC, never)
 
     async def ask(peer: bytes) -> None:
-        question = Question()
+        question = PartialRequest()
         question.said, question.peer_id = [b"\0\0\0\x01?"], ID(peer)
         await answerer.handle(StreamProtocol.SYNC, question)  # type: ignore[arg-type]
 
     async with trio.open_nursery() as nursery:
-        for stranger in range(10, 42):
+        for follower in range(10, 42):
             for _ in range(limits.requests_at_once):
-                nursery.start_soon(ask, id_of(stranger))
+                nursery.start_soon(ask, id_of(follower))
         await settled()
         assert len(answers) == limits.follower_requests_at_once
         nursery.start_soon(ask, id_of(1))

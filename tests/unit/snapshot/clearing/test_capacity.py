@@ -1,4 +1,4 @@
-"""Requests of strangers keep nobody else's out, and cost members nothing they need not pay."""
+"""Spam requests cannot starve other requests or cause members unnecessary costs."""
 
 import itertools
 from typing import cast
@@ -25,7 +25,7 @@ def ask(world: World, account: bytes, token: bytes, amount: int = 1) -> None:
 
 
 def answered(world: World, views: int, accounts: list[bytes]) -> set[bytes]:
-    """Return whose requests are answered within some views; nobody brings the others' answers."""
+    """Return the accounts that are answered within some views. Only their answers are delivered."""
     found: set[bytes] = set()
     for _ in range(views):
         for decision in world.view().decisions:
@@ -36,7 +36,7 @@ def answered(world: World, views: int, accounts: list[bytes]) -> set[bytes]:
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_thousands_of_requests_that_no_vault_can_serve_keep_nobody_out(named: bool) -> None:
+def test_thousands_of_unservable_requests_starve_no_other(named: bool) -> None:
     world = World()
     # an owner may choose any index, so small account ids cost a few hashes each
     for number in range(700):
@@ -49,15 +49,15 @@ def test_thousands_of_requests_that_no_vault_can_serve_keep_nobody_out(named: bo
         world.deposit(account, A, 100 * USD)
         world.request_credit(account, 20 * USD)
     kinds = [decision.kind for decision in world.view().decisions]
-    assert kinds == ["Credit"] * 8  # a full room of one kind is no other's
+    assert kinds == ["Credit"] * 8  # the limit of one kind does not affect another
     for account in honest:
         world.request_withdraw(account, A, 10 * USD)
-    if named:  # a place is free again when the first answers have expired
+    if named:  # slots become free when the first answers expire
         world.chains[A].elapse(world.parameters.clearing.release_blocks - 5)
     assert answered(world, 20, honest) == set(honest)
 
 
-def test_members_bring_nothing_that_a_stranger_makes_expensive() -> None:
+def test_no_decision_for_unknown_tokens_or_useless_credits() -> None:
     world = World()
     ask(world, ALICE, STRANGE, 5)
     world.request_credit(BOB, 0)  # bob never had anything
@@ -75,7 +75,7 @@ def test_a_credit_can_be_given_back() -> None:
     assert fields(credit)[1] == 0
 
 
-def test_who_asks_again_and_again_has_few_answers_on_their_way() -> None:
+def test_answers_in_flight_per_account_are_bounded() -> None:
     world = World()
     world.deposit(ALICE, A, 1_000 * USD)
     made: list[Decision] = []
@@ -85,7 +85,7 @@ def test_who_asks_again_and_again_has_few_answers_on_their_way() -> None:
     assert len(made) == MAX_PER_ACCOUNT
 
 
-def test_who_wins_and_loses_again_and_again_keeps_nobody_from_being_cleared(
+def test_a_busy_account_does_not_starve_the_settlement_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(cast(dict[str, int], IN_FLIGHT), "Transfer", 1)
@@ -105,7 +105,7 @@ def test_who_wins_and_loses_again_and_again_keeps_nobody_from_being_cleared(
     assert cleared == {*results, venue}
 
 
-def test_what_nobody_can_bring_is_answered_ever_more_rarely() -> None:
+def test_an_undeliverable_release_backs_off_exponentially() -> None:
     world = World()
     world.deposit(ALICE, A, 100 * USD)
     world.request_withdraw(ALICE, A, 10 * USD)
@@ -118,14 +118,14 @@ def test_what_nobody_can_bring_is_answered_ever_more_rarely() -> None:
     waits = [after - before for before, after in itertools.pairwise(times)]
     for wait, factor in zip(waits, (1, 2, 4), strict=True):
         assert factor * life <= wait <= factor * life + 20
-    world.request_withdraw(ALICE, A, 10 * USD)  # a new request begins anew
+    world.request_withdraw(ALICE, A, 10 * USD)  # a new request resets the backoff
     (release,) = world.view().decisions
     world.bring(release)
     world.view()
     assert world.snapshot.book.rules["release"] == b""
 
 
-def test_what_is_remembered_of_requests_is_bounded() -> None:
+def test_the_backoff_state_is_bounded() -> None:
     many = {number.to_bytes(16, "big"): (1 + number % 3, 7) for number in range(3_000)}
     kept = backoff.decode(backoff.encode(many, many))
     assert len(kept) == backoff.MAX_TRIES

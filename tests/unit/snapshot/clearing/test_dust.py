@@ -35,7 +35,7 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
     before = world.snapshot.margins[alice].equity
     world.prices[ETH] = world.prices[ETH] * 99 // 100
     world.view()
-    assert world.snapshot.margins[alice].equity < before, "who has a position is"
+    assert world.snapshot.margins[alice].equity < before, "an account with a position is evaluated"
     assert 0 < len(evaluated) < DUST // 5
 
 

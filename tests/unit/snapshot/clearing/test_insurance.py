@@ -1,4 +1,4 @@
-"""Insurance pays for an account only what it lost over all venues together, and will never have."""
+"""Insurance pays only an account's unrecoverable net loss over all venues."""
 
 import pytest
 
@@ -48,7 +48,7 @@ def hedged(world: World, won: int = 2_000) -> None:
 def test_a_loss_is_paid_with_what_other_venues_owe_the_loser() -> None:
     world = World()
     hedged(world)
-    bring_all(world, 24)  # A's house holds nothing yet: alice's gain is not paid
+    bring_all(world, 24)  # A's pool is still empty, so Alice's gain is not paid
     assert world.balance(INSURANCE, A) == FUND
     ledger = decode(world.snapshot.book.rules[LEDGER_STATE])
     assert [key for key in ledger.settled if key[2] == HOUSE_B and key[0] == A]
@@ -61,10 +61,10 @@ def test_a_loss_is_paid_with_what_other_venues_owe_the_loser() -> None:
 
 def test_a_gain_that_is_on_its_way_is_waited_for() -> None:
     world = World()
-    world.deposit(HOUSE_A, B, 10_000 * USD)  # a house with money enough, in the other vault
+    world.deposit(HOUSE_A, B, 10_000 * USD)  # a well-funded pool, in the other vault
     hedged(world)
     late: list[Decision] = []
-    for _ in range(24):  # B is final some minutes after A: nothing of it shows yet
+    for _ in range(24):  # B finalizes minutes after A, so its transfers do not show yet
         for decision in world.view().decisions:
             if decision.kind == "Transfer" and decision.chain == B:
                 late.append(decision)

@@ -1,4 +1,4 @@
-"""Who lends to a house has its part of what that wins and loses, and gets it back."""
+"""Liquidity providers share a pool's gains and losses, and can withdraw their share."""
 
 import pytest
 
@@ -24,7 +24,7 @@ ALL = 10**6
 
 
 def live(world: World, views: int = 12) -> None:
-    """Decide some views, and bring whatever they say."""
+    """Decide some views and deliver all their decisions."""
     for _ in range(views):
         for decision in world.view().decisions:
             world.bring(decision)
@@ -60,18 +60,18 @@ def test_a_lender_gets_back_what_it_lent_to_the_unit() -> None:
     assert own(world, HOUSE) == 3_700 * USD + 7
     world.wish(LENA, part=ALL)
     live(world, 30)
-    assert own(world, LENA) == 1_000 * USD - 1  # rounded against who leaves
+    assert own(world, LENA) == 1_000 * USD - 1  # rounded against the withdrawing lender
     assert lenders(world) == set()
 
 
-def test_lenders_win_and_lose_with_the_house() -> None:
+def test_lenders_share_the_gains_and_losses_of_the_pool() -> None:
     world = World()
     world.deposit(LENA, A, 3_000 * USD)
     world.deposit(LEO, A, 1_000 * USD)
     world.wish(LENA, lend=3_000 * USD)
     live(world)
     with_position(world, 2 * UNIT)
-    world.prices[ETH] = 2_200 * 10**8  # the house is 400 down, and nothing is closed
+    world.prices[ETH] = 2_200 * 10**8  # the pool has an unrealised loss of 400
     world.wish(LEO, lend=1_000 * USD)
     live(world)
     world.prices[ETH] = 2_000 * 10**8
@@ -86,19 +86,19 @@ def test_lenders_win_and_lose_with_the_house() -> None:
     )
 
 
-def test_nobody_is_answered_before_every_chain_has_shown_the_moment() -> None:
+def test_a_request_waits_until_every_cut_has_passed_its_time() -> None:
     world = World()
     world.deposit(LENA, A, 1_000 * USD)
     live(world)
     world.wish(LENA, lend=1_000 * USD)
     for _ in range(20):
-        world.chains[B].mine()  # the other chain stands still
+        world.chains[B].mine()  # the other chain is stalled
         assert not [one for one in world.view(mine=False).decisions if one.kind == "Transfer"]
     live(world)
     assert own(world, LENA) == 0
 
 
-def test_nobody_lends_what_it_does_not_have() -> None:
+def test_an_account_cannot_lend_more_than_its_free_funds() -> None:
     world = World()
     world.deposit(INSURANCE, A, 5_000 * USD)
     world.deposit(LENA, A, 1_000 * USD)
@@ -114,7 +114,7 @@ def test_nobody_lends_what_it_does_not_have() -> None:
     assert own(world, INSURANCE) == 5_000 * USD
 
 
-def test_nobody_lends_the_same_money_to_two_houses() -> None:
+def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     world = World()
     world.deposit(INSURANCE, A, 5_000 * USD)
     world.deposit(LENA, A, 1_000 * USD)
@@ -141,7 +141,7 @@ def test_money_that_is_asked_back_or_for_credit_is_not_lent_as_well() -> None:
     assert {own(world, who) for who in (LENA, LEO)} == {1_000 * USD}
 
 
-def test_who_leaves_waits_for_what_open_positions_need() -> None:
+def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
     world = World()
     world.deposit(LENA, A, 4_000 * USD)
     world.wish(LENA, lend=4_000 * USD)
@@ -151,14 +151,14 @@ def test_who_leaves_waits_for_what_open_positions_need() -> None:
     world.wish(LENA, part=ALL)
     live(world, 40)
     assert abs(own(world, LENA) - 2_000 * USD) < 9
-    assert world.chains[B].credits[HOUSE][0] == 0, "what wants to leave is lent to nobody"
+    assert world.chains[B].credits[HOUSE][0] == 0, "queued withdrawals back no credit"
     world.close(ALICE)
     world.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 0)
     live(world, 20)
     assert own(world, LENA) >= 4_000 * USD - 2
 
 
-def test_nobody_is_answered_while_a_price_is_in_doubt() -> None:
+def test_requests_wait_while_a_price_is_stale() -> None:
     world = World()
     world.deposit(LENA, A, 4_000 * USD)
     world.wish(LENA, lend=4_000 * USD)
@@ -175,7 +175,7 @@ def test_nobody_is_answered_while_a_price_is_in_doubt() -> None:
 
 
 @pytest.mark.parametrize(("ether", "waits", "least"), [(1, False, 3_990), (500, True, 3_199)])
-def test_a_token_of_the_house_whose_feed_is_retired_keeps_no_lender_in(
+def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
     ether: int, waits: bool, least: int
 ) -> None:
     world = World()
@@ -193,7 +193,7 @@ def test_a_token_of_the_house_whose_feed_is_retired_keeps_no_lender_in(
     assert own(world, LENA) > least * USD, "her part of what is sure"
 
 
-def test_what_the_house_had_before_is_no_lenders() -> None:
+def test_lenders_get_no_share_of_the_pools_initial_funds() -> None:
     world = World()
     world.deposit(HOUSE, B, 9_000 * USD)
     world.deposit(LENA, A, 1_000 * USD)
@@ -205,7 +205,7 @@ def test_what_the_house_had_before_is_no_lenders() -> None:
     assert abs(own(world, LENA) - 1_500 * USD) < 9
 
 
-def test_lenders_bear_what_insurance_cannot_pay_before_who_has_won() -> None:
+def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
     world = World()
     bob = trader(4)
     world.deposit(LENA, A, 4_000 * USD)
@@ -227,7 +227,7 @@ def test_lenders_bear_what_insurance_cannot_pay_before_who_has_won() -> None:
     assert own(world, HOUSE) == 3_000 * USD
 
 
-def test_who_leaves_waits_until_insurance_has_paid() -> None:
+def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
     world = World()
     world.deposit(INSURANCE, A, 5_000 * USD)
     world.deposit(LENA, A, 4_000 * USD)
@@ -245,7 +245,7 @@ def test_who_leaves_waits_until_insurance_has_paid() -> None:
     assert own(world, LENA) >= 7_000 * USD - 2
 
 
-def test_who_leaves_waits_two_hours_for_a_debt_and_bears_its_part() -> None:
+def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() -> None:
     world = World()
     world.deposit(INSURANCE, A, 5_000 * USD)
     for who in (LENA, LEO):
@@ -262,7 +262,7 @@ def test_who_leaves_waits_two_hours_for_a_debt_and_bears_its_part() -> None:
     assert own(world, LENA) == 0
     elapse(world, 60)
     live(world)
-    assert own(world, LENA) == 4_000 * USD, "all tokens that the house has"
+    assert own(world, LENA) == 4_000 * USD, "all of the pool's tokens"
     world.close(ALICE)
     elapse(world, world.parameters.clearing.credit_blocks)
     live(world, 60)
@@ -271,7 +271,7 @@ def test_who_leaves_waits_two_hours_for_a_debt_and_bears_its_part() -> None:
     assert own(world, LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
 
 
-def test_a_wish_cannot_be_answered_twice() -> None:
+def test_a_loan_request_is_served_only_once() -> None:
     world = World()
     world.deposit(LENA, A, 1_000 * USD)
     world.wish(LENA, lend=300 * USD)

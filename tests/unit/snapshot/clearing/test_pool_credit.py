@@ -1,4 +1,4 @@
-"""What keepers lend a house: never more than it is worth, and for an hour."""
+"""A pool's credit never exceeds its value and lasts an hour."""
 
 from keeper.common.units import PPM
 from keeper.snapshot.clearing.pool_credit import LIFE_S, RESERVE_PPM
@@ -18,7 +18,7 @@ ALICE = trader(1)
 
 
 def lend(world: World, views: int = 6) -> int:
-    """Bring what houses get in some views; return how many times that was."""
+    """Deliver the pool credits of some views, and return their number."""
     made = 0
     for _ in range(views):
         for decision in world.view().decisions:
@@ -44,7 +44,7 @@ def with_position(world: World, size: int) -> None:
     world.increase(ALICE, size)
 
 
-def test_a_house_is_lent_what_it_is_worth_less_a_reserve() -> None:
+def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
     world = World()
     world.deposit(HOUSE, A, 4_000 * USD)
     world.deposit(HOUSE, B, 1_000 * USD)
@@ -53,7 +53,7 @@ def test_a_house_is_lent_what_it_is_worth_less_a_reserve() -> None:
     assert lend(world) == 0, "it lives for an hour"
 
 
-def test_what_traders_have_won_is_not_lent_again() -> None:
+def test_traders_gains_reduce_the_pool_credit() -> None:
     world = World()
     world.deposit(HOUSE, B, 1_000 * USD)
     with_position(world, 2 * UNIT)
@@ -66,7 +66,7 @@ def test_what_traders_have_won_is_not_lent_again() -> None:
     assert limit(world) == 0, "it owes more than it has"
 
 
-def test_what_a_trader_cannot_pay_is_no_asset() -> None:
+def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
     world = World()
     world.deposit(HOUSE, B, 1_000 * USD)
     with_position(world, 10 * UNIT)
@@ -75,7 +75,7 @@ def test_what_a_trader_cannot_pay_is_no_asset() -> None:
     assert 2_900 * USD * 9 // 10 <= limit(world) <= less(3_000 * USD)
 
 
-def test_a_market_whose_price_is_in_doubt_takes_only_its_own_part() -> None:
+def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
     """A feed that is retired must not end growth in all other markets."""
     world = World()
     world.deposit(HOUSE, B, 10_000 * USD)
@@ -97,7 +97,7 @@ def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
     assert world.snapshot.book.outstanding == ()
 
 
-def test_credit_of_a_house_is_renewed_at_half_time() -> None:
+def test_a_pool_credit_is_renewed_at_half_time() -> None:
     world = World()
     world.deposit(HOUSE, B, 1_000 * USD)
     lend(world)
@@ -109,7 +109,7 @@ def test_credit_of_a_house_is_renewed_at_half_time() -> None:
     assert expiry >= world.chains[B].now + LIFE_S - 10
 
 
-def test_venues_of_the_first_release_ask_for_none() -> None:
+def test_generation_1_venues_get_no_pool_credit() -> None:
     world = World(network=FIRST_NETWORK)
     world.deposit(HOUSE, B, 1_000 * USD)
     assert lend(world) == 0

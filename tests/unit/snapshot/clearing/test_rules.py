@@ -1,4 +1,4 @@
-"""Credit, release and transfer, one small world each."""
+"""The credit, release and transfer rules, on small simulated networks."""
 
 import pytest
 
@@ -129,7 +129,7 @@ def test_loss_on_one_chain_is_paid_from_collateral_on_the_other() -> None:
     assert abs(after - before) <= before // 100
 
 
-def test_profit_is_paid_from_what_the_house_holds() -> None:
+def test_profit_is_paid_from_the_pools_balance() -> None:
     world = World()
     world.deposit(ALICE, A, 1_000 * USD)
     with_position(world, ALICE, 2 * UNIT, 300 * USD)
@@ -233,7 +233,7 @@ def test_no_credit_for_an_account_that_is_leaving() -> None:
 
 
 @pytest.mark.parametrize(("limit", "answered"), [(400, True), (600, False)])
-def test_collateral_at_a_price_in_doubt_secures_no_credit_and_refuses_none(
+def test_collateral_with_a_stale_price_neither_secures_nor_blocks_a_credit(
     limit: int, answered: bool
 ) -> None:
     world = World()
@@ -253,7 +253,7 @@ def test_a_feed_that_is_retired_locks_no_more_than_its_positions_may_cost(
     world.deposit(ALICE, A, 5_000 * USD)
     with_position(world, ALICE, UNIT // 100, 100 * USD)  # twenty dollars
     world.view()
-    del world.prices[ETH]  # nobody sees a fresh answer any more
+    del world.prices[ETH]  # the feed is stale from now on
     world.chains[B].elapse(world.parameters.clearing.credit_blocks + 1)
     world.request_withdraw(ALICE, A, asked * USD)
     assert (kinds(world.view(skip=1_000).decisions) == ["Release"]) is answered

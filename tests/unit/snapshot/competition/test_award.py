@@ -38,7 +38,7 @@ VENUE = address(B, "Perps")
 SUBJECT = Target(B, ALICE, VENUE, ETH).subject
 
 
-def sick_world(keepers: int = 3, chain: int = B) -> World:
+def liquidatable_world(keepers: int = 3, chain: int = B) -> World:
     """Return a world in which Alice has just become liquidatable."""
     world = World()
     for keeper in K[:keepers]:
@@ -70,7 +70,7 @@ def mine_to(world: World, block: int) -> None:
 
 
 def test_commit_to_award_takes_two_views() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     began = world.number
     award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD, K[2]: 9 * USD})
     assert award is not None
@@ -83,21 +83,21 @@ def test_commit_to_award_takes_two_views() -> None:
 
 
 def test_one_bidder_pays_the_reserve() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     task = world.competition.tasks[0]
     award = auction(world, {K[0]: 15 * USD})
     assert award is not None
     assert fields(award)[5] == task.reserve
 
 
-def test_below_the_reserve_nobody_wins() -> None:
-    world = sick_world()
+def test_a_bid_below_the_reserve_does_not_win() -> None:
+    world = liquidatable_world()
     assert auction(world, {K[0]: 0}) is None
     assert world.competition.awards == ()
 
 
 def test_winner_executes_and_the_task_is_over() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD})
     assert award is not None
     mine_to(world, fields(award)[7])
@@ -111,7 +111,7 @@ def test_winner_executes_and_the_task_is_over() -> None:
 
 
 def test_one_award_per_task_while_it_is_open() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     assert auction(world, {K[0]: 10 * USD, K[1]: 7 * USD}) is not None
     for _ in range(4):
         assert auction(world, {K[2]: 12 * USD, K[1]: 12 * USD}) is None
@@ -119,7 +119,7 @@ def test_one_award_per_task_while_it_is_open() -> None:
 
 
 def test_early_rank_is_refused_and_fallback_costs_the_winner() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD, K[2]: 6 * USD})
     assert award is not None
     start, exclusive, _step = fields(award)[7:10]
@@ -142,7 +142,7 @@ def test_early_rank_is_refused_and_fallback_costs_the_winner() -> None:
 
 
 def test_late_bid_loses_by_certificate() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     early = world.commit(K[0], {SUBJECT: 10 * USD})
     late = BidVector(early.view, K[1], early.bids, early.salt)
     world.view()
@@ -154,8 +154,8 @@ def test_late_bid_loses_by_certificate() -> None:
     assert fields(award)[6] == (K[0],)
 
 
-def test_a_round_nobody_bid_in_yet_waits_for_slow_keepers() -> None:
-    world = sick_world()
+def test_a_round_without_bids_waits_for_slow_keepers() -> None:
+    world = liquidatable_world()
     slow = world.commit(K[0], {SUBJECT: 10 * USD}, members=0)
     for _ in range(COMMIT_VIEWS - 1):
         world.view()
@@ -168,7 +168,7 @@ def test_a_round_nobody_bid_in_yet_waits_for_slow_keepers() -> None:
 
 
 def test_a_commitment_fewer_than_f_plus_1_saw_is_not_frozen() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     vector = world.commit(K[0], {SUBJECT: 10 * USD}, members=1)
     world.view()
     assert world.competition.revealing == ()
@@ -179,7 +179,7 @@ def test_a_commitment_fewer_than_f_plus_1_saw_is_not_frozen() -> None:
 
 
 def test_selective_non_reveal_is_fined_and_excluded() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     shown = world.commit(K[0], {SUBJECT: 7 * USD})
     world.commit(K[1], {SUBJECT: 10 * USD})
     world.view()
@@ -197,7 +197,7 @@ def test_selective_non_reveal_is_fined_and_excluded() -> None:
 
 
 def test_a_reveal_one_view_late_still_counts() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     first = world.commit(K[0], {SUBJECT: 7 * USD})
     second = world.commit(K[1], {SUBJECT: 10 * USD})
     world.view()
@@ -211,7 +211,7 @@ def test_a_reveal_one_view_late_still_counts() -> None:
 
 
 def test_two_commitments_for_one_view_exclude_and_cost() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     a = world.commit(K[0], {SUBJECT: 7 * USD}, salt=1)
     b = BidVector(a.view, K[0], a.bids, b"\2" * 32)
     world.commitments[a.view, K[0]] = {
@@ -227,7 +227,7 @@ def test_two_commitments_for_one_view_exclude_and_cost() -> None:
 
 
 def test_garbage_behind_a_commitment_is_fined() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     vector = world.commit(K[0], {SUBJECT: 7 * USD})
     body = b"garbage"
     from keeper.common.hashing import keccak
@@ -244,7 +244,7 @@ def test_garbage_behind_a_commitment_is_fined() -> None:
 
 
 def test_someone_elses_vector_wins_nothing() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     honest = world.commit(K[0], {SUBJECT: 7 * USD})
     world.commitments[honest.view, K[1]] = {(i, honest.commitment) for i in range(4)}
     world.view()
@@ -257,7 +257,7 @@ def test_someone_elses_vector_wins_nothing() -> None:
 
 @pytest.mark.parametrize("status", range(5))
 def test_only_bonds_that_stay_compete(status: int) -> None:
-    world = sick_world()
+    world = liquidatable_world()
     world.bond(K[0], BOND, status)
     world.view()
     stays = status in (1, 3)  # active, or jailed by a contract of generation 1
@@ -265,7 +265,7 @@ def test_only_bonds_that_stay_compete(status: int) -> None:
 
 
 def test_a_bond_is_not_used_twice() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     task = world.competition.tasks[0]
     price = 10 * USD
     for keeper in K[:3]:
@@ -286,7 +286,7 @@ def test_a_bond_is_not_used_twice() -> None:
 
 
 def test_high_bid_and_no_show_locks_what_it_risks() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     (task,) = world.competition.tasks
     price, unit = task.bonus - USD, world.parameters.competition.bond_per_unit
     award = auction(world, {K[0]: task.bonus, K[1]: price})
@@ -298,8 +298,8 @@ def test_high_bid_and_no_show_locks_what_it_risks() -> None:
     assert fields(penalty)[1:3] == (K[0], fields(award)[12])
 
 
-def test_a_bid_that_closing_cannot_pay_counts_for_nothing() -> None:
-    world = sick_world()
+def test_a_bid_above_the_maximum_bonus_is_ignored() -> None:
+    world = liquidatable_world()
     (task,) = world.competition.tasks
     most = task.value * world.parameters.liquidation.bonus_max_ppm // 10**6
     award = auction(world, {K[0]: most + 1, K[1]: most, K[2]: 7 * USD})
@@ -308,14 +308,14 @@ def test_a_bid_that_closing_cannot_pay_counts_for_nothing() -> None:
 
 
 def test_shill_second_bid_pays_if_it_wins() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     # K[1] means to drive up what K[0] pays; below its bid it does, above it the shill must act
     award = auction(world, {K[0]: 12 * USD, K[1]: 11 * USD})
     assert award is not None
     assert fields(award)[5:7] == (11 * USD, (K[0], K[1]))
     mine_to(world, fields(award)[7])
     world.execute(award, K[0])
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD, K[1]: 11 * USD})
     assert award is not None
     assert fields(award)[6][0] == K[1]
@@ -328,7 +328,7 @@ def test_shill_second_bid_pays_if_it_wins() -> None:
 
 
 def test_healed_account_is_voided_and_nobody_pays() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     world.deposit(ALICE, A, 1_000 * USD)
@@ -345,7 +345,7 @@ def test_healed_account_is_voided_and_nobody_pays() -> None:
 
 
 def test_heal_then_sicken_is_a_new_task_and_no_punishment() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     world.prices[ETH] = 2_000 * 10**8
@@ -363,7 +363,7 @@ def test_heal_then_sicken_is_a_new_task_and_no_punishment() -> None:
 
 
 def test_lapsed_award_of_a_sick_account_is_punished_once_and_made_again() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     mine_to(world, award.expiry)
@@ -382,8 +382,8 @@ def test_lapsed_award_of_a_sick_account_is_punished_once_and_made_again() -> Non
     assert auction(world, {K[1]: 10 * USD}) is not None
 
 
-def test_a_penalty_nobody_brought_is_sealed_again_until_it_is_paid() -> None:
-    world = sick_world()
+def test_an_undelivered_penalty_is_sealed_again_until_it_is_paid() -> None:
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     mine_to(world, award.expiry + 1)
@@ -409,7 +409,7 @@ def test_a_penalty_nobody_brought_is_sealed_again_until_it_is_paid() -> None:
 
 
 def test_standing_bid_on_a_healthy_account_clears_in_one_view() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     world.prices[ETH] = 1_866 * 10**8
     snapshot = world.view()
     assert snapshot.margins[ALICE].healthy
@@ -449,8 +449,8 @@ def stop_liquidations(world: World, until: int) -> None:
 
 
 @pytest.mark.parametrize("held_back", [True, False])
-def test_who_a_breaker_holds_back_is_not_blamed(held_back: bool) -> None:
-    world = sick_world()
+def test_a_winner_blocked_by_a_breaker_is_not_charged(held_back: bool) -> None:
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -463,8 +463,8 @@ def test_who_a_breaker_holds_back_is_not_blamed(held_back: bool) -> None:
     assert len(only(world, "Penalty")) == (not held_back)
 
 
-def test_a_task_that_lapses_behind_a_breaker_costs_nobody() -> None:
-    world = sick_world()
+def test_an_award_that_expires_behind_a_breaker_has_no_penalty() -> None:
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     stop_liquidations(world, award.expiry)
@@ -476,14 +476,14 @@ def test_a_task_that_lapses_behind_a_breaker_costs_nobody() -> None:
     assert len(world.competition.tasks) == 1
 
 
-def test_who_is_awarded_on_a_chain_that_stands_still_is_not_blamed() -> None:
-    world = sick_world()
+def test_a_winner_on_a_stalled_chain_is_not_charged() -> None:
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     still, other = world.chains[B], world.chains[A]
     other.elapse(2 * world.parameters.breakers.state_soft_age_s)
     world.view(mine=False)
-    still.number = other.number  # it goes on as if nothing had been
+    still.number = other.number  # the chain resumes at the current time
     still.mine()
     assert still.now > award.expiry
     world.view(mine=False)
@@ -492,7 +492,7 @@ def test_who_is_awarded_on_a_chain_that_stands_still_is_not_blamed() -> None:
 
 
 def test_a_turn_lasts_three_blocks_however_slow_they_are() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     for chain in world.chains.values():
         chain.a_second = Fraction(1, 12)
     for _ in range(5):
@@ -507,7 +507,7 @@ def test_a_turn_lasts_three_blocks_however_slow_they_are() -> None:
 def test_contracts_of_each_generation_get_the_award_that_they_know(
     network: NetworkSpec, selector: str
 ) -> None:
-    """Venues of release 0.1.0 pay their own bonus; later ones are told which."""
+    """Venues of release 0.1.0 pay their own bonus; for later ones the award names it."""
     task = LiquidationTask(bytes(32), Target(B, ALICE, VENUE, ETH), 1, 5, USD, 7_000, 1, 1)
     award = OpenAward(task, b"", (K[0],), 1, 1, 1, 2, 3, 4, 5)
     context: Any = SimpleNamespace(network=network, epoch=1)
@@ -520,7 +520,7 @@ def test_contracts_of_each_generation_get_the_award_that_they_know(
 
 @pytest.mark.parametrize(("rule_set", "halt_s", "charged"), [(1, 20, 1), (2, 20, 0), (2, 0, 1)])
 def test_a_short_halt_of_the_chain_costs_the_winner_nothing(rule_set, halt_s, charged) -> None:
-    world = sick_world()
+    world = liquidatable_world()
     world.setting = replace(world.setting, rule_set=rule_set)
     world.chains[B].elapse(300)  # the block rate is known
     world.view()

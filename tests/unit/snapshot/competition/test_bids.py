@@ -1,4 +1,4 @@
-"""Commitments and reveals as bytes, and the bidder's own books."""
+"""The encoding of commitments and reveals, and the bidder's reservations."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def test_a_vector_keeps_its_best_bids() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 31, 32, 64])
-def test_truncated_or_padded_reveals_are_nothing(cut: int) -> None:
+def test_truncated_or_padded_reveals_are_rejected(cut: int) -> None:
     raw = vector().encode()
     assert decode_reveal(raw[:-cut]) is None
     assert decode_reveal(raw + bytes(cut)) is None
@@ -70,7 +70,7 @@ def test_a_changed_byte_is_another_commitment_or_nothing() -> None:
         assert found is None or found.commitment != vector().commitment
 
 
-def test_unsorted_or_repeated_subjects_are_nothing() -> None:
+def test_unsorted_or_repeated_subjects_are_rejected() -> None:
     bids = vector().bids
     for wrong in (tuple(reversed(bids)), (bids[0], bids[0])):
         assert decode_reveal(BidVector(9, SIGNER.address, wrong, SALT).encode()) is None
@@ -104,46 +104,54 @@ def bidder() -> Bidder:
     return Bidder(NETWORK, 1, CONFIG, SIGNER.address, PARAMETERS)
 
 
-def wish(number: int, price: int = 10 * USD, capital: int = 0) -> DesiredBid:
+def desired(number: int, price: int = 10 * USD, capital: int = 0) -> DesiredBid:
     return DesiredBid(subject(number), price, 1_000 * USD, capital, profit=price)
 
 
 def test_one_commitment_a_view() -> None:
     one = bidder()
-    commit = one.commit(3, [wish(1)], PLENTY, SALT, SIGNER.sign)
+    commit = one.commit(3, [desired(1)], PLENTY, SALT, SIGNER.sign)
     assert commit is not None
     assert verify_commit(NETWORK, 1, CONFIG, commit)
-    assert one.commit(3, [wish(2)], PLENTY, SALT, SIGNER.sign) is None
-    assert one.commit(2, [wish(2)], PLENTY, SALT, SIGNER.sign) is None
-    assert one.commit(4, [wish(2)], PLENTY, SALT, SIGNER.sign) is not None
+    assert one.commit(3, [desired(2)], PLENTY, SALT, SIGNER.sign) is None
+    assert one.commit(2, [desired(2)], PLENTY, SALT, SIGNER.sign) is None
+    assert one.commit(4, [desired(2)], PLENTY, SALT, SIGNER.sign) is not None
 
 
 def test_bids_beyond_bond_or_capital_are_left_out() -> None:
     one = bidder()
     lock = bond_lock(1_000 * USD, 10 * USD, PARAMETERS)
-    assert one.commit(3, [wish(1), wish(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign) is None
-    assert one.commit(3, [wish(1), wish(2)], Reservation(lock, 0), SALT, SIGNER.sign) is not None
+    assert (
+        one.commit(3, [desired(1), desired(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign) is None
+    )
+    assert (
+        one.commit(3, [desired(1), desired(2)], Reservation(lock, 0), SALT, SIGNER.sign) is not None
+    )
     assert len(one.vectors[3].bids) == len(one.unfunded) == 1
     assert one.reserved() == Reservation(lock, 0)
-    assert one.commit(4, [wish(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
+    assert one.commit(4, [desired(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
     other = bidder()
     rich = Reservation(lock * 9, 70 * USD)
-    wishes = [wish(1, capital=50 * USD), wish(2, capital=50 * USD), wish(3, capital=20 * USD)]
-    assert other.commit(3, wishes, rich, SALT, SIGNER.sign) is not None
+    wanted = [
+        desired(1, capital=50 * USD),
+        desired(2, capital=50 * USD),
+        desired(3, capital=20 * USD),
+    ]
+    assert other.commit(3, wanted, rich, SALT, SIGNER.sign) is not None
     assert other.reserved().capital == 70 * USD
 
 
 def test_rounds_that_overlap_cover_more_than_one_vector_holds() -> None:
-    one, wishes = bidder(), [wish(number) for number in range(2 * MAX_BIDS)]
+    one, wanted = bidder(), [desired(number) for number in range(2 * MAX_BIDS)]
     for view in (3, 4):
-        assert one.commit(view, wishes, PLENTY, SALT, SIGNER.sign) is not None
+        assert one.commit(view, wanted, PLENTY, SALT, SIGNER.sign) is not None
     bids = [bid.subject for vector in one.vectors.values() for bid in vector.bids]
-    assert sorted(bids) == sorted(wish.subject for wish in wishes)
+    assert sorted(bids) == sorted(desired.subject for desired in wanted)
 
 
 def test_reveal_when_frozen_then_free_or_held() -> None:
     one = bidder()
-    commit = one.commit(3, [wish(1), wish(2)], PLENTY, SALT, SIGNER.sign)
+    commit = one.commit(3, [desired(1), desired(2)], PLENTY, SALT, SIGNER.sign)
     assert commit is not None
     assert one.follow(3, AwardState(collecting=3)) == ([], [])
     frozen = AwardState(collecting=4, revealing=(Round(3, ((SIGNER.address, commit.commitment),)),))
@@ -163,7 +171,7 @@ def test_reveal_when_frozen_then_free_or_held() -> None:
 def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() -> None:
     one = bidder()
     for view in (3, 4, 5):
-        assert one.commit(view, [wish(view)], PLENTY, SALT, SIGNER.sign) is not None
+        assert one.commit(view, [desired(view)], PLENTY, SALT, SIGNER.sign) is not None
     assert one.certifications(AwardState(collecting=5, late=(3, 4))) == []
     ours, rival = (SIGNER.address, one.vectors[4].commitment), (b"\1" * 20, bytes(32))
     state = AwardState(collecting=6, revealing=(Round(4, (rival, ours)), Round(5, (rival,))))

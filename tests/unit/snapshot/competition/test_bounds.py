@@ -16,7 +16,7 @@ Holds = tuple[tuple[bytes, int], ...]
 
 CHAINS = 16
 """One change of committee a chain: far more chains than a network has."""
-MOST = {
+MAX_BY_RULE = {
     "breakers": breakers.MAX_PER_VIEW,
     "transfer": transfer.MAX_PER_VIEW,
     "payout": payout.MAX_PER_VIEW,
@@ -29,13 +29,13 @@ MOST = {
     "stay": exit_challenge.MAX_PER_VIEW,
     "stop": veto.MAX_PER_VIEW,
 }
-"""Name of a rule → what it makes in one view at most."""
+"""Each rule's maximum number of decisions per view."""
 
 
 def test_no_view_can_make_more_than_a_proposal_carries() -> None:
     # more would be an assertion that every keeper runs into at once
-    assert {rule.name for rule in rules()} == set(MOST)
-    assert sum(MOST.values()) <= MAX_DECISIONS
+    assert {rule.name for rule in rules()} == set(MAX_BY_RULE)
+    assert sum(MAX_BY_RULE.values()) <= MAX_DECISIONS
 
 
 WIDE, NARROW, WORD = 2**128 - 1, 2**64 - 1, bytes(32)
@@ -60,18 +60,18 @@ WIDEST: dict[str, tuple[str, tuple[int | bytes | tuple[bytes, ...], ...], Holds]
     "stay": ("Stay", (NARROW, bytes(20), WORD, 1, NARROW, 0), ()),
     "stop": ("Stop", (WORD, WORD, bytes(20), WIDE, NARROW, NARROW), ()),
 }
-"""Name of a rule → the decision of it that takes most bytes."""
+"""Each rule's largest decision in bytes."""
 KEYS = {"breakers": 49, "release": 60}
 """Bytes of a decision's key, where they are more than a chain and 32 bytes."""
 
 
 def test_the_largest_payload_is_one_that_a_frame_carries() -> None:
-    assert set(WIDEST) == set(MOST)
+    assert set(WIDEST) == set(MAX_BY_RULE)
     rows = 0
     for name, (kind, values, holds) in WIDEST.items():
         key = bytes(KEYS.get(name, 40))
         widest = Decision(kind, ChainId(NARROW), bytes(20), key, WORD, values, NARROW, holds)
-        rows += MOST[name] * len(DECISIONS.encode((widest,)))
+        rows += MAX_BY_RULE[name] * len(DECISIONS.encode((widest,)))
     bodies = MAX_OPENED * MAX_REVEAL_BYTES
     header = 4_096  # sixteen chains in the cut
     assert rows + bodies + header <= MAX_PAYLOAD

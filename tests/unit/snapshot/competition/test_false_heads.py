@@ -1,4 +1,4 @@
-"""A confirmed false head costs a member all that it has at stake, once."""
+"""A confirmed false head costs a member its whole bond, once."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -18,10 +18,10 @@ from p2p.types import Committee, Member, SignedObservation
 from tests.simulation.test_margin_breaker_rule import graded
 from tests.support.clearing_model import BOND, NETWORK, A, B, Refused, World, fields
 
-LIAR, HEAD = b"\x07" * 20, keccak(b"a block that never was")
+CULPRIT, HEAD = b"\x07" * 20, keccak(b"a block that never was")
 
 
-def confirm(world: World, head: bytes = HEAD, who: bytes = LIAR) -> None:
+def confirm(world: World, head: bytes = HEAD, who: bytes = CULPRIT) -> None:
     """Let the venue's chain have confirmed a false head."""
     topics = [who.rjust(32, b"\0"), head]
     event = "FalseHead(address,bytes32,uint64)"
@@ -33,24 +33,24 @@ def penalties(world: World) -> list[Any]:
     return [decision for decision in made if decision.kind == "Penalty"]
 
 
-def test_it_costs_everything_once() -> None:
+def test_signing_a_false_head_slashes_the_full_bond_once() -> None:
     world = World()
-    world.bond(LIAR)
+    world.bond(CULPRIT)
     confirm(world)
     (penalty,) = penalties(world)
-    assert fields(penalty)[:4] == (HEAD, LIAR, BOND, bytes(20))
+    assert fields(penalty)[:4] == (HEAD, CULPRIT, BOND, bytes(20))
     assert penalties(world) == []
     world.bring(penalty)
-    assert world.chains[A].stakes[LIAR] == 0
-    world.bond(LIAR)  # it posts a bond again: the old lie is paid for
+    assert world.chains[A].stakes[CULPRIT] == 0
+    world.bond(CULPRIT)  # it bonds again; the old false head was already charged
     assert penalties(world) == []
     confirm(world, keccak(b"another"))
     assert len(penalties(world)) == 1
 
 
-def test_many_lies_are_one_charge_at_a_time() -> None:
+def test_several_false_heads_are_charged_one_at_a_time() -> None:
     world = World()
-    world.bond(LIAR)
+    world.bond(CULPRIT)
     for number in range(5):
         confirm(world, keccak(b"%d" % number))
     (penalty,) = penalties(world)
@@ -59,15 +59,15 @@ def test_many_lies_are_one_charge_at_a_time() -> None:
     assert penalties(world) == []  # nothing is left to take
 
 
-def test_who_has_no_bond_is_not_charged_and_the_free_bond_counts_it() -> None:
+def test_a_signer_without_a_bond_is_not_charged() -> None:
     world = World()
     confirm(world, who=b"\x09" * 20)
     assert penalties(world) == []
 
 
-def test_a_penalty_that_came_to_nothing_is_sealed_again() -> None:
+def test_an_expired_penalty_is_sealed_again() -> None:
     world = World()
-    world.bond(LIAR)
+    world.bond(CULPRIT)
     confirm(world)
     (first,) = penalties(world)
     while world.chains[A].now <= first.expiry:
@@ -79,7 +79,7 @@ def test_a_penalty_that_came_to_nothing_is_sealed_again() -> None:
     world.bring(second)
 
 
-# --- who reports
+# --- reporting
 
 
 OURS, ME = keccak(b"our block"), 0
@@ -95,7 +95,7 @@ def observed(member: int, chain: Any, block_hash: bytes) -> SignedObservation:
 
 
 class Sent:
-    """An executor that only remembers."""
+    """An executor that only records its intents."""
 
     def __init__(self) -> None:
         self.intents: list[Any] = []
@@ -124,7 +124,7 @@ async def reported(*observations: SignedObservation) -> list[Any]:
     return made
 
 
-async def test_a_liar_is_reported_once_where_its_lie_can_be_judged() -> None:
+async def test_a_false_head_is_reported_once_on_its_own_chain() -> None:
     lie = observed(2, B, HEAD)
     on_venue, on_hub = await reported(lie, lie, observed(2, A, HEAD), observed(3, A, HEAD))
     assert (on_venue.chain, on_venue.to) == (B, NETWORK.chain(B).contract("Committee"))
@@ -132,7 +132,7 @@ async def test_a_liar_is_reported_once_where_its_lie_can_be_judged() -> None:
     assert on_venue.data[:4] == on_hub.data[:4]
 
 
-async def test_nobody_honest_is_reported_and_nobody_itself() -> None:
+async def test_honest_members_and_the_keeper_itself_are_not_reported() -> None:
     future = ObservationBody(4, (SeenHead(B, 99, HEAD, bytes(32), 1),))
     unknown = sign_observation(COMMITTEE, SIGNERS[1], 4, future.roots(), encode(future))
     assert await reported(observed(1, B, OURS), unknown, observed(ME, B, HEAD)) == []
@@ -168,9 +168,9 @@ def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> 
 def test_one_incident_is_charged_once(rule_set, again) -> None:
     world = World(rule_set=rule_set)
     world.chains[B].elapse(10)
-    world.bond(LIAR)
+    world.bond(CULPRIT)
     confirm(world)
     world.bring(*penalties(world))
-    world.bond(LIAR)
+    world.bond(CULPRIT)
     confirm(world, keccak(b"another block of that time"))
     assert len(penalties(world)) == again

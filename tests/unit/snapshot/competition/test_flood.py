@@ -23,7 +23,7 @@ from p2p import wire
 from p2p.consensus.signing import EcdsaSigner
 from tests.support.clearing_model import BOND, USD, World, fields
 from tests.support.p2p_fleet import committee_of, seed_of
-from tests.unit.snapshot.competition.test_award import SUBJECT, only, sick_world
+from tests.unit.snapshot.competition.test_award import SUBJECT, liquidatable_world, only
 
 NETWORK, CONFIG, SALT = keccak(b"network"), keccak(b"config"), bytes(32)
 SIGNERS = tuple(EcdsaSigner(keccak(b"bidder %d" % i)) for i in range(MAX_BIDDERS + 8))
@@ -42,14 +42,14 @@ def commit_frame(signer: EcdsaSigner, view: int) -> bytes:
 
 
 def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
-    """Return what a keeper heard of rounds that all were committed to and opened."""
-    hearing = BidPool(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
+    """Return a bid pool that has received the commitments and reveals of these rounds."""
+    pool = BidPool(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
     who = tuple(signers)
     for view in views:
         for signer in who:
-            assert hearing.take(commit_frame(signer, view)) is None
-            assert hearing.take(REVEAL + vector_of(signer, view).encode()) is None
-    return hearing
+            assert pool.take(commit_frame(signer, view)) is None
+            assert pool.take(REVEAL + vector_of(signer, view).encode()) is None
+    return pool
 
 
 def frozen(view: int, signers: Iterable[EcdsaSigner], opened: int = 0) -> Round:
@@ -59,12 +59,12 @@ def frozen(view: int, signers: Iterable[EcdsaSigner], opened: int = 0) -> Round:
     return Round(view, pairs, bodies)
 
 
-def test_only_what_can_still_be_frozen_or_opened_is_reported() -> None:
-    hearing = heard((1, 2, 3), SIGNERS[:3])
-    assert {one.view for one in hearing.seen()[0]} == {1, 2, 3}
+def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
+    pool = heard((1, 2, 3), SIGNERS[:3])
+    assert {one.view for one in pool.seen()[0]} == {1, 2, 3}
     state = AwardState(collecting=3, revealing=(frozen(2, SIGNERS[:3], opened=1),))
-    hearing.advance(3, state)
-    commitments, reveals = hearing.seen()
+    pool.advance(3, state)
+    commitments, reveals = pool.seen()
     assert {one.view for one in commitments} == {3}
     unopened = {pair[1] for pair in state.revealing[0].frozen[1:]}
     newer = {vector_of(signer, 3).commitment for signer in SIGNERS[:3]}
@@ -72,22 +72,22 @@ def test_only_what_can_still_be_frozen_or_opened_is_reported() -> None:
 
 
 def test_a_round_that_waits_for_slow_keepers_is_still_reported() -> None:
-    hearing = heard((1, 2, 3), SIGNERS[:3])
-    hearing.advance(3, AwardState(collecting=3, late=(2,)))
-    assert {one.view for one in hearing.seen()[0]} == {2, 3}
+    pool = heard((1, 2, 3), SIGNERS[:3])
+    pool.advance(3, AwardState(collecting=3, late=(2,)))
+    assert {one.view for one in pool.seen()[0]} == {2, 3}
 
 
 def test_of_one_round_the_bidders_with_most_at_stake_are_reported() -> None:
-    hearing = heard((1,), SIGNERS)
-    commitments, _ = hearing.seen()
+    pool = heard((1,), SIGNERS)
+    commitments, _ = pool.seen()
     largest = sorted(STAKES, key=lambda keeper: -STAKES[keeper])[:MAX_BIDDERS]
     assert {one.bidder for one in commitments} == set(largest)
 
 
-def test_what_a_crowd_bids_leaves_an_observation_of_many_chains_small_enough() -> None:
-    """Others refuse a larger one, and a committee of which nobody is heard makes no views."""
-    hearing = heard((1, 2, 3, 4), SIGNERS)
-    hearing.advance(4, AwardState(collecting=4, late=(1, 2, 3)))
+def test_many_bids_and_chains_fit_in_one_observation() -> None:
+    """Peers reject a larger observation, and without observations there are no views."""
+    pool = heard((1, 2, 3, 4), SIGNERS)
+    pool.advance(4, AwardState(collecting=4, late=(1, 2, 3)))
     heads = [
         SeenHead(ChainId(8_453 + chain), 2**40 + block, bytes([9]) * 32, bytes([9]) * 32, 2**32)
         for chain in range(20)
@@ -105,7 +105,7 @@ def test_what_a_crowd_bids_leaves_an_observation_of_many_chains_small_enough() -
         committee_of(3),
         EcdsaSigner(seed_of(1)),
         watchers,
-        hearing.seen,
+        pool.seen,
         lambda: None,
         lambda _: None,
     )
@@ -119,16 +119,16 @@ def test_what_a_crowd_bids_leaves_an_observation_of_many_chains_small_enough() -
 
 
 def test_an_older_state_that_comes_late_changes_nothing() -> None:
-    hearing = heard((3,), SIGNERS[:1])
-    hearing.advance(3, AwardState(collecting=3))
-    before = hearing.seen()
-    hearing.advance(1, AwardState(collecting=1))
-    assert (hearing.seen(), hearing.view) == (before, 3)
+    pool = heard((3,), SIGNERS[:1])
+    pool.advance(3, AwardState(collecting=3))
+    before = pool.seen()
+    pool.advance(1, AwardState(collecting=1))
+    assert (pool.seen(), pool.view) == (before, 3)
 
 
 def crowded(bidders: int) -> tuple[World, list[BidVector]]:
-    """Return a sick world in which so many keepers have committed, smallest bond first."""
-    world = sick_world(keepers=0)
+    """Return a world with a task and this many committed keepers, smallest bond first."""
+    world = liquidatable_world(keepers=0)
     keepers = [bytes([7]) * 19 + bytes([number]) for number in range(bidders)]
     for number, keeper in enumerate(keepers):
         world.bond(keeper, BOND + number)
@@ -149,7 +149,7 @@ def test_a_crowd_of_small_bonds_does_not_freeze_and_is_not_fined() -> None:
     assert not {v.bidder for v in vectors[:4]} & set(fields(award)[6])
 
 
-def test_bodies_that_found_no_room_are_attached_later_and_nobody_is_fined() -> None:
+def test_reveals_that_do_not_fit_are_attached_later_without_a_fine() -> None:
     world, _ = crowded(MAX_OPENED)
     for _ in range(3):  # three rounds are frozen before the first body comes
         world.view()
@@ -175,7 +175,7 @@ def test_no_round_is_opened_while_too_many_wait() -> None:
     world, vectors = crowded(2)
     keepers = [vector.bidder for vector in vectors]
     most = 0
-    for _ in range(3 * MAX_REVEALING):  # nobody ever opens
+    for _ in range(3 * MAX_REVEALING):  # no bidder ever reveals
         world.view()
         most = max(most, len(world.competition.revealing))
         if world.competition.collecting:

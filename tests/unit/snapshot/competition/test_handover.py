@@ -1,4 +1,4 @@
-"""A committee hands over in the middle of the competition: nobody pays for it."""
+"""A committee change during an auction causes no unfair penalty."""
 
 from tests.support.clearing_model import USD, A, B, World, fields
 from tests.unit.snapshot.competition.test_award import (
@@ -6,9 +6,9 @@ from tests.unit.snapshot.competition.test_award import (
     SUBJECT,
     K,
     auction,
+    liquidatable_world,
     mine_to,
     only,
-    sick_world,
 )
 
 LONG = 10_000
@@ -19,13 +19,13 @@ def penalised(world: World) -> set[bytes]:
 
 
 def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     (task,) = world.competition.tasks
     world.commit(K[0], {SUBJECT: 10 * USD})
     world.view()
     assert len(world.competition.revealing) == 1
     world.hand_over({A: LONG, B: LONG})
-    for _ in range(8):  # nobody of the new committee ever heard the old round
+    for _ in range(8):  # the new committee never saw the old round
         world.view()
     assert world.competition.revealing == ()
     assert penalised(world) == set()
@@ -35,7 +35,7 @@ def test_a_round_in_flight_ends_without_a_fine_and_the_task_is_bid_for_again() -
 
 
 def test_missed_turns_stay_counted() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     mine_to(world, award.expiry + 1)
@@ -47,8 +47,8 @@ def test_missed_turns_stay_counted() -> None:
     assert world.competition.missed == before
 
 
-def test_an_award_lives_while_its_key_does_and_its_winner_answers_for_it() -> None:
-    world = sick_world()
+def test_an_award_stays_valid_and_binding_while_its_key_is() -> None:
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -62,7 +62,7 @@ def test_an_award_lives_while_its_key_does_and_its_winner_answers_for_it() -> No
 
 
 def test_a_winner_whose_key_ends_in_its_window_is_not_blamed() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     start = fields(award)[7]
@@ -77,7 +77,7 @@ def test_a_winner_whose_key_ends_in_its_window_is_not_blamed() -> None:
 
 
 def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     world.hand_over({A: LONG, B: world.chains[B].now})
@@ -88,8 +88,8 @@ def test_an_award_whose_key_has_ended_already_is_over_at_once() -> None:
     assert len(world.competition.tasks) == 1
 
 
-def test_an_award_that_was_executed_before_ends_as_ever() -> None:
-    world = sick_world()
+def test_an_award_executed_before_the_change_ends_normally() -> None:
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD, K[1]: 8 * USD})
     assert award is not None
     start, exclusive = fields(award)[7:9]
@@ -102,7 +102,7 @@ def test_an_award_that_was_executed_before_ends_as_ever() -> None:
 
 
 def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     mine_to(world, award.expiry + 1)
@@ -119,7 +119,7 @@ def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
 
 
 def test_a_void_on_its_way_is_attested_again() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
     world.deposit(ALICE, A, 1_000 * USD)

@@ -32,7 +32,14 @@ from tests.support.clearing_model import (
     fields,
     trader,
 )
-from tests.unit.snapshot.competition.test_award import ALICE, K, auction, mine_to, only, sick_world
+from tests.unit.snapshot.competition.test_award import (
+    ALICE,
+    K,
+    auction,
+    liquidatable_world,
+    mine_to,
+    only,
+)
 
 NOW = 1_700_000_000
 TICKS_A_SECOND = 2
@@ -65,7 +72,7 @@ def crowd(world: World, size: int) -> list[bytes]:
     return [Target(B, who, address(B, "Perps"), ETH).subject for who in traders]
 
 
-def test_what_is_missed_in_one_moment_is_one_incident_and_costs_its_largest_lock() -> None:
+def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock() -> None:
     world = World()
     world.bond(K[0])
     subjects = crowd(world, 9)
@@ -81,14 +88,14 @@ def test_what_is_missed_in_one_moment_is_one_incident_and_costs_its_largest_lock
 
 
 def test_when_every_keeper_missed_its_turn_the_next_task_still_has_a_winner() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     missed = {lapse(world, {keeper: 10 * USD}) for keeper in K[:3] for _ in range(4)}
     assert missed == set(K[:3])
     assert auction(world, dict.fromkeys(K[:3], 10 * USD)) is not None
 
 
-def test_who_missed_a_turn_comes_behind_the_others_until_it_is_worn_off() -> None:
-    world = sick_world()
+def test_a_keeper_that_missed_a_turn_ranks_last_until_its_cooldown_ends() -> None:
+    world = liquidatable_world()
     assert lapse(world, {K[0]: 10 * USD}) == K[0]
     award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD})
     assert award is not None
@@ -101,7 +108,7 @@ def test_who_missed_a_turn_comes_behind_the_others_until_it_is_worn_off() -> Non
 
 
 def test_an_award_carried_out_in_its_turn_takes_an_incident_back() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     lapse(world, {K[0]: 10 * USD})
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
@@ -113,7 +120,7 @@ def test_an_award_carried_out_in_its_turn_takes_an_incident_back() -> None:
     assert one.behind_until(3) == 0
 
 
-def test_incidents_add_up_double_the_rest_and_are_forgotten() -> None:
+def test_incidents_double_the_cooldown_and_expire() -> None:
     one, first = Missed(K[0], 0).again(10, NOW)
     assert (first, one.behind_until(3)) == (10, NOW + COOLDOWN_S)
     one, more = one.again(25, NOW + 1)
@@ -129,21 +136,21 @@ def test_incidents_add_up_double_the_rest_and_are_forgotten() -> None:
     assert one.behind_until(10**9) < one.began + FORGOTTEN_S
 
 
-def test_an_operator_is_told_until_when_and_why() -> None:
+def test_the_cooldown_report_gives_its_end_and_cause() -> None:
     network = replace(NETWORK, parameters=Parameters.devnet((A, B)).encode())
     state = AwardState(missed=(Missed(K[0], 2, NOW, BOND),))
     book = replace(EMPTY_STATE, rules={"award": state.encode()})
-    rest = cooldown_of(network, book, K[0], NOW)
-    assert rest is not None
-    assert rest.until == NOW + 2 * COOLDOWN_S
-    assert "2 times" in rest.why
-    assert " UTC: it missed its turn 2 times" in rest.text
+    cooldown = cooldown_of(network, book, K[0], NOW)
+    assert cooldown is not None
+    assert cooldown.until == NOW + 2 * COOLDOWN_S
+    assert "2 times" in cooldown.why
+    assert " UTC: it missed its turn 2 times" in cooldown.text
     assert cooldown_of(network, book, K[1], NOW) is None
-    assert cooldown_of(network, book, K[0], rest.until) is None
+    assert cooldown_of(network, book, K[0], cooldown.until) is None
     assert cooldown_of(network, EMPTY_STATE, K[0], NOW) is None
 
 
-def test_a_state_with_counts_of_no_time_opens_and_they_are_forgotten() -> None:
+def test_an_old_state_without_incident_times_decodes_and_its_counts_expire() -> None:
     now = replace(AwardState(), missed=(Missed(K[0], 2, NOW, BOND),), nonce=7)
     assert decode(now.encode()) == now
     row = msgpack.unpackb(now.encode())
@@ -162,7 +169,7 @@ def dear_award(world: World) -> Decision:
 
 
 def test_a_willing_winner_can_pay_although_the_market_fell_on() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     award = dear_award(world)
     size, price, ranks, start = fields(award)[4:8]
     rate = fields(award)[-1]
@@ -174,13 +181,13 @@ def test_a_willing_winner_can_pay_although_the_market_fell_on() -> None:
 
 
 @pytest.mark.parametrize("reduced", [True, False])
-def test_whom_the_venue_refused_is_not_blamed(reduced: bool) -> None:
-    world = sick_world()
+def test_a_winner_that_the_venue_refused_is_not_charged(reduced: bool) -> None:
+    world = liquidatable_world()
     award = dear_award(world)
     ranks, start, exclusive = fields(award)[6:9]
     if reduced:
         world.close(ALICE, size=3 * UNIT)
-        world.prices[ETH] = world.prices[ETH] * 85 // 100  # so that she stays ill
+        world.prices[ETH] = world.prices[ETH] * 85 // 100  # so that she stays liquidatable
     mine_to(world, start)
     mine_to(world, start + exclusive)
     assert world.execute(award, ranks[1]) == 1
@@ -189,8 +196,8 @@ def test_whom_the_venue_refused_is_not_blamed(reduced: bool) -> None:
     assert len(only(world, "Penalty")) == (not reduced)
 
 
-def test_who_let_a_worthless_task_lapse_is_not_blamed() -> None:
-    world = sick_world()
+def test_letting_an_unprofitable_task_expire_is_not_charged() -> None:
+    world = liquidatable_world()
     award = dear_award(world)
     world.close(ALICE, size=3 * UNIT)
     world.prices[ETH] = world.prices[ETH] * 85 // 100
@@ -200,7 +207,7 @@ def test_who_let_a_worthless_task_lapse_is_not_blamed() -> None:
 
 
 def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
-    world = sick_world()
+    world = liquidatable_world()
     world.bond(K[0], locked=BOND)
     world.view()
     assert auction(world, {K[0]: 10 * USD}) is not None

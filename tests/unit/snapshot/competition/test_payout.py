@@ -28,7 +28,7 @@ def world_with_pools() -> World:
 
 
 def pay(world: World) -> list[bytes]:
-    """Go on to the next payment, bring all of it, and return who was paid."""
+    """Advance to the next payout, deliver it, and return the paid accounts."""
     ticks = world.parameters.competition.reward_ticks
     snapshot = world.view(skip=ticks - world.number % ticks)
     for decision in snapshot.decisions:
@@ -66,14 +66,14 @@ def test_nothing_is_paid_twice_while_it_is_in_flight() -> None:
 
 
 def test_a_payment_on_its_way_leaves_the_same_vault_of_another_chain_alone() -> None:
-    """One who deploys alike gets one address on every chain."""
+    """An identical deployment has the same address on every chain."""
     vault, token, pool = b"\1" * 20, b"\2" * 20, b"\3" * 32
     sent = Decision("Transfer", A, vault, b"", b"", (pool, bytes(32), token, 7, 1, 1))
     context: Any = SimpleNamespace(outstanding=(sent,))
     assert [_in_flight(context, (chain, vault, token), pool) for chain in (A, B)] == [7, 0]
 
 
-def test_consistency_goes_to_who_executed_as_promised() -> None:
+def test_the_consistency_pool_pays_by_execution_record() -> None:
     world = world_with_pools()
     good, bad = b"\x07" * 20, b"\x08" * 20
     model = world.chains[B]

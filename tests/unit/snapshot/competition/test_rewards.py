@@ -33,7 +33,9 @@ def test_a_pool_never_pays_more_than_it_holds(amount: int, weights: dict[bytes, 
         (1, 100, 99, 2),
     ],
 )
-def test_half_of_what_was_saved_is_kept(spent: int, allowed: int, bonus: int, refund: int) -> None:
+def test_a_refund_includes_half_of_the_gas_saved(
+    spent: int, allowed: int, bonus: int, refund: int
+) -> None:
     assert gas_refund(spent, allowed, bonus) == refund
 
 

@@ -1,4 +1,4 @@
-"""A standing bid on a position near liquidation is an award in the very view in which it falls."""
+"""A standing bid wins its award in the view in which the position becomes liquidatable."""
 
 from collections.abc import Mapping
 
@@ -43,7 +43,7 @@ def standing(world: World) -> list[LiquidationTask]:
 
 
 class Bidders:
-    """Keepers that bid for whatever stands, view after view."""
+    """Keepers that place standing bids in every view."""
 
     def __init__(self, world: World) -> None:
         self.world, self.made = world, list[BidVector]()
@@ -59,7 +59,7 @@ class Bidders:
         return [decision.key for decision in decisions if decision.kind == "Award"]
 
 
-def test_it_is_awarded_in_the_view_in_which_it_falls() -> None:
+def test_a_standing_bid_is_awarded_as_soon_as_the_account_is_liquidatable() -> None:
     world = near_world()
     bidders = Bidders(world)
     prices = {task.target.subject: task.bonus // 2 for task in standing(world)}
@@ -109,7 +109,7 @@ def test_a_bid_far_below_the_reserve_of_the_real_task_waits_for_a_round() -> Non
     assert len(bidders.view(prices)) == 1
 
 
-def test_only_what_is_near_stands_and_the_nearest_first() -> None:
+def test_standing_tasks_cover_the_positions_nearest_to_liquidation() -> None:
     world = near_world(traders=MAX_STANDING + 3)
     tasks = standing(world)
     assert len(tasks) == MAX_STANDING

@@ -1,4 +1,4 @@
-"""Which positions are tasks when more are ill than can be."""
+"""The choice of tasks when more positions are liquidatable than there are slots."""
 
 from dataclasses import replace
 
@@ -36,7 +36,7 @@ def award(world: World, account: bytes) -> None:
     assert [one.task.target.account for one in world.competition.awards] == [account]
 
 
-def test_what_is_too_small_to_be_closed_keeps_no_other_out(
+def test_a_tiny_position_does_not_displace_a_larger_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = fallen({SMALL: 1, LARGE: 4})
@@ -48,7 +48,7 @@ def test_what_is_too_small_to_be_closed_keeps_no_other_out(
     assert tasks(world) == [LARGE]
 
 
-def test_what_is_awarded_keeps_no_other_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     world = fallen({LARGE: 4, OTHER: 3})
     monkeypatch.setattr(task, "MAX_TASKS", 1)
     world.view()
@@ -58,7 +58,7 @@ def test_what_is_awarded_keeps_no_other_out(monkeypatch: pytest.MonkeyPatch) -> 
     assert tasks(world) == [OTHER]
 
 
-def test_what_is_awarded_takes_its_part_of_the_window_once() -> None:
+def test_an_awarded_task_counts_once_against_the_window() -> None:
     world = fallen({LARGE: 4, OTHER: 3})
     world.view()
     whole = {one.target.account: one.value for one in world.competition.tasks}
@@ -72,7 +72,7 @@ def test_what_is_awarded_takes_its_part_of_the_window_once() -> None:
     ]
 
 
-def test_no_task_is_larger_than_a_bond_can_answer_for() -> None:
+def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:
     world = fallen({LARGE: 40})
     world.view()
     (whole,) = world.competition.tasks
