@@ -1,9 +1,9 @@
-"""`keeper auction list | show`: tasks, rounds and awards in the newest final view of this node.
+"""`keeper auction list | show`: tasks, rounds and awards in this node's latest finalized view.
 
-    open     a position that must be closed and is not awarded yet
-    awarded  ranks, price, windows by the target chain's clock, what ended or will end it
+    open      a position that must be closed and has not been awarded yet
+    awarded   its ranks, price, time windows on the target chain's clock, and how it ends
 
-A task or an award is named by the start of its id, or of the account it is about.
+A task or an award is selected by a prefix of its id or of its account id.
 """
 
 from pathlib import Path
@@ -20,13 +20,15 @@ from keeper.snapshot.competition.order_state import describe
 from keeper.snapshot.competition.state import AwardState, OpenAward, SealedCharge, decode
 from keeper.snapshot.competition.task import LiquidationTask
 
-app = typer.Typer(no_args_is_help=True, help="The competition for tasks.")
+app = typer.Typer(no_args_is_help=True, help="Inspect auction tasks, rounds and awards.")
 
 
 def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
     held = archive.newest_book()
     if held is None or "award" not in held[1].rules:
-        raise ConfigError("no view is final here yet", where=str(home), remedy="keeper status")
+        raise ConfigError(
+            "this node has no finalized view yet", where=str(home), remedy="keeper status"
+        )
     return held[0], decode(held[1].rules["award"])
 
 
@@ -122,7 +124,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
             (decision.charge.keeper.hex()[:8], decision.charge.amount, moment(decision.until))
             for decision in state.in_flight
         ]
-        print_table(("keeper", "wei", "until"), due, "Penalties on their way")
+        print_table(("keeper", "wei", "until"), due, "Pending penalties")
 
 
 def _award_row(award: OpenAward) -> tuple[object, ...]:
@@ -134,11 +136,11 @@ def _award_row(award: OpenAward) -> tuple[object, ...]:
 
 @app.command()
 def show(
-    name: Annotated[str, typer.Argument(help="Start of a task id or of an account id, in hex.")],
+    name: Annotated[str, typer.Argument(help="Prefix of a task id or of an account id, in hex.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show one task, and every decision about it that this node holds."""
+    """Show one task and this node's archived decisions about it."""
     _, _, archive = open_archive(home)
     _, state = _state(archive, home)
     wanted = name.removeprefix("0x").lower()

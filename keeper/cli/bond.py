@@ -1,7 +1,7 @@
-"""`keeper bond`: put a bond at stake, add to it, leave, withdraw, claim, look at it.
+"""`keeper bond`: post, increase, withdraw and inspect a keeper's bond.
 
-join, post ────────▶ operator's key, of the home      leave, withdraw, unjail ─▶ admin's key file
-claim ─────────────▶ operator's key: what reports and stepping in earned
+`join`, `post` and `claim` use the home's operator key. `leave`, `withdraw` and `unjail` need the
+admin's key file.
 """
 
 import time
@@ -30,30 +30,34 @@ from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.key_derivation import lane_address
 from keeper.transactions.request import SenderRole
 
-app = typer.Typer(no_args_is_help=True, help="Bonds on the hub chain.")
+app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub chain.")
 
 AdminKey = Annotated[Path, typer.Option(help="File with the admin's private key in hex.")]
 BOND = "100"
-"""What a devnet's keepers put at stake."""
+"""The bond of a devnet keeper, in native tokens."""
 
 
 def wei_of(text: str, option: str = "--amount") -> int:
-    """Return an amount of coin in wei.
+    """Parse an amount of the native token into wei.
 
     Raises:
-        ConfigError: the text is no positive decimal number with at most 18 places.
+        ConfigError: the text is not a positive decimal number with at most 18 places.
     """
     try:
         wei = Decimal(text) * 10**18
     except InvalidOperation:
         wei = Decimal(0)
     if not wei.is_finite() or wei <= 0 or wei != wei.to_integral_value():
-        raise ConfigError(f"{text!r} is no amount of coin", where=option, remedy="like 2.5")
+        raise ConfigError(
+            f"{text!r} is not a valid amount",
+            where=option,
+            remedy="use a positive number such as 2.5",
+        )
     return int(wei)
 
 
 class _Bonds:
-    """The bond of one home."""
+    """The Bonds contract, accessed with one home's settings and keys."""
 
     def __init__(self, home: Path) -> None:
         self.settings = config.load(home.resolve())
@@ -72,12 +76,12 @@ class _Bonds:
         return send(self.settings, self.spec.hub, secret, [one])[0]
 
     def ask(self, function: str, *args: object) -> Any:
-        """Return what the contract answers."""
+        """Call a view function of the contract."""
         (value,) = ask(self.settings, self.spec.hub, self.contract, "Bonds", function, *args)
         return value
 
     def show(self, transaction: str, as_json: bool) -> None:
-        """Print the bond as it is now."""
+        """Print the current state of the bond."""
         keeper = self.keys.address
         amount, locked, until, no_shows, status = self.ask("stake", keeper)
         value: dict[str, Any] = {
@@ -105,7 +109,7 @@ class _Bonds:
         print_rows("Bond", value.items())
 
     def _rest(self, keeper: bytes) -> Cooldown | None:
-        """Return what the newest final view of this home, if it has one, holds against a keeper."""
+        """Return a keeper's cooldown in this home's latest finalized view, if there is one."""
         if not self.settings.store_file.exists():
             return None
         held = Archive(Store(self.settings.store_file, read_only=True)).newest_book()
@@ -114,23 +118,23 @@ class _Bonds:
 
 @app.command()
 def join(
-    admin: Annotated[str, typer.Option(help="Address that alone may leave and withdraw.")],
-    amount: Annotated[str, typer.Option(help="First bond in the hub's coin, like 2.5.")],
+    admin: Annotated[str, typer.Option(help="The only address that may leave and withdraw.")],
+    amount: Annotated[str, typer.Option(help="First bond in the hub's native token, such as 2.5.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Become a keeper: register the peer id and put the first bond at stake.
+    """Register as a keeper with this home's peer id, and post the first bond.
 
-    The admin key must be another key than the operator's: keep it offline.
+    The admin key must differ from the operator key. Keep it offline.
     """
     owner = to_checksum_address(address_of(admin, "--admin"))
-    typer.echo(f"{owner} alone will be able to take this bond out", err=True)
+    typer.echo(f"Only {owner} will be able to withdraw this bond", err=True)
     sent = join_bond(home, admin, amount)
     _Bonds(home).show(sent, as_json)
 
 
 def join_bond(home: Path, admin: str, amount: str) -> str:
-    """Send the joining transaction of a home and return its hash."""
+    """Send a home's `join` transaction and return its hash."""
     owner, value = address_of(admin, "--admin"), wei_of(amount)
     bonds = _Bonds(home)
     return bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
@@ -170,7 +174,7 @@ def has_bond(home: Path) -> bool:
 
 @app.command()
 def post(
-    amount: Annotated[str, typer.Option(help="To add, in the hub's coin, like 2.5.")],
+    amount: Annotated[str, typer.Option(help="Amount in the hub's native token, such as 2.5.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -181,7 +185,7 @@ def post(
 
 @app.command()
 def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Begin to leave: the bond stays at stake for the unbonding period."""
+    """Start unbonding. The bond can still be slashed during the unbonding period."""
     bonds = _Bonds(home)
     bonds.show(bonds.send(read_secret(admin_key), "leave", bonds.keys.address), as_json)
 
@@ -193,7 +197,7 @@ def withdraw(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Take the bond out after the unbonding period."""
+    """Withdraw the bond after the unbonding period."""
     receiver, bonds = address_of(to, "--to"), _Bonds(home)
     sent = bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
     bonds.show(sent, as_json)
@@ -201,9 +205,9 @@ def withdraw(
 
 @app.command()
 def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Leave the jail of a hub contract that knows one, after its time.
+    """Unjail the keeper after its jail time, if the hub's contract supports jailing.
 
-    Such a keeper competes all the same: only tasks of the hub that stand open to everybody need it.
+    A jailed keeper can still bid. It needs this only for hub tasks that are open to all keepers.
     """
     bonds = _Bonds(home)
     bonds.show(bonds.send(read_secret(admin_key), "unjail", bonds.keys.address), as_json)
@@ -215,7 +219,7 @@ def claim(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Take out what reports and stepping in for others earned."""
+    """Claim the rewards for reporting faults and for taking over other keepers' tasks."""
     receiver, bonds = address_of(to, "--to"), _Bonds(home)
     bonds.show(bonds.send(bonds.keys.operator, "claim", receiver), as_json)
 

@@ -44,13 +44,14 @@ from keeper.devnet.scenarios import (
 app = typer.Typer(no_args_is_help=True, help="Start and drive a local network on real chains.")
 
 SCENARIOS = {
-    "cross-chain-liquidation": "prices fall; what must be liquidated is, and every claim is paid",
+    "cross-chain-liquidation": "prices fall, unhealthy accounts are liquidated, and claims are"
+    " paid",
     "calm": "the same traders, no shock: nothing is liquidated",
     "quorum-lost": "too few keepers: nothing is sealed or executed, until they return",
-    "flows": "collateral moves by atomic flows over three chains, on the route that is best then",
-    "guard": "one keeper, alone, on today's Aave v3: it saves an account and liquidates others",
-    "upgrade": "another vault takes over on every chain, and nobody loses a unit",
-    "bitcoin": "native coins secure a position; its loss is paid in coins, the rest goes home",
+    "flows": "collateral moves by atomic flows over three chains, on the best current route",
+    "guard": "a standalone keeper on Aave v3 protects one account and liquidates others",
+    "upgrade": "every chain migrates to a new vault, and all balances are preserved",
+    "bitcoin": "UTXO collateral backs a position, pays its loss, and the rest is withdrawn",
     "neutral": "a keeper's basis stays neutral over two venues; its twin drifts, and is liquidated",
     "orders": "keepers bid rebates for orders; a killed winner is slashed, and the next delivers",
     "founding": "operators found a network by the guides; one more joins, wins, and takes a seat",
@@ -59,7 +60,7 @@ SCENARIOS = {
 }
 LEAST_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
-"""What a scenario needs beside two chains and the policy that keepers bid by."""
+"""Extra policies that a scenario needs besides the bidding policy."""
 STANDALONE = ("guard", "founding", "basis")
 """Scenarios that start and stop their own chains."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
@@ -74,9 +75,9 @@ def up(
     scenario: Annotated[
         str, typer.Option(help="One of " + ", ".join(SCENARIOS) + ".")
     ] = "cross-chain-liquidation",
-    seed: Annotated[int, typer.Option(help="Draws the traders.")] = 1,
+    seed: Annotated[int, typer.Option(help="Seed for the traders.")] = 1,
     traders: Annotated[int, typer.Option(min=1, max=2_000, help="Trader accounts.")] = 60,
-    shock: Annotated[str, typer.Option(help="How the price moves, like -12%.")] = "-12%",
+    shock: Annotated[str, typer.Option(help="The price change, such as -12%.")] = "-12%",
     prices: Annotated[
         Path | None, typer.Option(help="CSV (.xz too) of a price series to replay instead.")
     ] = None,
@@ -85,28 +86,32 @@ def up(
         bool,
         typer.Option(
             "--light-client",
-            help="Keepers take as final only what a simulated beacon chain's committee signed.",
+            help="Keepers verify finality with a light client of a simulated beacon chain.",
         ),
     ] = False,
     weather: Annotated[
         str,
-        typer.Option(help="A provider between keepers and chains: " + ", ".join(WEATHERS) + "."),
+        typer.Option(
+            help="Simulate an RPC provider's limits and faults: " + ", ".join(WEATHERS) + "."
+        ),
     ] = "",
     faster: Annotated[
-        float, typer.Option(min=1, help="Divides the weather's times: 15 minutes are 9 s by 100.")
+        float,
+        typer.Option(min=1, help="Speeds up the times of --weather: 100 turns 15 min into 9 s."),
     ] = 100,
     keep: Annotated[
         bool,
         typer.Option(help="Keep running until Ctrl-C, with a bridge, fillers and funded pools."),
     ] = False,
     directory: Annotated[
-        Path | None, typer.Option("--dir", help="Where homes and logs go; a temporary one if not.")
+        Path | None,
+        typer.Option("--dir", help="Directory for homes and logs; temporary by default."),
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Start chains, contracts and keepers, play a scenario, check what must be true, end it all.
+    """Start chains, contracts and keepers, run a scenario, check its assertions, and shut down.
 
-    Exit status 0 only if every assertion of the scenario holds. Ctrl-C ends everything it started.
+    The exit status is 0 only if every assertion holds. Ctrl-C stops everything that was started.
     """
     if scenario not in SCENARIOS:
         raise ConfigError(
@@ -115,34 +120,34 @@ def up(
             remedy="; ".join(f"{name}: {text}" for name, text in SCENARIOS.items()),
         )
     if report is not None and not report.parent.is_dir():
-        made = (directory or Path()).resolve()  # before the report is written
+        made = (directory or Path()).resolve()  # created before the report is written
         if not made.is_relative_to(report.parent.resolve()):
             raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
     chains = max(chains, LEAST_CHAINS.get(scenario, 2))
-    skies = forecast(weather, chains, faster) if weather else []
+    profiles = forecast(weather, chains, faster) if weather else []
     options = liquidation.Options(
         seed=seed,
         traders=traders,
         shock_ppm=0 if scenario == "calm" else move_ppm(shock),
         prices=tuple(_thinned(read_series(prices))) if prices else (),
-        final_s=max((sky.final_blocks * sky.mined_s for sky in skies), default=0),
+        final_s=max((profile.final_blocks * profile.mined_s for profile in profiles), default=0),
     )
     value: dict[str, Any] = {}
     with _folder(directory) as folder, Progress(as_json=as_json) as progress:
         if scenario == "guard":
             script = guard.replay_of(prices) if prices else None
             kept = partial(_keep_running, progress, value, report) if keep else None
-            play = partial(guard.run, folder, CACHE, progress.say, skies, script, kept)
-            outcome = trio.run(_alone, play, progress, value, report)
+            play = partial(guard.run, folder, CACHE, progress.say, profiles, script, kept)
+            outcome = trio.run(_run_standalone, play, progress, value, report)
         elif scenario in STANDALONE:
             play = partial(
                 (basis if scenario == "basis" else founding).run, folder, CACHE, progress.say
             )
-            outcome = trio.run(_alone, play, progress, value, report)
+            outcome = trio.run(_run_standalone, play, progress, value, report)
         else:
             outcome = trio.run(
                 _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
-                light_client, skies, as_json,
+                light_client, profiles, as_json,
             )  # fmt: skip
     if as_json:
         print_json({"report": value})
@@ -156,7 +161,7 @@ MAX_SERIES = 40
 
 
 def _thinned(series: list[int]) -> list[int]:
-    """Return at most `MAX_SERIES` prices of a series, its lowest and last among them."""
+    """Return at most `MAX_SERIES` prices of a series, including its lowest and its last."""
     if len(series) <= MAX_SERIES:
         return series
     step = len(series) // (MAX_SERIES - 2)
@@ -166,7 +171,7 @@ def _thinned(series: list[int]) -> list[int]:
 
 @contextlib.contextmanager
 def _folder(directory: Path | None) -> Iterator[Path]:
-    """Yield where the devnet lives; a temporary one is removed unless something failed."""
+    """Yield the devnet's directory. A temporary one is removed unless the run failed."""
     if directory is not None:
         if directory.exists() and any(directory.iterdir()):
             raise ConfigError(
@@ -195,16 +200,16 @@ async def _up(
     value: dict[str, Any],
     report: Path | None,
     light_client: bool,
-    skies: list[Profile],
+    profiles: list[Profile],
     as_json: bool,
 ) -> int:
-    """Run everything; return the exit status."""
+    """Run the devnet and its scenario, and return the exit status."""
     async with trio.open_nursery() as nursery:
         stop = trio.CancelScope()
         nursery.start_soon(_stop_on_signal, stop)
         with stop:
             async with run_cluster(
-                folder, CACHE, keepers=keepers, say=progress.say, chains=chains, weather=skies,
+                folder, CACHE, keepers=keepers, say=progress.say, chains=chains, weather=profiles,
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
@@ -230,7 +235,7 @@ async def _up(
     return 0 if value.get("ok") else 1
 
 
-async def _alone(
+async def _run_standalone(
     play: Callable[[], Awaitable[dict[str, Any]]],
     progress: Progress,
     value: dict[str, Any],

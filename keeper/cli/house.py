@@ -1,7 +1,7 @@
-"""`keeper house show | lend | leave`: lend to the house of a venue, and get out again.
+"""`keeper house show | lend | leave`: deposit into or withdraw from a venue's liquidity pool.
 
-lend, leave ─▶ a wish on the venue's chain ─▶ keepers answer once every chain has shown it
-show        ─▶ the newest certified view: what each house is worth, and what is yours of it
+`lend` and `leave` submit a request on the venue's chain. Keepers process it once every chain has
+advanced past it. `show` reads each pool's value and your share from the latest certified view.
 """
 
 from decimal import Decimal, InvalidOperation
@@ -33,29 +33,31 @@ from keeper.settings import config, network
 from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, worth
 from keeper.transactions.batch_sender import BatchCall
 
-app = typer.Typer(no_args_is_help=True, help="Lend to the house of a venue, and get out again.")
+app = typer.Typer(
+    no_args_is_help=True, help="Deposit into or withdraw from a venue's liquidity pool."
+)
 
 Chain = Annotated[int, typer.Option(help="Chain of the venue.")]
 Key = Annotated[Path, typer.Option(help="The owner's key file.")]
 Name = Annotated[
-    str, typer.Argument(help="A lender: account id (32 bytes) or owner address (20), in hex.")
+    str, typer.Argument(help="The provider's account id (32 bytes) or owner address (20), in hex.")
 ]
 
 
 def number(text: str, decimals: int, where: str) -> int:
-    """Return a decimal number in its smallest units."""
+    """Parse a decimal number into its smallest units."""
     try:
         value = Decimal(text.strip().replace("_", "")).scaleb(decimals)
     except InvalidOperation:
         value = Decimal("NaN")
     if not value.is_finite() or value != int(value):
-        raise ConfigError(f"{text!r} is no number of at most {decimals} decimals", where=where)
+        raise ConfigError(f"{text!r} is not a number with at most {decimals} decimals", where=where)
     return int(value)
 
 
 @app.command()
 def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFlag = False) -> None:
-    """Show what the house of each venue is worth, and what of it is a lender's."""
+    """Show the value of each venue's liquidity pool, and a liquidity provider's share."""
     state = load_state(home)
     ledger = decode(state.book.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
     legs, engine = accounts(state.spec, state.tables, state.book.rules), state.engine()
@@ -95,11 +97,11 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         "joining",
     )
     cells = [[_dollars(key, one) for key, one in row.items()] for row in rows]
-    print_table(columns, cells, f"Houses at view {state.view.header.view}, dollars")
+    print_table(columns, cells, f"Liquidity pools at view {state.view.header.view}, dollars")
 
 
 def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
-    """Return what a lender's shares are worth, and how much of that waits to be paid."""
+    """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
     held = shares.lenders.get(account, Lender(0))
     least, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
@@ -115,7 +117,7 @@ def _dollars(key: str, value: int | str | None) -> str:
     return f"{int(value) / PPM:,.2f}" if key.endswith("_uusd") else str(value)
 
 
-def _wish(home: Path, chain: int, key: Path, function: str, *args: int) -> dict[str, Any]:
+def _request(home: Path, chain: int, key: Path, function: str, *args: int) -> dict[str, Any]:
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     found = {chain.id: chain for chain in spec.chains}.get(ChainId(chain))
@@ -124,7 +126,7 @@ def _wish(home: Path, chain: int, key: Path, function: str, *args: int) -> dict[
     house = found.contract("House")
     if house is None:
         raise ConfigError(
-            f"the venue on chain {chain} is of release 0.1.0: nobody can lend to its house",
+            f"the venue on chain {chain} is of release 0.1.0: its pool accepts no deposits",
             where="--chain",
         )
     call = BatchCall(house, encode_call("House", function, *args))
@@ -134,32 +136,36 @@ def _wish(home: Path, chain: int, key: Path, function: str, *args: int) -> dict[
 
 @app.command()
 def lend(
-    amount: Annotated[str, typer.Argument(help="Dollars that lie in your margin account.")],
+    amount: Annotated[str, typer.Argument(help="Dollars from your margin account.")],
     chain: Chain,
     key: Key,
     home: Home = Path(),
     index: Index = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Lend to a house: you have your part of what it wins and loses. It cannot be taken back."""
+    """Deposit into a pool and share its profits and losses. The request cannot be cancelled."""
     value = number(amount, QUOTE_DECIMALS, "AMOUNT")
     if value <= 0:
         raise ConfigError("lend more than 0 dollars", where="AMOUNT")
-    print_value("House", _wish(home, chain, key, "lend", index, value), as_json=as_json)
+    print_value("Liquidity pool", _request(home, chain, key, "lend", index, value), as_json=as_json)
 
 
 @app.command()
 def leave(
-    part: Annotated[str, typer.Argument(help="How much of what is yours: all, or 50%.")],
+    part: Annotated[str, typer.Argument(help="The part of your share: all, or for example 50%.")],
     chain: Chain,
     key: Key,
     home: Home = Path(),
     index: Index = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Take money out of a house, once open positions leave it free. It cannot be taken back."""
+    """Withdraw from a pool once open positions allow it. The request cannot be cancelled."""
     text = part.strip().lower()
     share = PPM if text == "all" else number(text.removesuffix("%"), 4, "PART")
     if not 0 < share <= PPM or (text != "all" and not text.endswith("%")):
-        raise ConfigError(f"{part!r} is no part", where="PART", remedy="say all, or 50%")
-    print_value("House", _wish(home, chain, key, "leave", index, share), as_json=as_json)
+        raise ConfigError(
+            f"{part!r} is not a valid part", where="PART", remedy="use all, or a value like 50%"
+        )
+    print_value(
+        "Liquidity pool", _request(home, chain, key, "leave", index, share), as_json=as_json
+    )

@@ -1,9 +1,7 @@
-"""`keeper mcp`: a keeper answers the questions of an assistant, and does nothing for it.
+"""`keeper mcp`: read-only Model Context Protocol tools for an AI assistant, on stdin and stdout.
 
-    assistant ─ stdin, stdout (Model Context Protocol) ─▶ tools ─┬─▶ the node's HTTP port
-                                                                 └─▶ its database, read only
-
-No tool signs, sends or changes anything, and none can read a key.
+The tools query the node's HTTP port and its database. None of them signs, sends or changes
+anything, and none can read a key.
 """
 
 from contextlib import closing
@@ -39,16 +37,16 @@ did not happen, `what_happened` until then and `agreed_state` at it. What is nam
 
 
 def moment(text: str, now: datetime) -> datetime:
-    """Return a time: ISO 8601, or the last time that a clock here showed 14:02.
+    """Parse an ISO 8601 time, or a local time such as 14:02 at its most recent occurrence.
 
     Raises:
-        ValueError: it is neither.
+        ValueError: the text has neither form.
     """
     try:
         clock = datetime.strptime(text, "%H:%M")  # noqa: DTZ007 joined with today below
     except ValueError:
         found = datetime.fromisoformat(text)
-        return found if found.tzinfo else found.astimezone()  # of that day: summer has another
+        return found if found.tzinfo else found.astimezone()  # with that day's UTC offset
     today = now.replace(hour=clock.hour, minute=clock.minute, second=59, microsecond=0)
     return today if today <= now + timedelta(minutes=1) else today - timedelta(days=1)
 
@@ -74,24 +72,24 @@ def server_of(settings: Config) -> "MCPServer[Any]":
 
     @reads
     def how_things_stand() -> dict[str, Any]:
-        """Say whether the keeper is fine, why, what its owner should do, and its whole page."""
+        """Return the keeper's status, its cause, the recommended actions, and the dashboard."""
         return dict(ask("/overview"))
 
     @reads
     def accounts(find: str = "", count: int = 10) -> dict[str, Any]:
-        """List accounts by health, the lowest first; `find` is a part of a name or an id."""
+        """List accounts by health factor, lowest first; `find` is a part of a name or an id."""
         return dict(ask("/positions", find=find, count=count))
 
     @reads
     def account(identity: str) -> dict[str, Any]:
-        """Say what the newest sealed state says of an account (0x and 64 digits), and prove it."""
+        """Return an account (0x and 64 digits) in the latest sealed state, with its proofs."""
         return {"state": ask("/account", id=identity), "proofs": ask("/proof", id=identity)}
 
     @reads
     def what_happened(until: str = "", before: int = 0) -> dict[str, Any]:
-        """List eight events, the newest first: up to a time, or before the id of an event.
+        """List eight events, newest first: up to a time, or before an event id.
 
-        A time is like 2026-03-01T14:02+01:00, or 14:02 for the last time that it was so late here.
+        A time is like 2026-03-01T14:02+01:00, or 14:02 for its most recent local occurrence.
         """
         end = moment(until, datetime.now().astimezone()) if until else None
         at = {} if end is None else {"until": int(end.timestamp() * 1000)}
@@ -99,7 +97,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
 
     @reads
     def agreed_state(at: str) -> dict[str, Any]:
-        """Say what the keepers had agreed on at a time: blocks, sums, decisions, and their seal."""
+        """Return the consensus state at a time: blocks, totals, decisions and their seal."""
         when = moment(at, datetime.now().astimezone())
         with closing(Store(settings.store_file, read_only=True)) as store:
             found = Archive(store).at(int(when.timestamp() * 1000))
@@ -110,10 +108,10 @@ def server_of(settings: Config) -> "MCPServer[Any]":
 
     @reads
     def liquidations_at(at: str) -> dict[str, Any]:
-        """Say what could be liquidated at a time, who won it, or why nothing was: with a proof.
+        """Return the liquidatable accounts at a time and the winners, or why there were none.
 
-        `proof` is a file for `keeper snapshot verify`: the committee's signature over the view that
-        was the newest then. Where its list `proof` is empty, nothing was decided in that view.
+        `proof` is a file for `keeper snapshot verify`: the committee's signature of the latest view
+        at that time. If its list `proof` is empty, that view decided nothing.
         """
         end_ms = int(moment(at, datetime.now().astimezone()).timestamp() * 1000)
         found = liquidation_history.liquidations_at(settings.home / "records", end_ms)
@@ -134,7 +132,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
 
 
 def _plain(value: Any) -> Any:
-    """Return a value as JSON has it: bytes as 0x text, and so numbers that few readers can hold."""
+    """Return a JSON-safe value, with bytes and integers of 2**53 or more as hex strings."""
     match value:
         case bytes():
             return "0x" + value.hex()
@@ -150,8 +148,8 @@ def _plain(value: Any) -> Any:
 
 @app.command()
 def mcp(home: Home = Path()) -> None:
-    """Answer an assistant's questions about this keeper, over MCP on stdin and stdout.
+    """Serve read-only MCP tools for this keeper on stdin and stdout.
 
-    It only reads. Name this command in the settings of your assistant.
+    Add this command to your assistant's MCP settings.
     """
     server_of(config.load(home.resolve())).run("stdio")

@@ -1,12 +1,12 @@
-"""`keeper network`: put a network of your own on chains that others use too.
+"""`keeper network`: deploy your own network on public chains.
 
-    new       a commented file with your chains
-    verify    what would not work there, before anything is paid; after `deploy`, its contracts too
-    deploy    the contracts on every chain, and the descriptor for keepers and traders
+    new       write a commented plan file for your chains
+    verify    check the plan before paying for it; after `deploy`, check the contracts too
+    deploy    deploy the contracts on every chain, and write the descriptor for keepers and traders
     found     check the first ceremony's signed record, and register its key on every chain
     costs     a member's monthly cost and break-even volume
 
-A deployment that was interrupted goes on where it stopped: repeat the command.
+Repeat an interrupted deployment to resume it.
 """
 
 import json
@@ -50,14 +50,14 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import describe_takeover
 from keeper.transactions.batch_sender import BatchSender
 
-app = typer.Typer(no_args_is_help=True, help="Put a network of your own on real chains.")
+app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
 app.command()(costs)
 
 File = Annotated[Path, typer.Argument(help="The network's TOML file.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 64 hex digits.")]
 
 WAIT_S = 600.0
-"""For the contracts of one chain to be mined: fifty blocks of the slowest."""
+"""Timeout for mining one chain's contracts: fifty blocks of the slowest chain."""
 
 
 @app.command()
@@ -66,7 +66,7 @@ def new(
     chain: Annotated[list[str], typer.Option("--chain", help="ID=URL, once for each chain.")],
     hub: Annotated[int, typer.Option(help="Chain that holds the bonds; the first by default.")] = 0,
 ) -> None:
-    """Write a commented file for these chains."""
+    """Write a commented plan file for these chains."""
     try:
         chains = [(int(text.partition("=")[0]), text.partition("=")[2]) for text in chain]
     except ValueError:
@@ -76,43 +76,43 @@ def new(
     text = network_plan.template(path.stem, hub or chains[0][0], chains)
     try:
         with open(path, "x", opener=partial(os.open, mode=0o600)) as file:
-            file.write(text)  # endpoints may hold keys of providers
+            file.write(text)  # endpoint URLs may contain API keys
     except FileExistsError as error:
         raise ConfigError("the file exists", where=str(path), remedy="choose another") from error
     typer.echo(f"{path}: name tokens, feeds and markets, then keeper network verify {path}")
 
 
-async def _paces(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
-    paces = {}
+async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
+    timings = {}
     for chain in plan.chains:
         feeds = [*(one.feed for one in chain.tokens), *(one.feed for one in chain.markets)]
         measure = partial(network_plan.measure, feeds=feeds)
-        paces[chain.id] = await over(chain.rpc, chain.id, measure)
-    return paces
+        timings[chain.id] = await over(chain.rpc, chain.id, measure)
+    return timings
 
 
 def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]:
-    """Return how the chains go and the set.
+    """Return the chains' measured block timings and the parameter set.
 
     Raises:
-        ConfigError: something cannot work there.
+        ConfigError: the parameters do not work on one of the chains.
     """
-    paces = trio.run(_paces, plan)
-    numbers = network_plan.parameters(plan, paces)
-    wrong = list(network_plan.faults(plan, paces, numbers))
+    timings = trio.run(_block_timings, plan)
+    numbers = network_plan.parameters(plan, timings)
+    wrong = list(network_plan.faults(plan, timings, numbers))
     if wrong:
-        raise ConfigError("; ".join(wrong), remedy="change the set, or leave the chain out")
-    return paces, numbers
+        raise ConfigError("; ".join(wrong), remedy="change the parameters, or remove the chain")
+    return timings, numbers
 
 
 @app.command()
 def verify(path: File, as_json: JsonFlag = False) -> None:
     """Measure the chains and check that the network can work there; status 1 if it cannot."""
     plan = network_plan.read(path)
-    paces, numbers = _checked(plan)
+    timings, numbers = _checked(plan)
     rows: dict[str, Any] = {
-        f"chain {chain}": f"a block in {pace.block_ms / 1000:g} s, final after {pace.final_s} s"
-        for chain, pace in paces.items()
+        f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
+        for chain, timing in timings.items()
     }
     rows["a third of the seats"] = describe_takeover(
         plan.committee_size, numbers.rotation.seats, plan.min_bond
@@ -147,17 +147,19 @@ def _descriptor(path: Path) -> Path:
 def deploy(path: File, key: Key) -> None:
     """Deploy the contracts on every chain and write the descriptor, FILE with .json.
 
-    The deployer is the breaker's governor and pays for it all; it keeps no other right.
+    The deployer pays for the deployment and becomes the breaker's governor. It has no other role.
     """
     plan, made = network_plan.read(path), _descriptor(path)
     if made.exists():
-        raise ConfigError("it is deployed", where=str(made), remedy="keeper network verify")
-    paces, numbers = _checked(plan)
+        raise ConfigError(
+            "the network is already deployed", where=str(made), remedy="keeper network verify"
+        )
+    timings, numbers = _checked(plan)
     secret, notes = read_secret(key), path.with_suffix(".begun")
     if not notes.exists():
         notes.write_text(json.dumps(trio.run(_begin, plan, BatchSender.account(secret))) + "\n")
     begun = json.loads(notes.read_text())
-    spec = trio.run(_deploy, plan, paces, numbers, secret, begun)
+    spec = trio.run(_deploy, plan, timings, numbers, secret, begun)
     made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
     notes.unlink()
     typer.echo(f"{made}: give it to keepers (keeper init --network) and traders")
@@ -165,7 +167,7 @@ def deploy(path: File, key: Key) -> None:
 
 async def _deploy(
     plan: NetworkPlan,
-    paces: Mapping[ChainId, BlockTiming],
+    timings: Mapping[ChainId, BlockTiming],
     numbers: Parameters,
     secret: bytes,
     begun: Mapping[str, Any],
@@ -199,7 +201,7 @@ async def _deploy(
                 min_bond=plan.min_bond,
                 given=given,
                 begun=at,
-                finality_depth=max(2, 1000 * paces[one.id].final_s // paces[one.id].block_ms),
+                finality_depth=max(2, 1000 * timings[one.id].final_s // timings[one.id].block_ms),
                 sequencer=one.sequencer,
                 fill_fee=one.fill_fee,
             )
@@ -220,7 +222,7 @@ async def _deploy(
 
 
 async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
-    """Return where a deployment begins: noted before anything is sent."""
+    """Return the deployment's start nonces and blocks, which are saved before anything is sent."""
     chains, now = {}, 0
     for chain in plan.chains:
 
@@ -235,10 +237,10 @@ async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
 
 
 async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
-    """Read what the tokens and feeds say of themselves.
+    """Read the decimals and prices of the plan's tokens and feeds.
 
     Raises:
-        ConfigError: an address is none of a token or of a feed.
+        ConfigError: an address is not a token or not a price feed.
     """
     head = (await port.head()).ref
     named = [(symbol(one.symbol), one.feed, one.heartbeat_s) for one in plan.tokens]
@@ -254,11 +256,12 @@ async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
         decimals, latest, scale = await port.calls(asked, head)
         if not (decimals.ok and len(decimals.output) == 32 and decimals.output[31] <= 36):
             raise ConfigError(
-                f"{token.symbol} at 0x{token.address.hex()} is no token", where=str(port.id)
+                f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
+                where=str(port.id),
             )
         if not (latest.ok and scale.ok and len(latest.output) == 160):
             raise ConfigError(
-                f"0x{token.feed.hex()} is no feed of {token.symbol}", where=str(port.id)
+                f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(port.id)
             )
         price = int.from_bytes(latest.output[32:64], "big") * 10**8 // 10 ** scale.output[31]
         tokens.append(Token(symbol(token.symbol), token.address, decimals.output[31]))
@@ -284,7 +287,9 @@ def found(
     """
     host, _, port = http.removeprefix("http://").rstrip("/").rpartition(":")
     if not port.isdecimal():
-        raise ConfigError(f"{http!r} is no address", where="--http", remedy="like 127.0.0.1:9640")
+        raise ConfigError(
+            f"{http!r} is not HOST:PORT", where="--http", remedy="for example 127.0.0.1:9640"
+        )
     plan, spec = network_plan.read(path), descriptor.load(_descriptor(path))
     if record is not None:
         first = first_committee.of_record(plan, spec, record)

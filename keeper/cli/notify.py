@@ -1,4 +1,4 @@
-"""`keeper notify`: who is told when something is wrong, and what would be said."""
+"""`keeper notify`: test the notification receivers, and list the alerts that they get."""
 
 from pathlib import Path
 from typing import Annotated
@@ -11,7 +11,7 @@ from keeper.node.monitoring import notifier
 from keeper.node.monitoring.alerts import KINDS, Urgency
 from keeper.settings import config
 
-app = typer.Typer(no_args_is_help=True, help="Messages to you: what is told, and a test.")
+app = typer.Typer(no_args_is_help=True, help="List and test notifications.")
 
 
 @app.command("test")
@@ -19,13 +19,13 @@ def try_out(
     home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Send a message to every receiver of [notify], and say which of them took it."""
+    """Send a test message to every receiver in [notify], and show which ones accepted it."""
     settings = config.load(home.resolve())
     if not settings.notify.urls:
         raise ConfigError(
-            "nobody is told",
+            "no notification receiver is configured",
             where=str(settings.home / "keeper.toml"),
-            remedy='add [notify] with urls = ["tgram://TOKEN/CHAT"] or another address of apprise',
+            remedy='add [notify] with urls = ["tgram://TOKEN/CHAT"] or another Apprise URL',
         )
     title, body = "Flowkeeper: a test", "Your keeper reaches you. There is nothing to do."
     taken = [notifier.send([url], title, body) for url in settings.notify.urls]
@@ -41,7 +41,7 @@ def try_out(
 
 @app.command()
 def events(as_json: JsonFlag = False) -> None:
-    """List everything that is told: how urgent, in which words, and how it ends."""
+    """List the alerts that are sent, with their urgency, title and resolution message."""
     rows = [
         (name, kind.state.value, kind.title, kind.over, f"{kind.quiet_s:.0f}")
         for name, kind in KINDS.items()

@@ -1,4 +1,4 @@
-"""`keeper parameters`: which numbers and rules are in force, what is proposed, and to propose."""
+"""`keeper parameters`: show and propose the network's parameters and rule versions."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,11 +20,11 @@ from keeper.settings.parameters.json_format import differences, parse, plain
 from keeper.snapshot import governance
 from keeper.transactions.batch_sender import BatchCall
 
-app = typer.Typer(no_args_is_help=True, help="The numbers that all keepers share.")
+app = typer.Typer(no_args_is_help=True, help="Show and propose governance parameters.")
 
 
 def waiting(state: CertifiedState) -> dict[str, Any] | None:
-    """Return what is proposed and not judged yet, or None."""
+    """Return the pending proposal, or None."""
     found = governance.proposal(state.spec, state.tables)
     known = governance.decode(state.book.rules.get(governance.STATE, b""))
     if found is None or not found[1] or governance.digest_of_proposal(*found) == known.settled:
@@ -50,9 +50,9 @@ def show(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the set in force at the newest final view, what is proposed, and what was refused.
+    """Show the active parameters, the pending proposal and the last rejection.
 
-    With --json the whole set is under "set": edit it and give it to `propose`.
+    With --json the whole parameter set is under "set": edit it and pass it to `propose`.
     """
     state = load_state(home)
     known = governance.decode(state.book.rules.get(governance.STATE, b""))
@@ -91,12 +91,14 @@ def propose(
     file: Annotated[Path, typer.Argument(help="The set as JSON, from `show --json`.")],
     key: Annotated[Path, typer.Option(help="File with the governor's key, 64 hex digits.")],
     home: Home = Path(),
-    dry: Annotated[bool, typer.Option(help="Judge it and show it, send nothing.")] = False,
+    dry: Annotated[
+        bool, typer.Option(help="Validate and show the changes without sending.")
+    ] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Propose a set on the hub's breaker; keepers judge its steps and wait the delay.
+    """Propose a parameter set on the hub's breaker. Keepers validate it after the delay.
 
-    It replaces a proposal that still waits. What keepers would refuse is not sent.
+    It replaces a pending proposal. A set that keepers would reject is not sent.
     """
     state = load_state(home)
     try:
@@ -115,13 +117,13 @@ def propose(
         return
     print_table(("field", "now", "proposed"), changes, "Changes")
     delay = state.parameters.breakers.step_delay_s
-    said = "not sent" if dry else f"proposed in {sent[0]}; keepers judge it in {delay} s"
-    typer.echo(said)
+    outcome = "not sent" if dry else f"proposed in {sent[0]}; keepers judge it in {delay} s"
+    typer.echo(outcome)
 
 
 @app.command()
 def announce(
-    rules: Annotated[int, typer.Argument(help="Number of the rules that follow those in force.")],
+    rules: Annotated[int, typer.Argument(help="The rule version that follows the active one.")],
     date: Annotated[
         datetime,
         typer.Option(
@@ -134,10 +136,10 @@ def announce(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Announce the rules that epochs decide by from a date on, so that operators install them.
+    """Announce the rule version for epochs from a date on, so that operators can upgrade.
 
-    Five step delays are the least notice: an earlier date counts as that one. To announce the rules
-    in force takes it back. It replaces a proposed set that still waits.
+    The minimum notice is five step delays; an earlier date is moved to that. Announcing the active
+    version cancels the change. An announcement replaces a pending parameter proposal.
     """
     if rules not in RULE_SETS:
         known = ", ".join(map(str, RULE_SETS))
@@ -149,7 +151,7 @@ def announce(
     if as_json:
         print_json({"rules": rules, "from": due, "sent": [sent]})
     else:
-        typer.echo(f"announced in {sent}; `keeper parameters show` says from when")
+        typer.echo(f"announced in {sent}; `keeper parameters show` shows the date")
 
 
 def _propose(home: Path, spec: NetworkSpec, key: Path, raw: bytes) -> list[str]:

@@ -1,4 +1,4 @@
-"""`keeper peers`: who is there, how far, how late, and what was wrong with what they said."""
+"""`keeper peers`: each peer's role, latency, score and dropped messages."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -14,7 +14,7 @@ from keeper.settings import config
 app = typer.Typer()
 
 WIDE = 130
-"""Columns that a whole peer id fits in; all begin alike, so a narrow table shows their ends."""
+"""Columns needed for whole peer ids. All ids share a prefix, so a narrow table shows their ends."""
 COLUMNS = ("peer", "role", "link", "round trip", "lateness", "score", "dropped")
 
 

@@ -1,6 +1,6 @@
-"""`keeper replay RECORD`: feed recorded inputs to the same core and compare bit by bit.
+"""`keeper replay RECORD`: feed recorded inputs to the consensus core and compare its effects.
 
-Status 0: the core did again exactly what it did. Status 1: it did something else, and where.
+The exit status is 0 if the effects are identical. Otherwise it is 1, and the difference is shown.
 """
 
 from collections import Counter
@@ -19,11 +19,11 @@ app = typer.Typer()
 
 @app.command()
 def run(
-    record: Annotated[Path, typer.Argument(help="A flight record of the agreement.")],
+    record: Annotated[Path, typer.Argument(help="A consensus flight record.")],
     view: Annotated[int, typer.Option(help="Show what happened in this view.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Replay a record: inputs, the answers the core got, and the digest of every effect."""
+    """Replay a consensus flight record, and compare the digest of every effect."""
     inputs: Counter[str] = Counter()
     effects_seen: Counter[str] = Counter()
     story: list[tuple[str, str]] = []
@@ -36,7 +36,7 @@ def run(
                     effects_seen[type(effect).__name__.lower()] += 1
                     if isinstance(effect, Finalized):
                         finals, last = finals + 1, effect.view
-                    if view and (line := _told(effect, view)):
+                    if view and (line := _describe(effect, view)):
                         story.append((f"{now:.3f}", line))
     except OSError as error:
         raise ConfigError(f"cannot read the record: {error}", where=str(record)) from error
@@ -60,14 +60,14 @@ def run(
         raise typer.Exit(1)
 
 
-def _told(effect: Effect, view: int) -> str:
+def _describe(effect: Effect, view: int) -> str:
     match effect:
         case Noted() if effect.view == view:
             return f"{effect.event} {list(effect.members)} {effect.detail}".strip()
         case Finalized() if effect.view == view:
             return f"final 0x{effect.digest.hex()[:16]}"
         case Equivocated() if effect.evidence.view == view:
-            return f"member {effect.evidence.culprit} said two things"
+            return f"member {effect.evidence.culprit} equivocated"
         case Refused() if f"view {view}" in effect.detail:
             return f"refused a message of member {effect.member}: {effect.reason.value}"
         case _:

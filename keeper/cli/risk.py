@@ -24,13 +24,15 @@ def risk(
     tick: Annotated[Path, typer.Argument(help="A tick file (keeper.margin.dump).")],
     depth: Annotated[
         int | None,
-        typer.Option(min=1, help="Dollars that move the market by a factor e; as agreed if unset."),
+        typer.Option(
+            min=1, help="Dollars that move the price by a factor of e; by default as agreed."
+        ),
     ] = None,
     engine: Annotated[str, typer.Option(help="python, numpy or numba; the best by default.")] = "",
     plot: Annotated[Path | None, typer.Option("--svg", help="Write the curve here.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show what a falling or rising market would liquidate, and what it would leave unpaid."""
+    """Show the liquidations and the bad debt that falling or rising prices would cause."""
     if engine and engine not in available():
         raise typer.BadParameter(f"{engine} is not one of {', '.join(available())}")
     found = reported(dump.read(tick), depth, engine)
@@ -43,10 +45,10 @@ def risk(
 
 
 def reported(tick: dump.TickFile, depth: int | None, engine: str = "") -> Report:
-    """Return the risk of a tick.
+    """Return the risk report of a tick.
 
     Raises:
-        LocalError: a leg of it has no price or parameters.
+        LocalError: a position has no price or no parameters.
     """
     try:
         asked = (depth or 0) * PPM

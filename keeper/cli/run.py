@@ -32,22 +32,22 @@ _M_ARENA_MAX, _HEAPS = -8, 2
 
 
 def share_heaps() -> None:
-    """Let all threads share two heaps, where the C library is glibc (`man 3 mallopt`).
+    """Limit glibc to two malloc arenas (`man 3 mallopt`).
 
-    Each thread that comes and goes would leave a half empty one of its own.
+    Otherwise each short-lived thread would leave a half-empty arena behind.
     """
     with contextlib.suppress(AttributeError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, _HEAPS)
 
 
 def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
-    """Send structured log lines to where stderr goes.
+    """Write structured log lines to stderr.
 
     Raises:
-        ConfigError: there is no such level.
+        ConfigError: the level is unknown.
     """
-    least = logging.getLevelNamesMapping().get(level.upper())
-    if least is None:
+    threshold = logging.getLevelNamesMapping().get(level.upper())
+    if threshold is None:
         raise ConfigError(
             f"there is no level {level!r}",
             where="--log-level",
@@ -65,7 +65,7 @@ def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
             structlog.processors.format_exc_info,
             renderer,
         ],
-        wrapper_class=structlog.make_filtering_bound_logger(least),
+        wrapper_class=structlog.make_filtering_bound_logger(threshold),
         logger_factory=structlog.WriteLoggerFactory(file=into),  # type: ignore[arg-type]  # it writes and flushes,
     )
 
@@ -79,13 +79,13 @@ def run(
         bool, typer.Option(help="Only follow: no bids, no transactions, whatever the mode is.")
     ] = False,
     quick_keys: Annotated[
-        bool, typer.Option(help="Cheap key files, for devnets whose keys guard nothing.")
+        bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")
     ] = False,
     record: Annotated[
-        Path | None, typer.Option(help="Record the agreement's inputs here, for `keeper replay`.")
+        Path | None, typer.Option(help="Record the consensus inputs here, for `keeper replay`.")
     ] = None,
 ) -> None:
-    """Run the keeper. Stop it with Ctrl-C or SIGTERM; it goes on from its database."""
+    """Run the keeper. Stop it with Ctrl-C or SIGTERM; it resumes from its database."""
     share_heaps()
     with contextlib.ExitStack() as stack:
         lines = stack.enter_context(LogWriter(sys.stderr.fileno()))
@@ -121,10 +121,9 @@ def run(
 
 
 class FlightRecordFiles:
-    """One flight record an epoch: PATH for the first, PATH.EPOCH for each after it.
+    """One flight record per epoch: PATH for the first, and PATH.EPOCH for later ones.
 
-    A node that was started again goes on with PATH.EPOCH, and one that had to begin an epoch anew
-    adds a number.
+    A restarted node continues with PATH.EPOCH. If that exists, a further number is appended.
     """
 
     def __init__(self, path: Path, stack: contextlib.ExitStack) -> None:
@@ -135,7 +134,7 @@ class FlightRecordFiles:
         self._path, self._stack, self._opened = path, stack, path.exists()
 
     def open(self, epoch: int) -> BinaryIO:
-        """Open the record of an epoch; a file that exists is never written to."""
+        """Open a new record for an epoch. Existing files are never overwritten."""
         path = self._path
         if self._opened:
             name = f"{path.name}.{epoch}"

@@ -1,4 +1,4 @@
-"""`keeper service`: a keeper that systemd starts at boot, restarts, and shuts in."""
+"""`keeper service`: a systemd unit that starts the keeper at boot, restarts it and sandboxes it."""
 
 import shutil
 import subprocess
@@ -12,20 +12,20 @@ from keeper.common.errors import ConfigError
 from keeper.node.systemd import render
 from keeper.settings import config
 
-app = typer.Typer(no_args_is_help=True, help="A keeper that systemd starts, restarts, shuts in.")
+app = typer.Typer(no_args_is_help=True, help="Generate a hardened systemd service.")
 
 UNITS = Path("/etc/systemd/system")
-Name = Annotated[str, typer.Option(help="Of the unit; another one for each home.")]
+Name = Annotated[str, typer.Option(help="The unit's name; use one per home.")]
 
 
 @app.command()
 def show(
     home: Home = Path(),
     password: Annotated[
-        Path | None, typer.Option(help="Password file that only root reads; systemd hands it over.")
+        Path | None, typer.Option(help="Root-only password file, passed as a systemd credential.")
     ] = None,
 ) -> None:
-    """Print the unit of a home, to look at or to install by hand."""
+    """Print a home's systemd unit, to review or to install by hand."""
     typer.echo(_unit(home, password), nl=False)
 
 
@@ -34,15 +34,15 @@ def install(
     home: Home = Path(),
     name: Name = "flowkeeper",
     password: Annotated[
-        Path | None, typer.Option(help="Password file that only root reads; systemd hands it over.")
+        Path | None, typer.Option(help="Root-only password file, passed as a systemd credential.")
     ] = None,
-    units: Annotated[Path, typer.Option(help="Where units are kept.")] = UNITS,
+    units: Annotated[Path, typer.Option(help="The directory of unit files.")] = UNITS,
     as_json: JsonFlag = False,
 ) -> None:
-    """Write a hardened systemd unit for a home, and check it.
+    """Write a hardened systemd unit for a home, and verify it.
 
-    Nothing is started: the answer names the command that does. An upgrade that moved Python needs
-    the unit written again.
+    The service is not started; the output shows the command for that. Write the unit again if an
+    upgrade moves the Python interpreter.
     """
     name = name.removesuffix(".service")
     text, path = _unit(home, password), units / f"{name}.service"
@@ -55,15 +55,15 @@ def install(
             remedy="run it as root, or `keeper service show` and install it by hand",
         ) from error
     checker = shutil.which("systemd-analyze")
-    said = ""
+    warnings = ""
     if checker is not None:
         done = subprocess.run(  # noqa: S603 a path of ours
             [checker, "verify", path], capture_output=True, text=True, check=False
         )
-        said = "\n".join(line for line in done.stderr.splitlines() if path.name in line)
+        warnings = "\n".join(line for line in done.stderr.splitlines() if path.name in line)
     value = {
         "unit": str(path),
-        "systemd-analyze": said or ("fine" if checker else "not there"),
+        "systemd-analyze": warnings or ("fine" if checker else "not there"),
         "next": f"systemctl daemon-reload; systemctl enable --now {name}",
         "log": f"journalctl -u {name} -f",
     }

@@ -59,7 +59,7 @@ def ask(
     settings = config.load(home.resolve())
     body = fetch(settings.http.host, settings.http.port, "/margins")
     if "error" in body:
-        raise ConfigError(body["error"], where="/margins", remedy="`keeper status` says what is up")
+        raise ConfigError(body["error"], where="/margins", remedy="`keeper status` shows the cause")
     secret = secrets.token_bytes(32)
     try:
         sheet = read_sheet(json.dumps(body))
@@ -255,6 +255,6 @@ def _signature(path: Path) -> bytes:
 
 
 def _private(path: Path, text: str) -> None:
-    """Write what only its owner may read: with it, others could have the same signature made."""
+    """Write a file that only its owner can read: others could use it to get the same signature."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(text)

@@ -1,4 +1,4 @@
-"""`keeper status`: what a running node says of itself."""
+"""`keeper status`: the status that a running node reports."""
 
 import json
 from pathlib import Path
@@ -21,7 +21,7 @@ MAX_BODY = 256 << 20
 
 
 def page_of(host: str, port: int) -> str:
-    """Return the address of a node's page, as a browser on its machine opens it."""
+    """Return the URL of a node's dashboard for a browser on the same machine."""
     host = _EVERYWHERE.get(host, host)
     return f"http://{f'[{host}]' if ':' in host else host}:{port}/"
 
@@ -37,7 +37,7 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
 
     try:
         response = request_sync("GET", url, timeout_s=timeout_s, max_bytes=MAX_BODY)
-        return response.json() if response.status < 400 else _said(response.body, url)
+        return response.json() if response.status < 400 else _error_body(response.body, url)
     except RemoteFault as error:
         raise UnreachableError(
             f"the node does not answer: {error.detail}",
@@ -46,21 +46,21 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
         ) from error
 
 
-def _said(raw: bytes, url: str) -> Any:
-    """Return what a node says of a question that it does not answer as asked.
+def _error_body(raw: bytes, url: str) -> Any:
+    """Parse the body of an error response.
 
     Raises:
-        UnreachableError: it is no JSON: it has no such page, or is no keeper.
+        UnreachableError: it is not JSON, so the route does not exist or the server is not a keeper.
     """
     try:
         return json.loads(raw)
     except ValueError:
         text = " ".join(raw.decode(errors="replace").split())[:200]
         raise UnreachableError(
-            f"nothing here tells that: {text}",
+            f"this route is not available: {text}",
             where=url,
-            remedy="a keeper that waits for its database says so at /readyz, and one that works"
-            " alone knows of no network",
+            remedy="check /readyz in case the keeper is waiting for its database; a standalone"
+            " keeper has no network routes",
         ) from None
 
 
@@ -69,9 +69,9 @@ def status(
     home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show what the running node does: phase, views, seals, accounts, health.
+    """Show the running node's phase, views, seals, accounts and health.
 
-    `keeper top` and the node's page tell the same in sentences.
+    `keeper top` and the dashboard explain the same status in sentences.
     """
     settings = config.load(home.resolve())
     value = fetch(settings.http.host, settings.http.port)

@@ -1,4 +1,4 @@
-"""`keeper top`: the node's page in a terminal, the same facts in the same words."""
+"""`keeper top`: the node's dashboard in a terminal."""
 
 import contextlib
 import time
@@ -28,7 +28,7 @@ REFRESH_S = 2.0
 
 
 def mark(state: str) -> Text:
-    """Return the shape and colour of a state; its word stands beside it."""
+    """Return the symbol and colour of a state, which is shown beside its label."""
     shape, colour = MARKS.get(state, ("–", "dim"))
     return Text(shape, style=colour)
 
@@ -110,10 +110,10 @@ def _ask(settings: Config, rows: int) -> tuple[Any, Any]:
 def top(
     home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
     rows: Annotated[int, typer.Option(min=1, max=50, help="Accounts to show.")] = ROWS,
-    once: Annotated[bool, typer.Option("--once", help="Print it once and end.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Print once and exit.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Watch a running node: how things stand, why, and what to do. Ctrl-C ends it."""
+    """Watch a running node's status, its cause and the recommended actions. Stop with Ctrl-C."""
     settings, out = config.load(home.resolve()), console()
     overview, accounts = _ask(settings, rows)
     if as_json:
@@ -132,5 +132,5 @@ def _watch(settings: Config, rows: int, out: Console, first: RenderableType) -> 
             try:
                 live.update(render(*_ask(settings, rows)), refresh=True)
             except UnreachableError:
-                silent = Text("The keeper is silent. Is `keeper run` running?", style="bold")
+                silent = Text("The keeper does not respond. Is `keeper run` running?", style="bold")
                 live.update(Group(silent, first), refresh=True)

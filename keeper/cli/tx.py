@@ -1,11 +1,11 @@
-"""`keeper tx`: what this keeper wanted done on chains, what it signed, and what became of it.
+"""`keeper tx`: this keeper's on-chain tasks, their signed transactions and their outcomes.
 
-    list       the newest tasks, one line each
+    list       the latest tasks, one line each
     show       one task with every transaction signed for it
-    explain    its story in sentences, and what to do if it did not succeed
+    explain    its history, and what to do if it did not succeed
 
-Reads the node's ledger; a running node is not disturbed. A task is named by the start of its id or
-of one of its transaction hashes.
+The commands only read the node's ledger, so the node may be running. A task is selected by a prefix
+of its id or of one of its transaction hashes.
 """
 
 from datetime import UTC, datetime
@@ -24,15 +24,15 @@ from keeper.transactions.request import Status, TaskState
 
 app = typer.Typer(no_args_is_help=True, help="Transactions of this keeper.")
 
-Name = Annotated[str, typer.Argument(help="Start of a task id or of a transaction hash, in hex.")]
+Name = Annotated[str, typer.Argument(help="Prefix of a task id or of a transaction hash, in hex.")]
 
 _SENTENCES = {
-    "planned": "It was written down before anything else happened.",
+    "planned": "The task was stored before any other step.",
     "signed": "A transaction was signed and stored before it was sent.",
-    "sent": "An endpoint took it.",
+    "sent": "An endpoint accepted it.",
     "mined": "A block contains it.",
-    "final": "That block cannot change any more.",
-    "dropped": "It was given up before anything was signed; it cost nothing.",
+    "final": "That block is finalized.",
+    "dropped": "It was dropped before anything was signed; it cost nothing.",
     "superseded": "Its nonce went to another transaction.",
 }
 
@@ -48,7 +48,7 @@ def _ledger(home: Path) -> tuple[Store, TransactionLedger]:
 def _find(ledger: TransactionLedger, name: str) -> LedgerTask:
     text = name.removeprefix("0x")
     if not text or any(digit not in "0123456789abcdefABCDEF" for digit in text):
-        raise ConfigError(f"{name!r} is no hex text", remedy="keeper tx list shows task ids")
+        raise ConfigError(f"{name!r} is not hexadecimal", remedy="keeper tx list shows task ids")
     keys = ledger.find(text)
     if len(keys) != 1:
         what = f"{len(keys)} tasks start" if keys else "no task starts"
@@ -59,7 +59,7 @@ def _find(ledger: TransactionLedger, name: str) -> LedgerTask:
 
 
 def _status(task: LedgerTask) -> str:
-    """Return the end of a closed task, or the state of an open one."""
+    """Return the outcome of a closed task, or the state of an open one."""
     return task.state.value if task.open else task.outcome.status.value
 
 
@@ -165,7 +165,7 @@ def show(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 
 def advice(task: LedgerTask) -> str:
-    """Return what an operator should know about a task as it stands."""
+    """Return a sentence for the operator about a task's current state."""
     match task.outcome.status:
         case Status.SUCCEEDED:
             return "It succeeded." if not task.open else "It is mined; its block may still change."
@@ -175,12 +175,12 @@ def advice(task: LedgerTask) -> str:
             reason = task.outcome.reason
             return "It was not done." + (f" {long(reason)}" if reason else "")
         case Status.RECORDED | Status.REHEARSED | Status.REFUSED:
-            return "It is still open: a running node looks at it at every block."
+            return "It is still open: a running node checks it at every block."
 
 
 @app.command()
 def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Tell the story of one task."""
+    """Show the history of one task."""
     store, ledger = _ledger(home)
     try:
         task = _find(ledger, name)

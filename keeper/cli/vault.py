@@ -1,12 +1,12 @@
-"""`keeper vault`: where a chain keeps everybody's tokens, and how another vault takes over.
+"""`keeper vault`: inspect a chain's vault, and migrate its balances to a successor.
 
-    new         deploy another one with the limits of the present one, and this release's code
-    guard       let the chain's breaker limit it, too: announced first, done when that is ripe
-    hand-over   this member's vote for it; a quorum decides, then a delay begins
-    show        every vault: what lies there, who takes over and from when on
-    move        what keepers left behind, once the delay is over
+    new         deploy this release's vault with the limits of the current one
+    guard       put it under the chain's breaker: announce first, and repeat after the delay
+    hand-over   cast this member's vote for it; a quorum of votes starts the delay
+    show        list every vault with its balances, successor and migration time
+    move        migrate the balances that keepers have not moved, after the delay
 
-Keepers follow by themselves, and network.json stays as it is.
+Keepers follow the migration automatically, and network.json does not change.
 """
 
 from collections.abc import Mapping
@@ -42,24 +42,24 @@ from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 
-app = typer.Typer(no_args_is_help=True, help="A chain's vault, and how another one takes over.")
+app = typer.Typer(no_args_is_help=True, help="Inspect a vault and migrate to its successor.")
 
 Chain = Annotated[int, typer.Option("--chain", help="Which chain.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the key that pays and signs.")]
-LEAST_GAS = 200_000
-"""The vote that decides costs half as much again as an estimate made before the others came."""
+MIN_GAS = 200_000
+"""The deciding vote costs 50 % more than an estimate made before the other votes arrived."""
 AT_ONCE = 20
-"""Balances moved in one go: about 2 million gas."""
+"""Balances moved per batch: about 2 million gas."""
 
 
 @dataclass(frozen=True, slots=True)
 class VaultStatus:
-    """One vault of a chain as its head has it.
+    """The state of one vault at the chain's head.
 
     Args:
         vault: its address.
-        successor, ready: who takes over, and from when on; 0: nobody.
-        delay: seconds a successor waits; 0: a vault of release 0.1.0, which hands over to nobody.
+        successor, ready: the successor and the time at which it takes over; 0 if there is none.
+        delay: the migration delay in seconds; 0 for a vault of release 0.1.0, which cannot migrate.
         held: (account, token) → amount.
     """
 
@@ -70,7 +70,7 @@ class VaultStatus:
     held: Mapping[tuple[bytes, bytes], int] = field(default_factory=dict)
 
     def row(self, chain: ChainId) -> dict[str, Any]:
-        """Return it for machines."""
+        """Return the JSON row."""
         return {
             "chain": chain,
             "vault": self.vault,
@@ -81,7 +81,7 @@ class VaultStatus:
 
 
 async def standings(port: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
-    """Return a chain's vaults, the present one last."""
+    """Return a chain's vaults, the current one last."""
     head, at, found = await port.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
     while at is not None and at not in found:
         held: dict[tuple[bytes, bytes], int] = {}
@@ -92,14 +92,14 @@ async def standings(port: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
         if not answer.ok or not answer.output:
             found[at] = VaultStatus(at, held=held)
             break
-        heir, ready, delay = decode_result("Vault", "successor", answer.output)
-        found[at] = VaultStatus(at, bytes.fromhex(heir[2:]), ready, delay, held)
+        voted_for, ready, delay = decode_result("Vault", "successor", answer.output)
+        found[at] = VaultStatus(at, bytes.fromhex(voted_for[2:]), ready, delay, held)
         at = found[at].successor if 0 < ready <= head.timestamp else None
     return list(found.values())
 
 
-class _Place:
-    """One chain as a home knows it."""
+class _ChainVaults:
+    """The vaults of one chain, accessed with a home's settings."""
 
     def __init__(self, home: Path, chain: int) -> None:
         self.settings = config.load(home.resolve())
@@ -112,32 +112,32 @@ class _Place:
         self.vaults: list[VaultStatus] = self.visit(partial(standings, chain=self.spec))
 
     def visit(self, work: Any) -> Any:
-        """Return what some work on the chain returns."""
+        """Run a job on the chain and return its result."""
         return trio.run(over, self.settings.endpoints[self.id], self.id, work)
 
     @property
     def present(self) -> VaultStatus:
-        """The vault that tokens go to today.
+        """The vault that currently receives deposits.
 
         Raises:
-            LocalError: it hands over to nobody.
+            LocalError: it does not support migration.
         """
         last = self.vaults[-1]
         if not last.delay:
             raise LocalError(
-                "a vault of release 0.1.0 hands over to nobody",
+                "a vault of release 0.1.0 cannot migrate to a successor",
                 where="0x" + last.vault.hex(),
                 remedy="its owners withdraw: see docs/how-to/upgrade.md",
             )
         return last
 
     def ask(self, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
-        """Return what a vault answers."""
+        """Call a view function of a vault."""
         return ask(self.settings, self.id, vault, "Vault", function, *args)
 
     def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
-        one = BatchCall(to, encode_call(name, function, *args), least=LEAST_GAS)
+        one = BatchCall(to, encode_call(name, function, *args), least=MIN_GAS)
         return send(self.settings, self.id, key, [one])[0]
 
 
@@ -147,10 +147,10 @@ def show(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show every vault: how many balances lie there, who takes over, and from when on."""
+    """Show every vault with its number of balances, its successor and the migration time."""
     known = network.load(config.load(home.resolve()).network_file).chains
     chosen = [chain] if chain else [chain.id for chain in known if chain.vault and not chain.ledger]
-    places = [_Place(home, one) for one in chosen]
+    places = [_ChainVaults(home, one) for one in chosen]
     rows = [vault.row(place.id) for place in places for vault in place.vaults]
     if as_json:
         print_json(rows)
@@ -170,8 +170,8 @@ def show(
 
 @app.command()
 def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Deploy a vault with the limits of the present one. Nothing changes until members vote."""
-    place, secret = _Place(home, chain), read_secret(key)
+    """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
+    place, secret = _ChainVaults(home, chain), read_secret(key)
     old, spec = place.present, place.spec
     big, leave = place.ask(old.vault, "delays")
     (breaker,) = place.ask(old.vault, "breaker")
@@ -197,8 +197,8 @@ def guard(
     key: Key,
     home: Home = Path(),
 ) -> None:
-    """As the breaker's governor: let its limits hold for a new vault. Announced first."""
-    place, secret, to = _Place(home, chain), read_secret(key), address_of(vault, "VAULT")
+    """As the breaker's governor, apply its limits to a new vault. The change is announced first."""
+    place, secret, to = _ChainVaults(home, chain), read_secret(key), address_of(vault, "VAULT")
     breaker = place.spec.contract("Breaker")
     if breaker is None:
         raise ConfigError(f"chain {chain} has no breaker", where="--chain")
@@ -221,16 +221,16 @@ def hand_over(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Vote as this member for the vault that takes over. A quorum decides, then a delay begins."""
+    """Vote as this member for a successor vault. A quorum of votes starts the migration delay."""
     to = bytes(20) if successor == "none" else address_of(successor, "SUCCESSOR")
-    place = _Place(home, chain)
+    place = _ChainVaults(home, chain)
     old = place.present
     if any(to):
         _check(place, old, to)
     opened = keys.load(place.settings.keys, place.settings.password())
     sent = place.send(opened.operator, old.vault, "Vault", "hand_over", to)
-    heir, ready, _ = place.ask(old.vault, "successor")
-    decided = bool(ready) and bytes.fromhex(heir[2:]) == to
+    voted_for, ready, _ = place.ask(old.vault, "successor")
+    decided = bool(ready) and bytes.fromhex(voted_for[2:]) == to
     if as_json:
         print_json({"transaction": sent, "decided": decided, "ready": ready if decided else 0})
     elif decided:
@@ -239,11 +239,11 @@ def hand_over(
         typer.echo("voted; a quorum has not yet")
 
 
-def _check(place: _Place, old: VaultStatus, to: bytes) -> None:
-    """Refuse a successor that this release does not know, or that is looser than the present one.
+def _check(place: _ChainVaults, old: VaultStatus, to: bytes) -> None:
+    """Refuse a successor with unknown code, or with weaker limits than the current vault.
 
     Raises:
-        LocalError: it is no vault of this release, or waits less.
+        LocalError: it is not this release's vault, or has shorter delays or another breaker.
     """
     where = "0x" + to.hex()
 
@@ -253,19 +253,21 @@ def _check(place: _Place, old: VaultStatus, to: bytes) -> None:
 
     if releases.release_of("Vault", bytes.fromhex(place.visit(code)[2:])) != releases.CURRENT:
         remedy = "upgrade this keeper to the release that the vault is of, or ask who deployed it"
-        raise LocalError("this is no vault of this release", where=where, remedy=remedy)
+        raise LocalError("this is not a vault of this release", where=where, remedy=remedy)
     before = (*place.ask(old.vault, "delays"), old.delay)
     after = (*place.ask(to, "delays"), place.ask(to, "successor")[2])
     if any(late < soon for late, soon in zip(after, before, strict=True)):
-        raise LocalError(f"it waits {after} s, the present one {before} s", where=where)
+        raise LocalError(
+            f"its delays are {after} s, shorter than the current vault's {before} s", where=where
+        )
     if place.ask(to, "breaker") != place.ask(old.vault, "breaker"):
-        raise LocalError("the chain's breaker does not hold it back", where=where)
+        raise LocalError("it is not bound to the chain's breaker", where=where)
 
 
 @app.command()
 def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Move what still lies in vaults that have handed over. Anyone may, for everybody."""
-    place, secret = _Place(home, chain), read_secret(key)
+    """Move the remaining balances out of replaced vaults. Any account may do this."""
+    place, secret = _ChainVaults(home, chain), read_secret(key)
     left = [(vault.vault, *balance) for vault in place.vaults[:-1] for balance in vault.held]
     sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in left]
     done: list[str] = []
@@ -276,4 +278,4 @@ def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False)
     elif done:
         print_sent(done, "Moved")
     else:
-        typer.echo("nothing is left behind")
+        typer.echo("no balances are left to move")

@@ -72,7 +72,7 @@ def list_venues(as_json: JsonFlag = False) -> None:
 
 
 def _about(name: str) -> str:
-    """Return what a kind is, or why its package cannot be used."""
+    """Return the description of a venue kind, or why its package cannot be used."""
     try:
         return kind_of(name).about
     except ValueError as error:
@@ -83,7 +83,7 @@ def _about(name: str) -> str:
 def add(
     place: Annotated[str, typer.Argument(help="KIND@PLACE, such as aave_v3@base.")],
     home: Home = Path(),
-    name: Annotated[str, typer.Option(help="Of the section; made of the place if left out.")] = "",
+    name: Annotated[str, typer.Option(help="The section's name; by default the place.")] = "",
     setting: Annotated[
         list[str] | None,
         typer.Option("--set", help="KEY=VALUE instead of the known value; KEY= leaves it out."),
@@ -157,7 +157,7 @@ def _changes(texts: Sequence[str]) -> dict[str, Any]:
     for text in texts:
         key, mark, value = text.partition("=")
         if not mark or not key.strip():
-            raise ConfigError(f"{text!r} is no KEY=VALUE", where="--set", remedy="coin=WETH")
+            raise ConfigError(f"{text!r} is not KEY=VALUE", where="--set", remedy="coin=WETH")
         plain = value.strip()
         changes[key.strip()] = int(plain) if plain.isdecimal() else plain
     return changes
@@ -238,9 +238,10 @@ def deploy_helper(
     if not state["there"]:
         if not state["deployer"]:
             raise ConfigError(
-                f"chain {chain} lacks the deployer through which contracts get one address",
+                f"chain {chain} lacks the deterministic deployment proxy",
                 where="0x" + close_contract.DEPLOYER.hex(),
-                remedy="github.com/Arachnid/deterministic-deployment-proxy says how to create it",
+                remedy="github.com/Arachnid/deterministic-deployment-proxy explains how to"
+                " deploy it",
             )
         payer = sender_of_lane(keys.of(settings), SenderRole.URGENT)
         call = close_contract.deploy(where)
@@ -275,7 +276,7 @@ async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
 @app.command()
 def new(
     name: Annotated[str, typer.Argument(help="Lower-case Python name, such as my_market.")],
-    folder: Annotated[Path, typer.Option(help="Where to make it.")] = Path(),
+    folder: Annotated[Path, typer.Option(help="The parent directory.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Write a package that adds a kind of venue, with a test that it passes."""

@@ -156,9 +156,9 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
         ),
         (("claim", "--to", "nobody"), "not an address"),
         (("join", "--admin", "0x1", "--amount", "1"), "not an address"),
-        (("join", "--admin", "0x" + "11" * 20, "--amount", "NaN"), "no amount"),
-        (("post", "--amount", "Infinity"), "no amount"),
-        (("post", "--amount", "-1"), "no amount"),
+        (("join", "--admin", "0x" + "11" * 20, "--amount", "NaN"), "not a valid amount"),
+        (("post", "--amount", "Infinity"), "not a valid amount"),
+        (("post", "--amount", "-1"), "not a valid amount"),
     ],
 )
 def test_a_wrong_argument_is_named_before_anything_is_sent(

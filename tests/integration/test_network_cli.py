@@ -116,7 +116,7 @@ async def test_a_network_is_made_of_one_file(
         assert [feed.heartbeat_s for feed in spec.chains[1].feeds] == [3_600, 86_400]
         assert [feed.market for feed in spec.chains[1].feeds] == [symbol("ETH-USD"), symbol("USDC")]
         assert "as released" in await invoke("verify", str(file))
-        assert "it is deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
+        assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": GENERATED})

@@ -110,14 +110,14 @@ async def test_a_vault_hands_over_from_the_shell(
         await anvil.mine()
         assert "limits hold" in await first.says("guard", vault, *chain, *paid)
 
-        assert "no vault of this release" in await first.says(
+        assert "not a vault of this release" in await first.says(
             "hand-over", "0x" + token.hex(), *chain, code=1
         )
         assert "no vault on chain 5" in await first.says("show", "--chain", "5", code=1)
         assert "a quorum has not yet" in await first.says("hand-over", vault, *chain)
         assert "voted already" in await first.says("hand-over", vault, *chain, code=1)
         await second.says("hand-over", vault, *chain)
-        assert "nothing is left behind" in await first.says("move", *chain, *paid)
+        assert "no balances are left to move" in await first.says("move", *chain, *paid)
         assert "a quorum has voted" in await third.says("hand-over", vault, *chain)
         await anvil.rpc.call("evm_increaseTime", [Delays().hand_over_s])
         await anvil.mine()

@@ -68,8 +68,8 @@ def views_for(
 @app.command()
 def new(
     name: Annotated[str, typer.Argument(help="Lower-case Python name, such as half_close.")],
-    kind: Annotated[Kind, typer.Option(help="What it decides about.")] = Kind.LIQUIDATION,
-    folder: Annotated[Path, typer.Option(help="Where to make it.")] = Path(),
+    kind: Annotated[Kind, typer.Option(help="The kind of policy.")] = Kind.LIQUIDATION,
+    folder: Annotated[Path, typer.Option(help="The parent directory.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Write a package with a working policy, a test, a configuration and a README."""
@@ -135,7 +135,7 @@ def check(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
-    budget_ms: Annotated[int, typer.Option(help="Budget to hold; 0 is the policy's own.")] = 0,
+    budget_ms: Annotated[int, typer.Option(help="Time budget; 0 uses the policy's own.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
     """Check that a policy is deterministic, free of look-ahead, fast and documented.
@@ -206,7 +206,7 @@ def promote(
     with plain_errors():
         _, target = discovery.resolve(policy)
         if ".py:" in policy:
-            policy = target  # the node looks for it from another folder
+            policy = target  # the node runs in another directory
         kind = discovery.describe(target)["kind"]
         found = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
     print_json(found) if as_json else print_rows(f"{policy} at {home}", list(found.items()))

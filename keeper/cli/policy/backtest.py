@@ -1,4 +1,4 @@
-"""`keeper policy backtest | sweep | days | rivals`: what policies would have earned, and how."""
+"""`keeper policy backtest | sweep | days | rivals`: simulate policies on historical data."""
 
 from pathlib import Path
 from typing import Annotated, Any
@@ -60,7 +60,7 @@ def _on_chain(settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: f
 
 
 def _named(context: typer.Context, name: str) -> str:
-    """Let --scenario stand for the record, which is otherwise needed."""
+    """Make the record argument optional if --scenario is given."""
     if name:
         context.default_map = {**(context.default_map or {}), "record": name}
     return name
@@ -79,7 +79,7 @@ AccountsOption = Annotated[
     str,
     typer.Option(
         "--accounts",
-        help="A file with your own: CSV, JSON, or a node's record; or how many to open.",
+        help="A file of accounts (CSV, JSON or a node's record), or a number to generate.",
     ),
 ]
 
@@ -92,7 +92,7 @@ def backtest(
         str, typer.Option(help="Policy to test; settings may follow: closer@min_profit=0.")
     ] = "liquidation",
     versus: Annotated[
-        list[str] | None, typer.Option("--vs", help="Others to set beside it; repeat.")
+        list[str] | None, typer.Option("--vs", help="A policy to compare with; repeatable.")
     ] = None,
     scenario: ScenarioOption = "",
     data: DataOption = Path(),
@@ -123,7 +123,9 @@ def backtest(
     html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
     export: Annotated[
         Path | None,
-        typer.Option(help="Write every close, and every decision beside it: .csv or .parquet."),
+        typer.Option(
+            help="Export the closes, and the decisions to a second file: .csv or .parquet."
+        ),
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
@@ -209,7 +211,7 @@ def sweep(
     crash_gas_gwei: CrashGasOption = 0,
     path: PathOption = CandlePath.FIXED,
     draw: Annotated[
-        int, typer.Option("--random", min=0, help="Draw so many combinations; 0: try all.")
+        int, typer.Option("--random", min=0, help="Sample this many combinations; 0 tries all.")
     ] = 0,
     seeds: Annotated[int, typer.Option(min=1, help="Runs per combination.")] = 1,
     stretches: Annotated[
@@ -224,7 +226,7 @@ def sweep(
     seed: Annotated[
         int, typer.Option(help="Seed of the random combinations, the path and the first run.")
     ] = 1,
-    at_once: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one a core.")] = 0,
+    at_once: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one per core.")] = 0,
     on: ClusterOption = "",
     out: Annotated[
         Path | None,
@@ -233,7 +235,7 @@ def sweep(
     top: Annotated[int, typer.Option(min=1, help="How many of the best to show.")] = 10,
     as_json: JsonFlag = False,
 ) -> None:
-    """Try many settings of a policy, over all cores or a cluster, and show what earns most."""
+    """Backtest many settings of a policy on all cores or a cluster, and show the best."""
     with plain_errors():
         found = with_progress(
             None,
@@ -263,7 +265,7 @@ def sweep(
         print_json({"runs": len(found.rows), "best": best, "forward": forward, **remarks})
         return
     print_table(
-        (*found.names, "runs", "net profit", "deepest fall", "awards won", "bad debt"),
+        (*found.names, "runs", "net profit", "max drawdown", "awards won", "bad debt"),
         [
             (
                 *(row[name] for name in found.names),
@@ -298,12 +300,12 @@ def sweep(
 
 
 def days(
-    save: Annotated[str, typer.Option(help="Write the prices of this one as CSV.")] = "",
-    out: Annotated[Path, typer.Option(help="Where to.")] = Path("series.csv"),
+    save: Annotated[str, typer.Option(help="Write this day's prices as CSV.")] = "",
+    out: Annotated[Path, typer.Option(help="The output file.")] = Path("series.csv"),
     data: DataOption = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """List the days that `--scenario` knows, or write the prices of one."""
+    """List the historical days for `--scenario`, or write the prices of one."""
     if save:
         with plain_errors():
             named.save_day(save, out, data)
@@ -332,7 +334,7 @@ def rivals_of(
         print_json(rivals.plain(found))
         return
     print_table(
-        ("rival", "bids", "give or take", "waits at most", "misses"),
+        ("rival", "bids", "spread", "max delay", "misses"),
         [
             (
                 rival.name,

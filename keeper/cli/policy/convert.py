@@ -1,4 +1,4 @@
-"""`keeper policy convert`: price files in, one record for backtests out."""
+"""`keeper policy convert`: convert price files into a record for backtests."""
 
 from pathlib import Path
 from typing import Annotated
@@ -33,7 +33,7 @@ def convert(
     step_s: Annotated[int, typer.Option(min=1, help="Seconds between two views.")] = 10,
     own: Annotated[
         Path | None,
-        typer.Option(help="Open your own instead: a CSV, JSON, or a node's record."),
+        typer.Option(help="Use the accounts in a CSV, JSON or node record file instead."),
     ] = None,
     also: Annotated[
         list[Path] | None, typer.Option(help="More files: other markets, or later days; repeat.")
@@ -45,9 +45,9 @@ def convert(
     skip_bad: SkipBad = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Make a record for backtests out of price series.
+    """Convert price series into a record for backtests.
 
-    Rows may be unordered or duplicated, and gaps are cut out. Every correction is reported.
+    Rows may be unordered or duplicated, and gaps are removed. Every correction is reported.
     """
     how = reading(market, decimal, dates, skip_bad)
     with plain_errors():

@@ -36,21 +36,21 @@ ConfigFile = Annotated[
 ]
 DataOption = Annotated[
     Path,
-    typer.Option("--data", help="Folder with the files of real days, which you have saved."),
+    typer.Option("--data", help="Directory with your downloaded price files for the named days."),
 ]
 MarketOption = Annotated[
     str,
     typer.Option(
-        "--market", help="What the file is of, such as BTC-USD; or the one to take of many."
+        "--market", help="The file's market, such as BTC-USD, or which of its markets to use."
     ),
 ]
 DecimalOption = Annotated[
     Literal["point", "comma"] | None,
-    typer.Option("--decimal", help="How fractions are written."),
+    typer.Option("--decimal", help="The decimal separator."),
 ]
 DatesOption = Annotated[
     Literal["day-first", "month-first"] | None,
-    typer.Option("--dates", help="How 3/4/2024 is meant."),
+    typer.Option("--dates", help="How to read dates such as 3/4/2024."),
 ]
 SkipBad = Annotated[
     bool, typer.Option("--skip-bad", help="Leave out rows without a price or a time.")

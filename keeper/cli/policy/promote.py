@@ -27,17 +27,17 @@ _MODE = re.compile(r"""^(\s*mode\s*=\s*)("[^"]*"|'[^']*')""", re.MULTILINE)
 def promote_home(
     home: Path, kind: str, policy: str, to: str, fault: Callable[[], str]
 ) -> dict[str, str]:
-    """Set the policy of a kind and its mode in a node's home; return what was and what is.
+    """Set a home's policy of one kind and its mode. Return the old and the new state.
 
     Args:
-        home: of the node.
-        kind: of the policy.
+        home: the node's home.
+        kind: the kind of policy.
         policy: its name as the node will resolve it.
-        to: the wished mode.
-        fault: says which check the policy fails, if any; asked only beyond shadow.
+        to: the new mode.
+        fault: returns the check that the policy fails, if any; called only for dry and live.
 
     Raises:
-        ConfigError: a kind no node runs, an unknown mode, a skipped rung, or failing checks.
+        ConfigError: the kind or mode is unknown, a mode would be skipped, or a check fails.
     """
     if kind not in KINDS:
         raise ConfigError(
@@ -67,7 +67,7 @@ def promote_home(
         raise ConfigError(
             f"{policy} does not pass its checks with this node's settings: {why}",
             where="keeper policy check",
-            remedy="mend what the check names; shadow needs no check",
+            remedy="fix the reported problem; shadow mode needs no check",
         )
     path = home / "keeper.toml"
     modes = _modes(before, kind, to)
@@ -83,7 +83,7 @@ def promote_home(
     if after is None or (after.node.mode, after.rungs) != (node, rungs):
         lines = "".join(f', {name} = "{mode}" into [modes]' for name, mode in modes.items())
         raise ConfigError(
-            "this file is written in a way that cannot be changed here; it is as it was",
+            "the file's layout does not allow an automatic change; it was left unchanged",
             where=str(path),
             remedy=f'write mode = "{node}" into [node], {kind} = "{policy}" into [policies]{lines}',
         )
@@ -94,12 +94,12 @@ def promote_home(
         "was": was,
         "mode": to,
         "node": node,
-        "next": "restart the node: until then it goes on as before",
+        "next": "restart the node to apply the change",
     }
 
 
 def _modes(before: Config, kind: str, to: str) -> dict[str, str]:
-    """Return the modes to write down, so that this policy moves and no other."""
+    """Return the modes to write so that only this policy's mode changes."""
     if MODES.index(to) > MODES.index(before.node.mode):
         others = {name: one["mode"] for name, one in before.rungs.items() if name != kind}
         return others | ({kind: to} if kind in before.modes else {})

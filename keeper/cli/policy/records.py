@@ -1,8 +1,4 @@
-"""`keeper policy` over records and copies: backtest, replay, shadow, explain, drill.
-
-a converted series ─▶ backtest            a node's record ─▶ backtest, replay, shadow, explain
-a copy of its chains ─▶ drill
-"""
+"""`keeper policy replay | shadow | explain | tasks | view | drill`: use records and forks."""
 
 import sys
 import time
@@ -80,7 +76,7 @@ def drill_pool(
     for one in token:
         name, _, address = one.partition("=")
         if not name or not address:
-            raise ValueError(f"{one!r} is no reserve; write --token SYMBOL=ADDRESS")
+            raise ValueError(f"{one!r} is not a reserve; write --token SYMBOL=ADDRESS")
         tokens[name] = address
     target = drills.target_of(rpc, chain, contracts, tokens, falls, from_block)
     return lambda step: trio.run(partial(drills.drill, target, spec, cache, step))
@@ -91,7 +87,7 @@ def follow(record: Path, seconds: float) -> Iterator[Entry]:
     until = time.monotonic() + seconds
     newest, seen = "", 0
     while True:
-        for file in files_in(record):  # a node begins new ones, and drops the oldest
+        for file in files_in(record):  # the node starts new files and deletes the oldest
             if file.name < newest:
                 continue
             newest, seen = file.name, seen if file.name == newest else 0
@@ -105,7 +101,7 @@ def follow(record: Path, seconds: float) -> Iterator[Entry]:
 
 def drill(
     home: Annotated[
-        Path | None, typer.Option(help="Node whose network is copied; or name an Aave pool below.")
+        Path | None, typer.Option(help="Home whose network is forked; or give an Aave pool below.")
     ] = None,
     policy: Annotated[str, typer.Option(help="Policy to drill.")] = "liquidation",
     config: ConfigFile = None,
@@ -124,11 +120,11 @@ def drill(
     ),
     as_json: JsonFlag = False,
 ) -> None:
-    """Make every account liquidatable on a local copy, and liquidate each.
+    """Make every account liquidatable on a local fork, and liquidate each one.
 
-    With --home the whole network of a node is copied, and prices move down and up until every
-    position was closed through a certified award. With --rpc and --pool it is one Aave v3 pool,
-    whose collateral falls. Nothing is sent to what was copied. Ends with status 1 when an account
+    With --home, the node's whole network is forked, and prices move down and up until certified
+    awards have closed every position. With --rpc and --pool, one Aave v3 pool is forked and its
+    collateral price falls. Nothing is sent to the real chains. The exit status is 1 if an account
     was not liquidated.
     """
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
@@ -184,7 +180,7 @@ def shadow(
         ("it did not bid on", found.unseen),
         ("profit of those it would have won", f"{report.money(found.profit)} USD"),
     ]
-    print_rows(f"{policy} in the shadow", rows)
+    print_rows(f"{policy} in shadow mode", rows)
 
 
 def replay_(
@@ -234,7 +230,7 @@ def _installed(policy: str, record: Path) -> str:
         raise ConfigError(
             f"{policy} decided, which is not installed here",
             where=str(record),
-            remedy="say what it is with --policy: module:Class or path/to/file.py:Class",
+            remedy="give its location with --policy: module:Class or path/to/file.py:Class",
         ) from error
     return policy
 
@@ -267,13 +263,13 @@ def explain(
     if as_json:
         print_json(_plain(story, again))
         return
-    for line in _told(story):
+    for line in _history_lines(story):
         console().print(line, highlight=False)
     if again is not None:
-        console().print(_said_again(policy, story, again))
+        console().print(_replay_text(policy, story, again))
 
 
-def _said_again(policy: str | None, story: replay.Story, again: replay.Replay) -> str:
+def _replay_text(policy: str | None, story: replay.Story, again: replay.Replay) -> str:
     if all(entry.source == "fallback" for entry, _ in story.decisions):
         return f"{policy} was not asked again: only the safe built-in had decided on it."
     if not again.changes:
@@ -315,7 +311,7 @@ def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
     }
 
 
-def _told(story: replay.Story) -> Iterator[str]:
+def _history_lines(story: replay.Story) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {story.task.hex()}"
     for said, group in groupby(story.decisions, key=lambda one: (one[0].source, one[1])):
@@ -382,7 +378,7 @@ def view(
     number: Annotated[int, typer.Option(min=0, help="Which view; 0: the first with a task.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Print one view as a policy is given it."""
+    """Print one view as a policy receives it."""
     how = reading(market, decimal, dates, skip_bad)
     with plain_errors(), as_record(str(record), how, data=data) as path:
         found = next(

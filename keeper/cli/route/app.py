@@ -1,4 +1,4 @@
-"""`keeper route`: the best way between two places, its bound, and why the rest was left out."""
+"""`keeper route`: the best route between two chains, its optimality bound, and excluded edges."""
 
 from pathlib import Path
 from typing import Annotated, Any
@@ -25,10 +25,10 @@ app.command("forget")(shipments.forget)
 GraphFile = Annotated[Path, typer.Option("--graph", help="The lanes and pools, as JSON.")]
 Origin = Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")]
 Target = Annotated[str, typer.Option("--to", help="Where they are wanted, as chain:SYMBOL.")]
-Amount = Annotated[int, typer.Option(min=1, help="In 10**-decimals of the asset.")]
+Amount = Annotated[int, typer.Option(min=1, help="In the asset's smallest unit.")]
 Deadline = Annotated[int, typer.Option(min=0, help="Seconds until delivery; 0: none.")]
 Limits = Annotated[
-    list[str] | None, typer.Option("--limit", help="Most behind a verifier: 0x…=amount.")
+    list[str] | None, typer.Option("--limit", help="Maximum exposure to a verifier: 0x…=amount.")
 ]
 
 
@@ -93,7 +93,7 @@ def explain(
     limit: Limits = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Draw the plan, what was left out and why, and check its bound as a peer would."""
+    """Draw the plan, list the excluded edges with reasons, and verify its bound as a peer would."""
     read, found = _ask(graph, origin, target, amount, deadline, limit)
     fault = check_quote(read, found.request, found, 10**9)
     if as_json:
@@ -108,7 +108,7 @@ def explain(
 
 
 def _plain(graph: Graph, found: Quote) -> dict[str, Any]:
-    """Return the plan, for `keeper route check`, and what is of use to a person beside it."""
+    """Return the plan for `keeper route check`, with additional details for the reader."""
     return {
         "plan": plain_plan(plan_of(graph, found)),
         "gap_ppb": found.certificate.gap_ppb,
@@ -133,7 +133,7 @@ def drawn(found: Quote) -> list[str]:
                 f"  by {hop.done_ms / 1000:g} s"
             )
             first = next(one for one in found.hops if one.edge.destination == hop.edge.destination)
-            if first is hop:  # what several hops feed is drawn once
+            if first is hop:  # a place that several hops reach is drawn once
                 grow(hop.edge.destination, indent + ("   " if last else "│  "))
 
     grow(found.request.origin, "")
@@ -141,14 +141,14 @@ def drawn(found: Quote) -> list[str]:
 
 
 def _print_sum(found: Quote) -> None:
-    sealed = found.certificate
+    certificate = found.certificate
     print_rows(
         "",
         [
             ("sent", found.sent),
             ("delivered, at least", found.delivered),
-            ("no plan delivers over", sealed.bound),
-            ("gap", f"{sealed.gap_ppb} ppb"),
+            ("no plan delivers over", certificate.bound),
+            ("gap", f"{certificate.gap_ppb} ppb"),
             ("latency (p95)", f"{found.latency_ms / 1000:g} s"),
             ("router", found.solver),
         ],

@@ -1,4 +1,4 @@
-"""`keeper route check`: is somebody else's plan what it says, and how far from the best?"""
+"""`keeper route check`: verify another party's plan, and its gap to the optimum."""
 
 from pathlib import Path
 from typing import Annotated
@@ -17,25 +17,27 @@ def check(
     plan: Annotated[Path, typer.Argument(help="A plan, as `keeper route quote --json` writes it.")],
     graph: Annotated[Path, typer.Option(help="Your own view of lanes and pools.")],
     most_gap: Annotated[
-        int, typer.Option("--gap", min=0, help="Most below its bound to accept, in ppb.")
+        int, typer.Option("--gap", min=0, help="Maximum gap to the bound, in ppb.")
     ] = 1_000_000,
     as_json: JsonFlag = False,
 ) -> None:
-    """Check a plan before you pay for it: nothing is solved, and nothing it says is believed.
+    """Verify a plan before you pay for it, without trusting its figures or running a solver.
 
-    Every hop is computed again over your own graph, and its bound is proven from its prices. What
-    was asked is the plan's: is it what you would ask? The exit status is 1 if it is refused.
+    Every hop is recomputed on your own graph, and the bound is proven from the plan's prices. The
+    request comes from the plan, so confirm that it is yours. The exit status is 1 on rejection.
     """
     mine = read_graph(graph)
     value = read_json(plan)
     claimed = read_plan(value.get("plan") if isinstance(value, dict) else None, str(plan))
     found = quote_of(mine, claimed)
     if isinstance(found, str):
-        raise ConfigError(found, where=str(plan), remedy="does the graph have its ways?")
-    sealed, asked = found.certificate, plain_plan(claimed)["request"]
+        raise ConfigError(
+            found, where=str(plan), remedy="check that the graph has the plan's lanes and pools"
+        )
+    certificate, asked = found.certificate, plain_plan(claimed)["request"]
     fault = check_quote(mine, found.request, found, most_gap)
     if as_json:
-        print_json({"check": fault or "ok", "gap_ppb": sealed.gap_ppb, "request": asked})
+        print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": asked})
     else:
         ends = f"{asked['from']} to {asked['to']}"
         rows: list[tuple[str, object]] = [("asked", f"{asked['amount']} from {ends}")]
@@ -43,8 +45,11 @@ def check(
         rows += [("at most", f"{most} behind {one}") for one, most in asked["limits"].items()]
         rows += [("not over", bridge) for bridge in asked["exclude"]]
         rows += [("sent", found.sent)]
-        rows += [("delivered, at least", found.delivered), ("no plan delivers over", sealed.bound)]
-        rows += [("gap", f"{sealed.gap_ppb} ppb"), ("check", fault or "ok")]
+        rows += [
+            ("delivered, at least", found.delivered),
+            ("no plan delivers over", certificate.bound),
+        ]
+        rows += [("gap", f"{certificate.gap_ppb} ppb"), ("check", fault or "ok")]
         print_rows("Plan", rows)
     if fault:
         raise typer.Exit(1)

@@ -1,4 +1,4 @@
-"""`keeper route lanes`: the configured bridges' lanes as their contracts have them now."""
+"""`keeper route lanes`: the current on-chain state of the configured bridges' lanes."""
 
 from pathlib import Path
 
@@ -20,9 +20,9 @@ def lanes(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Ask every configured bridge what it takes now, and whether it is sound.
+    """Read the fee, capacity and state of every configured bridge lane.
 
-    With --json this is a graph file for `keeper route quote --graph`.
+    With --json the output is a graph file for `keeper route quote --graph`.
     """
     settings = config.load(home.resolve())
     where = str(settings.home / "keeper.toml")
@@ -46,7 +46,17 @@ def lanes(
         return
     names = [bridge.name for bridge in bridges for _ in bridge.crossings()]
     rows = [(name, *_row(lane, terms)) for name, (lane, terms) in zip(names, found, strict=True)]
-    columns = ("bridge", "asset", "from", "to", "fee", "coin (wei)", "room", "p95", "state")
+    columns = (
+        "bridge",
+        "asset",
+        "from",
+        "to",
+        "fee",
+        "native fee (wei)",
+        "capacity",
+        "p95",
+        "state",
+    )
     print_table(columns, rows, "Lanes")
 
 

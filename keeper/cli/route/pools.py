@@ -1,4 +1,4 @@
-"""`keeper route pools`: Uniswap v3 pools as their chains have them now, as rows of a graph file."""
+"""`keeper route pools`: read Uniswap v3 pools as rows of a graph file."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -26,7 +26,7 @@ def pools(
     pool: Annotated[list[str], typer.Option(help="A pool, as chain:0x…; may be repeated.")],
     home: Home = Path(),
     graph: Annotated[
-        Path | None, typer.Option(help="A graph file whose ways are kept, as of `route lanes`.")
+        Path | None, typer.Option(help="A graph file to extend, such as that of `route lanes`.")
     ] = None,
     latency_s: Annotated[
         int, typer.Option("--latency", min=0, help="Seconds until a swap is final.")
@@ -68,7 +68,7 @@ def _place(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[Chain
         found = spec.chain(ChainId(int(chain))), read_address(venue)
     except (KeyError, ValueError) as error:
         raise ConfigError(
-            f"{text!r} is no pool of a chain of this network",
+            f"{text!r} is not a pool on a chain of this network",
             where="--pool",
             remedy="write chain:0x…, as 1:0x88e6…5640",
         ) from error
@@ -92,11 +92,11 @@ async def read_pools(
     wanted: Sequence[tuple[ChainSpec, bytes]],
     latency_ms: int,
 ) -> tuple[TickSwap, ...]:
-    """Return pools as they are at the newest final block of each chain.
+    """Read pools at the latest finalized block of each chain.
 
     Raises:
-        ConfigError: a pool trades a token that the descriptor does not name.
-        RemoteFault: a chain cannot be read, or what is there is no such pool.
+        ConfigError: a pool trades a token that is not in the network descriptor.
+        RemoteFault: a chain cannot be read, or the address is not a Uniswap v3 pool.
     """
     at: dict[ChainId, BlockRef] = {}
     for name, chain in chains.items():
@@ -126,5 +126,5 @@ async def _asset(chain: Chain, spec: ChainSpec, venue: bytes, name: str, at: Blo
     raise ConfigError(
         f"pool 0x{venue.hex()} trades {text}, no token of chain {spec.id}",
         where="network.json",
-        remedy="a route moves only what the network names",
+        remedy="routes can use only the network's tokens",
     )

@@ -1,4 +1,4 @@
-"""`keeper route rebalance`: which lanes to pay for so that every chain has what it needs."""
+"""`keeper route rebalance`: the cheapest transfers that give every chain the funds it needs."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -22,36 +22,36 @@ Amounts = tuple[tuple[ChainId, int], ...]
 
 def plan(
     graph: Annotated[Path, typer.Option(help="The lanes, as JSON.")],
-    asset: Annotated[str, typer.Option(help="What to move, a symbol.")],
+    asset: Annotated[str, typer.Option(help="Symbol of the asset to move.")],
     surplus: Annotated[
-        list[str] | None, typer.Option(help="What may leave a chain: CHAIN=AMOUNT.")
+        list[str] | None, typer.Option(help="Funds that may leave a chain: CHAIN=AMOUNT.")
     ] = None,
     need: Annotated[
-        list[str] | None, typer.Option(help="What must arrive on one: CHAIN=AMOUNT.")
+        list[str] | None, typer.Option(help="Funds that a chain needs: CHAIN=AMOUNT.")
     ] = None,
     intent: Annotated[
         list[str] | None,
-        typer.Option(help="What somebody wants moved, netted first: FROM:TO=AMOUNT."),
+        typer.Option(help="A requested transfer, netted first: FROM:TO=AMOUNT."),
     ] = None,
     gas: Annotated[
         list[str] | None, typer.Option(help="Cost of a send, in the asset: CHAIN=AMOUNT.")
     ] = None,
     deadline: Annotated[int, typer.Option(min=0, help="Seconds until delivery; 0: none.")] = 0,
     limit: Annotated[
-        list[str] | None, typer.Option(help="Most behind a verifier: 0x…=AMOUNT.")
+        list[str] | None, typer.Option(help="Maximum exposure to a verifier: 0x…=AMOUNT.")
     ] = None,
     cvar_limit: Annotated[
-        int, typer.Option(min=0, help="Most of the tail's mean loss; 0: none.")
+        int, typer.Option(min=0, help="Maximum mean tail loss (CVaR); 0: no limit.")
     ] = 0,
     alpha_ppm: Annotated[
-        int, typer.Option(min=0, max=PPM - 1, help="Where the tail begins, in ppm.")
+        int, typer.Option(min=0, max=PPM - 1, help="Confidence level of the CVaR, in ppm.")
     ] = 950_000,
     as_json: JsonFlag = False,
 ) -> None:
-    """Find the cheapest moves: fees, gas, fixed charges and expected loss together.
+    """Find the transfers with the lowest sum of fees, gas, fixed charges and expected loss.
 
-    Amounts are in 10**-decimals of the asset. Intents that cancel are paid where they meet; what is
-    left of them has to move. The tail counts lanes of one verifier as one risk.
+    Amounts are in the asset's smallest unit. Opposite intents are netted, and only the remainder is
+    moved. The tail loss (CVaR) treats all lanes of one verifier as one risk.
     """
     read = read_graph(graph)
     try:
@@ -99,9 +99,11 @@ def _amounts(texts: Sequence[str]) -> Amounts:
         try:
             found[ChainId(int(chain))] = int(amount)
         except ValueError as error:
-            raise ConfigError(f"{text!r} is no amount; write CHAIN=AMOUNT, as 10=500") from error
+            raise ConfigError(
+                f"{text!r} is not an amount; write CHAIN=AMOUNT, as 10=500"
+            ) from error
     if any(amount < 0 for amount in found.values()) or len(found) != len(texts):
-        raise ConfigError("amounts are not negative, and each chain has one")
+        raise ConfigError("amounts must not be negative, and each chain may appear only once")
     return tuple(sorted(found.items()))
 
 
@@ -111,14 +113,16 @@ def _intent(text: str) -> WantedMove:
     try:
         found = WantedMove(ChainId(int(origin)), ChainId(int(destination)), int(amount))
     except ValueError as error:
-        raise ConfigError(f"{text!r} is no intent; write FROM:TO=AMOUNT, as 1:10=500") from error
+        raise ConfigError(
+            f"{text!r} is not an intent; write FROM:TO=AMOUNT, as 1:10=500"
+        ) from error
     if found.amount <= 0 or found.origin == found.destination:
         raise ConfigError(f"{text!r} moves nothing")
     return found
 
 
 def _with(amounts: Amounts, more: Sequence[tuple[ChainId, int]]) -> Amounts:
-    """Return the amounts with more of them added, chain by chain."""
+    """Add two lists of amounts, per chain."""
     found = dict(amounts)
     for chain, amount in more:
         found[chain] = found.get(chain, 0) + amount

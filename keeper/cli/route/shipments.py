@@ -1,4 +1,4 @@
-"""`keeper route shipments | forget`: what the routing policy moved, and what became of it."""
+"""`keeper route shipments | forget`: the routing policy's bridge transfers and their states."""
 
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -19,13 +19,14 @@ from keeper.settings import config
 
 def shipments(
     home: Home = Path(),
-    going: Annotated[bool, typer.Option("--open", help="Only those on their way.")] = False,
+    going: Annotated[bool, typer.Option("--open", help="Only transfers in transit.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """List this keeper's own transfers over bridges, the newest first.
+    """List this keeper's own bridge transfers, newest first.
 
-    "late" ones take far too long, or are not as they should be: `keeper status` says which of the
-    two, and their bridge is not used until they end.
+    A "late" transfer is long overdue or inconsistent; `keeper status` shows which. Its bridge is
+    not
+    used until the transfer ends.
     """
     found = [shipment for shipment in reversed(_read(home)) if shipment.open or not going]
     rows = [_plain(shipment) for shipment in found]
@@ -53,16 +54,16 @@ def forget(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Write off a transfer that will never end, so that its bridge may be used again.
+    """Write off a transfer that will never complete, so that its bridge can be used again.
 
-    Stop the node first. What was sent then counts no longer as on its way, nor behind its verifier;
-    should it arrive after all, it is there.
+    Stop the node first. The amount then no longer counts as in transit or as exposure to its
+    verifier. If the funds arrive later, they are used as usual.
     """
     settings = config.load(home.resolve())
     with suppress(UnreachableError):
         fetch(settings.http.host, settings.http.port, "/livez")
         raise ConfigError(
-            "the node is running, and would not see it",
+            "the node is running, and would not see the change",
             where=str(settings.home),
             remedy="stop it, write the transfer off, and start it again",
         )
@@ -78,7 +79,7 @@ def forget(
         raise ConfigError(
             f"shipment {one.id.hex()[:12]} is {one.state.value}, and not late",
             where=str(settings.store_file),
-            remedy="only one that is on its way and late can be written off",
+            remedy="only a late transfer that is still in transit can be written off",
         )
     after = replace(one, state=ShipmentState.FORGOTTEN, why=f"{one.why}; written off")
     with closing(Store(settings.store_file)) as store:

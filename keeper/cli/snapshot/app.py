@@ -1,4 +1,4 @@
-"""`keeper snapshot`: look at certified views, prove an account, check a proof, bring decisions."""
+"""`keeper snapshot`: inspect certified views, create and verify proofs, and relay decisions."""
 
 from pathlib import Path
 from typing import Annotated
@@ -25,12 +25,12 @@ app.command("bring")(bring.bring)
 @app.command()
 def show(
     view: Annotated[
-        int | None, typer.Argument(help="Which view; the newest sealed if not.")
+        int | None, typer.Argument(help="The view; by default the latest sealed one.")
     ] = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show one certified view: blocks it is cut at, totals, roots, decisions."""
+    """Show one certified view: its blocks, totals, roots and decisions."""
     settings = config.load(home.resolve())
     if not settings.store_file.exists():
         raise ConfigError(
@@ -66,15 +66,15 @@ def prove(
     out: Annotated[Path | None, typer.Option(help="Where to write the proof files.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Prove what the newest sealed snapshot says of an account; needs the running node.
+    """Write proofs of an account's state in the latest sealed snapshot. The node must be running.
 
-    Writes ACCOUNT.state.proof.json, and ACCOUNT.watch.proof.json for an account near its limit.
+    Writes ACCOUNT.state.proof.json, and ACCOUNT.watch.proof.json for an account near liquidation.
     """
     settings = config.load(home.resolve())
     try:
         name = read_bytes(account, 32).hex()
     except ValueError as error:
-        remedy = "the node's page and `keeper auction list --json` have whole ids"
+        remedy = "the dashboard and `keeper auction list --json` show full ids"
         raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
     texts = fetch(settings.http.host, settings.http.port, f"/proof?id={name}")
     if not texts:
@@ -108,7 +108,7 @@ def verify(
     try:
         trusted = int(group_key, 16)
     except ValueError as error:
-        raise ConfigError("the key is no hex", where="--group-key") from error
+        raise ConfigError("the key is not hexadecimal", where="--group-key") from error
     try:
         fact = loads(read_text(file))
     except (OSError, ValueError) as error:

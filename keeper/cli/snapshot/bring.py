@@ -1,8 +1,7 @@
-"""`keeper snapshot bring`: certified decisions to their contracts, by anyone.
+"""`keeper snapshot bring`: relay a certified decision, with its seal and proof, to its contract.
 
-archive, newest book ─▶ decisions that no chain has shown yet ─▶ seal and proof ─▶ one transaction
-
-Members of the committee bring them by themselves. This is for when they do not, or not fast enough.
+Committee members relay decisions automatically. Any account can use this command if they do not, or
+are too slow.
 """
 
 from contextlib import suppress
@@ -37,24 +36,24 @@ from p2p.consensus.wal import StoreLog
 
 
 def waiting(archive: Archive) -> list[Decision]:
-    """Return what is decided, and not yet seen on its chain."""
+    """Return the decisions that have not been executed on their chain yet."""
     held = archive.newest_book()
     found = () if held is None else held[1].outstanding
     return [decision for decision in found if decision.kind in CARRIED]
 
 
 def bring(
-    name: Annotated[str, typer.Argument(help="A decision's leaf, or how it begins.")] = "",
-    key: Annotated[Path | None, typer.Option(help="Key file of whoever pays the gas.")] = None,
+    name: Annotated[str, typer.Argument(help="A decision's leaf, or a prefix of it.")] = "",
+    key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
     votes: Annotated[
         bool, typer.Option("--votes", help='Submit the members\' votes, after "seal: needs votes".')
     ] = False,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Bring a certified decision to its chain; without a key, list what waits for that.
+    """Relay a certified decision to its chain. Without a key, list the pending decisions.
 
-    Contracts take a decision from anybody: the seal is what counts.
+    Contracts accept a decision from any sender, because they verify its seal.
     """
     settings, spec, archive = open_archive(home)
     prefix = name.removeprefix("0x").lower()
@@ -64,7 +63,7 @@ def bring(
         return
     if not prefix or len(found) != 1:
         raise ConfigError(
-            f"{len(found)} decisions that wait begin with {name!r}",
+            f"{len(found)} pending decisions begin with {name!r}",
             where="LEAF",
             remedy="keeper snapshot bring, without a key, lists them",
         )
@@ -87,13 +86,13 @@ def bring(
     if as_json:
         print_json({"leaf": decision.leaf, "transactions": sent})
         return
-    print_sent(sent, f"Brought {decision.kind}")
+    print_sent(sent, f"Relayed {decision.kind}")
 
 
 def _view(
     settings: Config, spec: NetworkSpec, archive: Archive, decision: Decision, votes: bool
 ) -> SealedView | None:
-    """Return a view that decided this, with what its contract asks for."""
+    """Return a view with this decision, and the seal or votes that its contract requires."""
     if votes or needs_votes(spec, decision):
         log = StoreLog(Store(settings.store_file, read_only=True))
         return voted_view(spec.id, archive, log, decision.leaf)

@@ -185,7 +185,7 @@ def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Pat
 
 def test_the_address_of_a_member_has_a_port(tmp_path: Path) -> None:
     found = ["network", "found", tmp_path / "plan.toml", "--key", "key", "--http"]
-    assert "'localhost' is no address" in refused(*found, "localhost")
+    assert "'localhost' is not HOST:PORT" in refused(*found, "localhost")
     (tmp_path / "plan.toml").write_text("")  # read next: the address was one
     assert "the network's plan" in refused(*found, "http://127.0.0.1:9640/")
 

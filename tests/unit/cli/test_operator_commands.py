@@ -97,7 +97,7 @@ def test_a_mode_that_is_none_is_named(tmp_path: Path) -> None:
 def test_a_file_that_cannot_be_changed_stays_as_it_was(tmp_path: Path) -> None:
     text = FILE.replace("mode = 'off'", 'mode = """off"""')
     (tmp_path / "keeper.toml").write_text(text)
-    with pytest.raises(ConfigError, match="as it was"):
+    with pytest.raises(ConfigError, match="left unchanged"):
         promote_home(tmp_path, "liquidation", "liquidation", "shadow", lambda: "")
     assert (tmp_path / "keeper.toml").read_text() == text
 

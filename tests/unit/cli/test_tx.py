@@ -100,7 +100,7 @@ def test_show_finds_by_task_and_by_transaction(run: Run) -> None:
     assert "the task" in run("show", "01")
     with pytest.raises(ConfigError, match="no task starts"):
         run("show", "ff")
-    with pytest.raises(ConfigError, match="no hex text"):
+    with pytest.raises(ConfigError, match="not hexadecimal"):
         run("show", "task")
 
 

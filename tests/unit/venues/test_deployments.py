@@ -60,7 +60,7 @@ def test_list_shows_kinds_and_places() -> None:
             "'0x12' is not an address",
             "docs/how-to/add-a-venue.md",
         ),
-        (["aave_v3@base", "--set", "pool"], "no KEY=VALUE", "coin=WETH"),
+        (["aave_v3@base", "--set", "pool"], "not KEY=VALUE", "coin=WETH"),
         (["aave_v3@base", "--name", "a.b"], "cannot name a section", "letters"),
     ],
 )
