@@ -48,7 +48,8 @@ Row = dict[str, Any]
 
 
 async def _blocking(call: Callable[[], T]) -> T:
-    return await trio.to_thread.run_sync(call, cancellable=True)
+    # The type stubs predate `abandon_on_cancel`.
+    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]
 
 
 class OrdersScenario:
