@@ -1,4 +1,4 @@
-"""A seeded slice of the campaign, and controls that show that it finds defects."""
+"""A short seeded run of the fuzzing campaign, and negative controls that show it finds defects."""
 
 import pytest
 
@@ -79,7 +79,7 @@ def test_control_a_vault_that_releases_too_much_is_found() -> None:
         run.invariants.after_moves()
 
 
-def test_control_a_lender_who_is_not_answered_is_found() -> None:
+def test_control_an_unanswered_lender_withdrawal_is_found() -> None:
     run = Campaign(1)
     run.lenders.leaving[0, "ida"] = run.now
     run.now += LEAVE_S

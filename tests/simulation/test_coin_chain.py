@@ -1,4 +1,4 @@
-"""A ledger of coins behind the port: what daemons say, what a keeper takes of it, and restarts."""
+"""The chain adapter for UTXO chains: indexing, verification of daemon responses, and restarts."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -36,7 +36,7 @@ def deposit(number: int, value: int = COIN) -> Transaction:
 
 @pytest.fixture
 def known(monkeypatch: pytest.MonkeyPatch) -> dict[str, FakeDaemon]:
-    """Return the daemons that answer, by address."""
+    """Return the reachable fake daemons, by URL."""
     found: dict[str, FakeDaemon] = {}
     monkeypatch.setattr(daemons, "HttpRpc", lambda url: found[url])
     return found
@@ -55,13 +55,13 @@ def chain(urls: list[str], hub: Hub, store: Store | None = None) -> CoinChain:
 
 
 async def held(port: CoinChain) -> int:
-    """Return the units of the vault at the final block."""
+    """Return the vault's total balance at the finalized block."""
     final = await port.head(Level.FINAL)
     await port.history([], 0, final.ref)
     return port.scan.state.total
 
 
-async def test_a_watcher_indexes_coins_like_any_chain(
+async def test_a_watcher_indexes_a_utxo_chain_like_any_other(
     known: dict[str, FakeDaemon], hub: Hub, tmp_path: Path
 ) -> None:
     known["a"] = daemon = FakeDaemon()
@@ -90,14 +90,14 @@ async def test_a_watcher_indexes_coins_like_any_chain(
         assert balance(SPEC, newest.table, ACCOUNT, LTC.address) > 1.99 * COIN
         assert watcher.trouble == ""
         nursery.cancel_scope.cancel()
-    # another process reads the same from the disk, and so does the next life
+    # another process reads the same state from disk, and so does a restarted node
     assert table_at(store, SPEC, 12).root == newest.table.root
     again = chain(["a"], hub, store)
     assert (await again.by_number([3]))[0].ref.hash == daemon.blocks[3][0].id[::-1]
     assert await held(again) == 2 * COIN
 
 
-async def test_the_branch_with_more_work_counts_whoever_is_asked_first(
+async def test_the_branch_with_more_work_wins_in_any_daemon_order(
     known: dict[str, FakeDaemon], hub: Hub
 ) -> None:
     known["a"], known["b"] = FakeDaemon("a", 1), FakeDaemon("b", 2)
@@ -113,7 +113,7 @@ async def test_the_branch_with_more_work_counts_whoever_is_asked_first(
     assert (await port.head()).ref.hash == known["a"].blocks[9][0].id[::-1]
 
 
-async def test_a_daemon_cannot_leave_a_payment_out(known: dict[str, FakeDaemon], hub: Hub) -> None:
+async def test_a_daemon_cannot_omit_a_transaction(known: dict[str, FakeDaemon], hub: Hub) -> None:
     known["a"] = daemon = FakeDaemon()
     daemon.mine()
     daemon.mine(deposit(1))
@@ -127,7 +127,9 @@ async def test_a_daemon_cannot_leave_a_payment_out(known: dict[str, FakeDaemon],
     assert await held(port) == COIN
 
 
-async def test_another_ledger_is_refused(known: dict[str, FakeDaemon], hub: Hub) -> None:
+async def test_a_daemon_with_another_genesis_block_is_rejected(
+    known: dict[str, FakeDaemon], hub: Hub
+) -> None:
     known["a"] = daemon = FakeDaemon()
     daemon.blocks[0] = (replace(daemon.blocks[0][0], id=b"\x13" * 32), ())
     daemon.mine()
@@ -135,12 +137,12 @@ async def test_another_ledger_is_refused(known: dict[str, FakeDaemon], hub: Hub)
         await chain(["a"], hub).head()
 
 
-async def test_a_deposit_waits_until_the_hub_has_spoken(
+async def test_a_deposit_counts_only_after_the_owner_key_is_registered(
     known: dict[str, FakeDaemon], hub: Hub
 ) -> None:
-    """The owner's key and a block of coins are put in order by their times."""
+    """The key registration on the hub and the deposit's block are ordered by timestamp."""
     known["a"] = daemon = FakeDaemon()
-    daemon.mine(deposit(1), time=T0 + 1)  # before the key was named: nobody can tell whose it is
+    daemon.mine(deposit(1), time=T0 + 1)  # before the key was registered, so its owner is unknown
     daemon.mine(deposit(2), time=T0 + 2)
     for _ in range(4):
         daemon.mine()

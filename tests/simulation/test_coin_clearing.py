@@ -1,7 +1,7 @@
-"""Coins secure a position elsewhere, pay for its loss, and go home: all rules at once, no daemon.
+"""UTXO collateral backs a position on another chain, pays for its loss, and is withdrawn.
 
-Two chains with contracts and a ledger of coins, driven through the real derivation. What a final
-view wants paid is mined some blocks later.
+Two EVM chain models and one UTXO chain run through the real state transition with all rules and no
+daemon. Payments that a finalized view authorises are mined in a later block.
 """
 
 import random
@@ -64,7 +64,7 @@ WITH_COINS = replace(NETWORK, chains=(HUB, NETWORK.chain(B), SPEC))
 
 
 class Coins:
-    """The ledger, in the shape of the world's other chains."""
+    """A UTXO chain model with the same interface as the other chain models."""
 
     def __init__(self) -> None:
         self.id, self.number, self.rate = CHAIN, 1, 1_000
@@ -96,7 +96,7 @@ class Coins:
 
 
 class CoinWorld(World):
-    """The world with one more ledger."""
+    """The clearing model with an additional UTXO chain."""
 
     def __post_init__(self) -> None:
         self.parameters = with_coins(Parameters.devnet([A, B]))
@@ -118,7 +118,7 @@ class CoinWorld(World):
         )
 
     def views(self, count: int = 1) -> list[Decision]:
-        """Decide views; whatever they want paid is mined with the next block."""
+        """Finalize views. Payments that they authorise are mined in the next block."""
         before = len(self.sealed)
         for _ in range(count):
             snapshot = self.view()
@@ -147,7 +147,7 @@ class CoinWorld(World):
 
 
 def opened(deposit: int = 200 * COIN) -> CoinWorld:
-    """Return a world in which Alice has coins, credit for them, and a position."""
+    """Return a model in which Alice has UTXO collateral, credit, and a position."""
     world = CoinWorld()
     world.deposit(HOUSE, B, 1_000_000 * USD)
     world.pay_in(deposit)
@@ -157,12 +157,12 @@ def opened(deposit: int = 200 * COIN) -> CoinWorld:
     made = world.views(2)
     assert [one.kind for one in made if one.kind == "Credit"] == ["Credit"]
     world.bring_all(made)
-    world.increase(ALICE, 30 * UNIT)  # 60,000 dollars on 16,000 in coins
+    world.increase(ALICE, 30 * UNIT)  # a 60,000 dollar position on 16,000 dollars of collateral
     world.views(1)
     return world
 
 
-def test_a_loss_elsewhere_is_paid_in_coins_and_the_rest_goes_home() -> None:
+def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() -> None:
     world = opened()
     world.prices[ETH] = 1_800 * E8
     lost = -world.close(ALICE)
@@ -171,7 +171,7 @@ def test_a_loss_elsewhere_is_paid_in_coins_and_the_rest_goes_home() -> None:
     moved = [one for one in made if one.kind == "Transfer"]
     assert {one.chain for one in moved} == {CHAIN}
     world.views(4)
-    # 6,000 dollars at 80 less a tenth: what a loser pays with counts by its haircut
+    # 6,000 dollars at a price of 80, less the 10 % haircut on the collateral that pays the loss
     paid = sum(fields(one)[3] for one in moved)
     assert paid == -(-6_000 * COIN * 10 // (80 * 9))
     assert world.held(HOUSE) == paid
@@ -181,22 +181,22 @@ def test_a_loss_elsewhere_is_paid_in_coins_and_the_rest_goes_home() -> None:
     tables = {chain: model.table for chain, model in world.chains.items()}
     sums = clearing_sums(WITH_COINS, tables, world.snapshot.book.rules)
     assert (sums.unsettled, *sums.realised.values(), *sums.settled.values()) == (0,) * 7
-    assert sums.held[CHAIN, TOKEN] < world.coins.ledger.total  # some is kept back for fees
+    assert sums.held[CHAIN, TOKEN] < world.coins.ledger.total  # the rest is the fee reserve
 
     venue = world.chains[B]
-    left = venue.credits[ALICE][2] - venue.now  # until then its credit may be used
+    left = venue.credits[ALICE][2] - venue.now  # seconds until her credit expires
     world.views(2 * left + 4)
     rest = world.balance_of(ALICE)
     world.coins.asked = [WithdrawalRequest(ALICE, rest, PAYEE, 3)]
     made = world.views(8)
     assert [fields(one)[2] for one in made if one.kind == "Release"] == [rest]
     world.views(20)
-    assert world.coins.paid == rest  # once, however many views go by
+    assert world.coins.paid == rest  # paid once, however many views pass
     assert not [one for one in world.snapshot.book.outstanding if one.chain == CHAIN]
     assert world.held(ALICE) + world.held(HOUSE) + world.coins.paid + world.coins.fees == 200 * COIN
 
 
-def test_coins_do_not_leave_while_they_are_needed() -> None:
+def test_coins_that_back_a_position_cannot_be_withdrawn() -> None:
     world = opened()
     world.coins.asked = [WithdrawalRequest(ALICE, 150 * COIN, PAYEE, 1)]
     world.views(10)
@@ -206,7 +206,7 @@ def test_coins_do_not_leave_while_they_are_needed() -> None:
     assert world.coins.paid == 10 * COIN
 
 
-def test_the_next_committee_gets_all_coins_while_releases_go_on() -> None:
+def test_key_rotation_moves_all_coins_while_withdrawals_continue() -> None:
     world = opened()
     world.coins.asked = [NewKey(2, KEYS[1]), WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 1)]
     world.views(12)
@@ -217,7 +217,7 @@ def test_the_next_committee_gets_all_coins_while_releases_go_on() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_sums_are_exact_whatever_happens(seed: int) -> None:
+def test_coins_are_conserved_under_random_operations(seed: int) -> None:
     draw, world, total = random.Random(seed), opened(), 200 * COIN
     nonce, epoch = 10, 1
     for step in range(40):

@@ -1,4 +1,4 @@
-"""Members that pay coins together: who signs, who leads, and what a crash or a liar may cost."""
+"""Threshold signing of UTXO payments: leader selection, crashes, fee bumps and key rotation."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -24,11 +24,11 @@ from tests.support.bitcoin_model import CHAIN, COIN, CoinWorld
 from tests.support.frost import deal, seeded
 
 LEAF, PAYEE = b"\x01" * 32, b"\x99" * 20
-LEAST, MOST = 3, 4
+MIN_SIGNERS, MAX_SIGNERS = 3, 4
 
 
 class Daemon:
-    """What all members' daemons hold: it takes what spends coins that are there, once."""
+    """The mempool shared by all members' daemons. Rejects double spends."""
 
     def __init__(self, world: CoinWorld) -> None:
         self.network, self.world = world.network, world
@@ -60,32 +60,35 @@ class Daemon:
 
 
 class Members:
-    """Payers with a disk each, and the frames between them.
+    """One payer per member, each with its own database, and the messages between them.
 
-    The first committee has four members; the second has them and one more, and another key.
+    The first committee has four members. The second adds a fifth and has a new key.
     """
 
     def __init__(self, folder: Path, world: CoinWorld, epoch: int = 1) -> None:
         self.folder, self.world, self.daemon = folder, world, Daemon(world)
-        self.peers, self.silent = [b"peer %d" % at for at in range(MOST + epoch - 1)], set[int]()
+        self.peers, self.silent = (
+            [b"peer %d" % at for at in range(MAX_SIGNERS + epoch - 1)],
+            set[int](),
+        )
         self.seats = [self.seat(number) for number in range(epoch, 0, -1)]
         self.payers = [self.begin(at) for at in range(len(self.peers))]
         self.frames = 0
 
     def seat(self, epoch: int):
         """Return a committee and the shares of its key."""
-        count = MOST + epoch - 1
+        count = MAX_SIGNERS + epoch - 1
         members = tuple(
             Member(bytes([at + 1]) * 20, peer) for at, peer in enumerate(self.peers[:count])
         )
-        _, shares = deal(LEAST + epoch - 1, count, seed=("payers", epoch))
+        _, shares = deal(MIN_SIGNERS + epoch - 1, count, seed=("payers", epoch))
         return Committee(bytes(32), epoch, members, bytes(32)), list(shares.values())
 
     def key(self, epoch: int) -> bytes:
         return self.seat(epoch)[1][0].group.x_only
 
     def begin(self, at: int) -> Payer:
-        """Return a member's payer as it is after a start."""
+        """Return a member's payer, freshly started."""
         home = self.folder / str(at)
         (home / "keys").mkdir(parents=True, exist_ok=True)
         lock = BitcoinLock(Store(home / "node.db"), home / "keys")
@@ -104,7 +107,7 @@ class Members:
             self.payers[to].take(self.peers[sender], frame[1:])
 
     def final(self) -> None:
-        """Show everybody the world's next view."""
+        """Finalize the next view and notify every payer."""
         self.world.view()
         shown = SimpleNamespace(
             book=SimpleNamespace(rules={NAME: self.world.state}),
@@ -128,12 +131,14 @@ async def test_one_payment_of_two_coins_is_signed_once(members: Members, autojum
     async with trio.open_nursery() as nursery:
         for payer in members.payers:
             nursery.start_soon(payer.run)
-        await trio.sleep(0.5)  # between two looks: the offers are there before the leader asks
+        await trio.sleep(
+            0.5
+        )  # between two polls, so the nonce offers arrive before the leader asks
         members.final()
         await trio.sleep(5)
         (paid,) = members.daemon.waiting.values()
         assert len(paid.inputs) == 2
-        # an offer from each of the others, then one call and its answer from two of them
+        # one offer from each other member, then a request to two of them and their two answers
         assert members.frames == 3 + 2 + 2
         members.world.block(paid)
         members.final()
@@ -142,14 +147,16 @@ async def test_one_payment_of_two_coins_is_signed_once(members: Members, autojum
         nursery.cancel_scope.cancel()
 
 
-async def test_what_ends_on_one_ledger_unlocks_nothing_on_another(members: Members) -> None:
+async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
+    members: Members,
+) -> None:
     other = ChainId(3)
     payer, net = members.payers[0], members.world.net
     payer._network = replace(net, chains=(*net.chains, replace(net.chains[0], id=other)))
     payer._chains = {CHAIN: members.daemon, other: members.daemon}
     members.world.view()
     tables = {CHAIN: members.world.table, other: first_table(folds=False)}
-    for state in (members.world.state, b""):  # a payment, and a view in which it is not due
+    for state in (members.world.state, b""):  # a view with a payment, then one without
         payer.on_final(
             SimpleNamespace(
                 book=SimpleNamespace(rules={NAME: state}),
@@ -163,10 +170,10 @@ async def test_what_ends_on_one_ledger_unlocks_nothing_on_another(members: Membe
     )
 
 
-async def test_the_next_member_leads_where_the_first_is_silent(
+async def test_the_next_member_leads_if_the_first_is_silent(
     members: Members, autojump_clock
 ) -> None:
-    members.silent = {int.from_bytes(LEAF[:4], "big") % MOST}
+    members.silent = {int.from_bytes(LEAF[:4], "big") % MAX_SIGNERS}
     async with trio.open_nursery() as nursery:
         for payer in members.payers:
             nursery.start_soon(payer.run)
@@ -177,9 +184,9 @@ async def test_the_next_member_leads_where_the_first_is_silent(
 
 
 async def test_killed_members_sign_the_same_payment_again(members: Members, autojump_clock) -> None:
-    """They die after the lock, before the signature; then again, after it was sent."""
+    """They crash between locking and signing, and again after the payment was broadcast."""
     members.final()
-    members.payers = [members.begin(at) for at in range(MOST)]
+    members.payers = [members.begin(at) for at in range(MAX_SIGNERS)]
     for _ in range(2):
         async with trio.open_nursery() as nursery:
             for payer in members.payers:
@@ -188,17 +195,17 @@ async def test_killed_members_sign_the_same_payment_again(members: Members, auto
             await trio.sleep(40)
             nursery.cancel_scope.cancel()
         assert len(members.daemon.waiting) == 1
-        members.payers = [members.begin(at) for at in range(MOST)]
+        members.payers = [members.begin(at) for at in range(MAX_SIGNERS)]
 
 
-async def test_a_dearer_version_replaces_the_first(members: Members, autojump_clock) -> None:
+async def test_a_fee_bump_replaces_the_first_transaction(members: Members, autojump_clock) -> None:
     async with trio.open_nursery() as nursery:
         for payer in members.payers:
             nursery.start_soon(payer.run)
         members.final()
         await trio.sleep(5)
         (first,) = members.daemon.waiting.values()
-        members.daemon.waiting.clear()  # what nodes do with a version that a dearer one replaces
+        members.daemon.waiting.clear()  # daemons evict a transaction that is replaced by fee
         for _ in range(8):
             members.world.block()
             members.final()
@@ -210,7 +217,7 @@ async def test_a_dearer_version_replaces_the_first(members: Members, autojump_cl
         nursery.cancel_scope.cancel()
 
 
-async def test_stayers_sign_for_the_old_key_and_all_for_the_new(
+async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
     tmp_path: Path, autojump_clock
 ) -> None:
     world = CoinWorld()

@@ -60,7 +60,7 @@ def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full(rule_set, coin
 
 
 @pytest.mark.parametrize(("rule_set", "insured"), [(1, False), (2, True)])
-def test_a_balance_below_the_minimum_payment_does_not_keep_insurance_away(rule_set, insured):
+def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(rule_set, insured):
     world = opened(rule_set, 199 * COIN)
     world.pay_in(COIN)  # the unused fee reserve of two coins comes back as a tiny balance
     world.deposit(INSURANCE, B, 100_000 * USD)
@@ -68,7 +68,7 @@ def test_a_balance_below_the_minimum_payment_does_not_keep_insurance_away(rule_s
     world.prices[ETH] = 1_400 * E8
     world.close(ALICE)
     for chain in list(world.chains.values())[:2]:
-        chain.elapse(130)  # her credit is over
+        chain.elapse(130)  # her credit has expired
     for _ in range(30):
         world.bring_all([one for one in world.views(1) if one.kind in ("Transfer", "Credit")])
     assert 0 < world.balance_of(ALICE) < 100_000

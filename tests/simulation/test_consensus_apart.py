@@ -1,4 +1,4 @@
-"""Applications that answer later: views go on, and nobody votes for what it has not judged."""
+"""Consensus with an asynchronous application: views progress, and votes wait for validation."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.consensus_cluster import Cluster, Keeper, ToyApplication, Wea
 
 
 class Pondering(ToyApplication):
-    """Answers a question only after it was worked on."""
+    """Returns `NotYet` for a candidate until its result has been computed."""
 
     def __init__(self, genesis: bytes) -> None:
         super().__init__(genesis)
@@ -27,7 +27,7 @@ class Pondering(ToyApplication):
 
 
 class Slow(Keeper):
-    """Works on what was asked while it goes on, and then asks again."""
+    """Computes requested results in the background, then retries the consensus core."""
 
     application: Pondering
     work_s = 0.05
@@ -48,7 +48,7 @@ class Slow(Keeper):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_views_go_on(seed: int) -> None:
+def test_views_progress_with_an_asynchronous_application(seed: int) -> None:
     crash = 0.02 * (seed % 2)
     slow = Cluster(4, seed, weather=Weather(crash=crash), keeper=Slow)
     quick = Cluster(4, seed, weather=Weather(crash=crash))
@@ -62,7 +62,7 @@ def test_views_go_on(seed: int) -> None:
 
 
 class Slower(Slow):
-    """Needs longer than a tick: there is a newer one whenever something is made."""
+    """Needs longer than a tick, so a newer tick has begun whenever a result is ready."""
 
     work_s = 0.8
 

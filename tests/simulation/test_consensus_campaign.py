@@ -1,7 +1,7 @@
-"""f liars of one kind, a storm of loss, partition, crash and lag, then calm: 1,800 seeded runs.
+"""1,800 seeded runs with f Byzantine members, message loss, partitions, crashes and lag.
 
-In each run: no two honest chains differ, no honest member can be shown to have equivocated, and
-after the storm every honest keeper finalises new blocks and all end with the same chain.
+Each run checks that honest members finalize the same chain, that no evidence implicates an honest
+member, and that every honest member finalizes new blocks once the network stabilises.
 """
 
 import random
@@ -17,11 +17,11 @@ from tests.simulation.byzantine.twins import Twins
 from tests.support.consensus_cluster import Cluster, Keeper, Weather
 
 SEEDS = 100
-SINS: tuple[type[Keeper], ...] = (Equivocator, Twins, Silent, Late, Forger, Replayer)
+BEHAVIOURS: tuple[type[Keeper], ...] = (Equivocator, Twins, Silent, Late, Forger, Replayer)
 
 
 def storm(seed: int) -> Weather:
-    """Return 25 % loss, and by turns crashes, a partition, or keepers whose chains lag."""
+    """Return 25 % loss plus, depending on the seed, crashes, a partition or lagging chains."""
     return Weather(
         loss=0.25,
         crash=0.02 if seed % 2 else 0.0,
@@ -30,18 +30,20 @@ def storm(seed: int) -> Weather:
     )
 
 
-def run(sin: type[Keeper], size: int, seed: int) -> tuple[Cluster, bool]:
+def run(behaviour: type[Keeper], size: int, seed: int) -> tuple[Cluster, bool]:
     liars = random.Random(seed).sample(range(size), (size - 1) // 3)
-    cluster = Cluster(size, seed, liars=dict.fromkeys(liars, sin), weather=storm(seed))
+    cluster = Cluster(size, seed, liars=dict.fromkeys(liars, behaviour), weather=storm(seed))
     return cluster, cluster.settle(blocks=4, until=30.0)
 
 
 @pytest.mark.parametrize("size", [4, 7, 10])
-@pytest.mark.parametrize("sin", SINS, ids=lambda sin: sin.__name__.lower())
-def test_honest_keepers_agree_are_never_framed_and_go_on(sin: type[Keeper], size: int) -> None:
+@pytest.mark.parametrize("behaviour", BEHAVIOURS, ids=lambda behaviour: behaviour.__name__.lower())
+def test_honest_keepers_agree_make_progress_and_are_never_framed(
+    behaviour: type[Keeper], size: int
+) -> None:
     unsafe, framed, stuck, proven = [], [], [], 0
     for seed in range(SEEDS):
-        cluster, agreed = run(sin, size, seed)
+        cluster, agreed = run(behaviour, size, seed)
         named = {one.culprit for keeper in cluster.honest for one in keeper.evidence}
         named |= cluster.auditor.guilty
         proven += bool(named)
@@ -52,8 +54,8 @@ def test_honest_keepers_agree_are_never_framed_and_go_on(sin: type[Keeper], size
         if not agreed:
             stuck.append(seed)
     assert (unsafe, framed, stuck) == ([], [], []), "seeds of unsafe, framed and stuck runs"
-    if sin in (Equivocator, Twins):
-        assert proven > SEEDS // 2, "who says two things is nearly always found out"
+    if behaviour in (Equivocator, Twins):
+        assert proven > SEEDS // 2, "equivocation is detected in most runs"
 
 
 def test_same_seed_same_trace() -> None:

@@ -1,4 +1,4 @@
-"""A machine's clock that is set back, or ahead, costs its keeper views and nobody else anything."""
+"""A clock that jumps back or ahead costs that keeper some views and does not affect the others."""
 
 from collections.abc import Sequence
 
@@ -14,7 +14,7 @@ SET_AT = 5.0
 
 
 class Misset(Keeper):
-    """Reads a clock that is set wrong at `SET_AT`, and right again some seconds later."""
+    """Has a clock that jumps at `SET_AT` and is corrected some seconds later."""
 
     step = 0.0
     until = 15.0
@@ -41,7 +41,7 @@ class Misset(Keeper):
 
     def perform(self, effects: Sequence[Effect]) -> None:
         super().perform(effects)
-        self.wake_at = None  # its own deadline is on its own clock: the driver below looks often
+        self.wake_at = None  # the deadline is on the wrong clock, so `look` polls it instead
 
     def look(self) -> None:
         if self.core.deadline is not None and self.core.deadline <= self.now:
@@ -50,7 +50,7 @@ class Misset(Keeper):
 
 
 @pytest.mark.parametrize("step", [-3600.0, -1.0, 1.0, 3600.0])
-def test_a_clock_that_is_set_harms_only_its_keeper(step: float) -> None:
+def test_a_clock_jump_affects_only_its_keeper(step: float) -> None:
     def keeper(cluster: Cluster, index: int) -> Keeper:
         one = (Misset if index == 2 else Keeper)(cluster, index)
         if isinstance(one, Misset):

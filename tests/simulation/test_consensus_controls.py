@@ -1,6 +1,6 @@
-"""Wrong variants must break, and the two-message evidence must name only who is guilty.
+"""Negative controls: broken protocol variants must fail, and evidence must name only culprits.
 
-If one of these passes unharmed, the harness is too kind and the campaign proves nothing.
+If a broken variant survives, the simulator is too weak and the campaign proves nothing.
 """
 
 import random
@@ -27,7 +27,7 @@ SPLIT = Weather(calm_at=1.5, loss=0.0, jitter_s=0.0, partition=True)
 
 
 def outcome(cluster: Cluster, until: float = 3.0) -> tuple[bool, set[int]]:
-    """Return whether a run stayed safe, and the members that evidence names."""
+    """Return whether a run stayed safe, and the members that evidence implicates."""
     cluster.run(until)
     for one in cluster.auditor.evidence:
         assert verify_evidence(cluster.committee, CheapSigner(b""), one)
@@ -39,7 +39,7 @@ def outcome(cluster: Cluster, until: float = 3.0) -> tuple[bool, set[int]]:
     ("size", "sin", "weather", "runs"),
     [(4, Twins, SPLIT, 25), (7, Twins, SPLIT, 20), (10, Twins, SPLIT, 10)],
 )
-def test_one_liar_too_many_breaks_safety_and_f_plus_1_are_proven(
+def test_f_plus_1_twins_break_safety_and_are_identified(
     size: int, sin: type[Keeper], weather: Weather, runs: int
 ) -> None:
     broken = 0
@@ -69,7 +69,7 @@ def test_f_plus_1_equivocators_break_safety() -> None:
 
 
 class LooseCommittee(Committee):
-    """A committee of five that takes 2f + 1 for a quorum."""
+    """A committee of five that wrongly uses 2f + 1 as its quorum."""
 
     @property
     def quorum(self) -> int:
@@ -108,7 +108,7 @@ class Forgetful(Keeper):
 
 
 class Careful(Forgetful):
-    """Loses its log too, but knows that it did."""
+    """Also loses its log, but detects the loss."""
 
     opened_again = False
 
@@ -116,7 +116,9 @@ class Careful(Forgetful):
 @pytest.mark.parametrize(
     ("keeper", "framed"), [(Forgetful, True), (Careful, False), (Keeper, False)]
 )
-def test_restart_without_the_log_frames_who_restarts(keeper: type[Keeper], framed: bool) -> None:
+def test_restarting_with_an_undetected_log_loss_causes_equivocation(
+    keeper: type[Keeper], framed: bool
+) -> None:
     named = 0
     for seed in range(30):
         weather = Weather(calm_at=4.0, loss=0.25, crash=0.05)
@@ -126,7 +128,9 @@ def test_restart_without_the_log_frames_who_restarts(keeper: type[Keeper], frame
     assert (named > 0) is framed
 
 
-def test_nullify_with_finalize_breaks_safety(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def may_sign(mine: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
         if kind in mine:
             return False
@@ -153,7 +157,7 @@ def test_nullify_with_finalize_breaks_safety(monkeypatch: pytest.MonkeyPatch) ->
 
 
 class NoBodies(MemoryLog):
-    """A log that does not keep the bodies it is given."""
+    """A log that does not store block bodies."""
 
     def write(self, records: Sequence[Record]) -> None:
         super().write([record for record in records if not isinstance(record, Proposal)])
@@ -168,7 +172,7 @@ class Bodiless(Keeper):
 
 
 class Vanishing(Keeper):
-    """Leads one view, then is never heard again."""
+    """Proposes one block and then goes silent."""
 
     gone = False
 
@@ -180,7 +184,7 @@ class Vanishing(Keeper):
 
 
 def all_crash_at_the_first_certificate(keeper: type[Keeper], seed: int) -> Cluster:
-    """Cut the power of all honest members as soon as one holds a certificate of the liar's."""
+    """Crash all honest members once they have notarized the Byzantine leader's block."""
     calm = Weather(calm_at=0.0)
     probe = Consensus(
         make_committee(4), 0, CheapSigner(make_committee(4).members[0].address),
@@ -199,7 +203,7 @@ def all_crash_at_the_first_certificate(keeper: type[Keeper], seed: int) -> Clust
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_votes_without_the_durable_body_stop_the_committee(seed: int) -> None:
+def test_voting_without_persisting_the_block_halts_the_committee(seed: int) -> None:
     whole = all_crash_at_the_first_certificate(Keeper, seed)
     assert min(len(one.finals) for one in whole.honest) > 3
     bodiless = all_crash_at_the_first_certificate(Bodiless, seed)

@@ -1,4 +1,4 @@
-"""One key, one life: a copied home, or an old backup, watches instead of voting a second time."""
+"""A node started from a copied data directory or an old backup must not vote twice in a view."""
 
 from copy import deepcopy
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ CALM = Weather(calm_at=0.0)
 
 @dataclass
 class Copied(Keeper):
-    """A keeper whose home was copied while it ran; the copy hears the same, a little later."""
+    """A keeper whose data directory was copied. The copy gets the same messages, delayed."""
 
     copy: Keeper | None = None
 
@@ -40,13 +40,13 @@ class Copied(Keeper):
 
 
 class Blind(Copied):
-    """Control: does not know its own votes when it sees them."""
+    """Negative control: does not recognise its own votes."""
 
     kind = Shameless
 
 
 @pytest.mark.parametrize("kind", [Copied, Blind])
-def test_a_copy_beside_the_running_keeper_never_votes(kind: type[Copied]) -> None:
+def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
     framed = 0
     for seed in range(6):
         cluster = Cluster(4, seed, weather=CALM, liars={}, keeper=kind)
@@ -58,12 +58,12 @@ def test_a_copy_beside_the_running_keeper_never_votes(kind: type[Copied]) -> Non
         if kind is Copied:
             assert not original.copy.core.may_vote, f"seed {seed}"
             assert original.copy.core.forgotten > 0
-            assert original.core.may_vote, "the first goes on"
+            assert original.core.may_vote, "the original keeps voting"
     assert (framed > 0) is (kind is Blind)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_an_old_backup_waits_then_signs_again(seed: int) -> None:
+def test_a_keeper_restored_from_an_old_backup_waits_before_it_votes_again(seed: int) -> None:
     cluster = Cluster(4, seed, weather=CALM)
     cluster.run(2.0)
     keeper = cluster.keepers[seed]
@@ -79,11 +79,13 @@ def test_an_old_backup_waits_then_signs_again(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("seed", "stands_still"), [(0, False), (16, False), (8, True), (32, True)])
-def test_keys_in_a_new_home_do_not_vote_a_second_time(seed: int, stands_still: bool) -> None:
+def test_keys_moved_to_a_new_data_directory_do_not_vote_twice(
+    seed: int, stands_still: bool
+) -> None:
     cluster = Cluster(4, seed, weather=CALM)
     cluster.run(2.0 + seed * 0.037)
     keeper, other = cluster.keepers[seed % 4], cluster.keepers[(seed + 1) % 4]
-    if stands_still:  # for want of two
+    if stands_still:  # with two members down there is no quorum
         other.crash()
         cluster.run(cluster.now + 0.3)
     keeper.crash()

@@ -1,4 +1,4 @@
-"""A recorded keeper can be replayed for ever: same inputs, same core, same bits."""
+"""Flight records replay deterministically, and damaged records are rejected."""
 
 import io
 import random
@@ -79,14 +79,16 @@ def test_every_record_replays_bit_by_bit(flown: Cluster) -> None:
     assert finals > 20
 
 
-def test_another_core_is_found_out(flown: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_detects_a_changed_consensus_core(
+    flown: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(core, "VIEW_BOUNDS", 4)
     longest = max(records(flown), key=len)
     with pytest.raises(ReplayMismatch):
         list(replay(io.BytesIO(longest), scheme=SCHEME))
 
 
-def test_a_torn_tail_is_cut_off_and_damage_is_not(flown: Cluster) -> None:
+def test_a_truncated_tail_is_ignored_and_corruption_is_an_error(flown: Cluster) -> None:
     raw = records(flown)[0]
     whole = len(list(entries(io.BytesIO(raw))))
     assert len(list(entries(io.BytesIO(raw[:-3])))) == whole - 1
@@ -99,7 +101,7 @@ def test_a_torn_tail_is_cut_off_and_damage_is_not(flown: Cluster) -> None:
 
 
 def _spoilt(value: Any, chance: random.Random) -> Any:
-    """Return a value with one thing in it changed, however deep."""
+    """Return the value with one element changed at a random depth."""
     if isinstance(value, list) and value and chance.random() < 0.9:
         at = chance.randrange(len(value))
         inside = [_spoilt(value[at], chance)] if chance.random() < 0.8 else []
@@ -108,8 +110,8 @@ def _spoilt(value: Any, chance: random.Random) -> Any:
     return chance.choice(others)
 
 
-def test_a_made_up_record_is_an_error_that_says_so(flown: Cluster) -> None:
-    """Entries with good checksums that no recorder wrote: the command prints what is wrong."""
+def test_a_malformed_record_raises_a_clear_error(flown: Cluster) -> None:
+    """Malformed entries with valid checksums raise errors that the command can print."""
     plain = list(entries(io.BytesIO(records(flown)[0])))[:400]
     chance, refused = random.Random(8), 0
     for _ in range(400):

@@ -1,4 +1,4 @@
-"""The ways back: a late keeper, a restart, a lost log, a gap in history, the end of an epoch."""
+"""Consensus recovery: catching up, restarts, a lost log, pruned history and the end of an epoch."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def test_every_tick_gives_a_final_block_when_nothing_goes_wrong() -> None:
         assert not keeper.evidence
 
 
-def test_finals_carry_a_certificate_of_their_view_or_a_descendant() -> None:
+def test_finalized_blocks_carry_a_certificate_of_their_view_or_a_descendant() -> None:
     cluster = Cluster(4, 3, weather=Weather()).run(6.0)
     for final in cluster.keepers[0].finals.values():
         assert final.certificate.kind is Kind.FINALIZE
@@ -47,7 +47,7 @@ def test_a_keeper_that_was_down_catches_up_by_sync() -> None:
     assert len(late.finals) == len(cluster.keepers[0].finals)
 
 
-def test_a_restarted_core_tells_the_application_what_is_final() -> None:
+def test_the_log_replays_finalized_blocks_to_the_application() -> None:
     cluster = agreed()
     keeper = cluster.keepers[1]
     told = list(finalized_since(keeper.log, 1, 0))
@@ -67,7 +67,7 @@ def test_power_loss_of_the_whole_committee(at: float) -> None:
     assert cluster.auditor.guilty == set()
 
 
-def test_a_keeper_without_its_log_watches_then_signs_again() -> None:
+def test_a_keeper_that_lost_its_log_waits_before_it_votes_again() -> None:
     cluster = Cluster(4, 7, weather=CALM).run(2.1)
     keeper = cluster.keepers[3]
     keeper.crash()
@@ -87,7 +87,7 @@ def test_a_keeper_without_its_log_watches_then_signs_again() -> None:
     ]
 
 
-def test_a_claim_without_proof_does_not_prolong_the_wait() -> None:
+def test_an_unproven_view_in_a_heartbeat_does_not_prolong_the_wait() -> None:
     class Boaster(Keeper):
         def send(self, to: int | None, message: object) -> None:
             if isinstance(message, Heartbeat):
@@ -106,7 +106,7 @@ def test_a_claim_without_proof_does_not_prolong_the_wait() -> None:
     assert keeper.core.may_vote
 
 
-def test_a_jump_over_history_that_nobody_tells() -> None:
+def test_a_keeper_can_jump_over_unavailable_history() -> None:
     cluster = agreed(until=4.0)
     source = cluster.keepers[0].log
     tail = answer_sync(source, 1, 10)
@@ -136,7 +136,7 @@ def test_an_epoch_ends_at_a_final_view() -> None:
     cluster.run(6.0)
     assert {keeper.index: dict(keeper.log._votes) for keeper in cluster.keepers} == signed
     answers = cluster.keepers[0].core.receive(1, Need(3), cluster.now)
-    assert answers, "who is late is still answered"
+    assert answers, "requests of late members are still answered"
 
 
 def test_votes_and_bodies_are_durable_before_they_are_sent() -> None:
@@ -183,7 +183,7 @@ def test_a_keeper_whose_chain_lags_waits_and_then_votes() -> None:
     slow.application.lagging = True
     cluster.run(cluster.now + 0.25)
     assert slow.core.view == view
-    assert slow.log.votes(1, view) == (), "neither yes nor no while it cannot tell"
+    assert slow.log.votes(1, view) == (), "it does not vote until it can validate"
     slow.application.lagging = False
     slow.perform(slow.core.retry(cluster.now))
     assert {vote.kind for vote in slow.log.votes(1, view)} >= {Kind.NOTARIZE}
@@ -191,7 +191,7 @@ def test_a_keeper_whose_chain_lags_waits_and_then_votes() -> None:
     assert view in slow.finals
 
 
-def test_a_keeper_later_than_anybody_remembers_jumps_by_itself() -> None:
+def test_a_keeper_behind_all_retained_history_jumps_ahead() -> None:
     cluster = Cluster(4, 5, weather=CALM).run(0.5)
     late = cluster.keepers[2]
     late.crash()
@@ -202,7 +202,7 @@ def test_a_keeper_later_than_anybody_remembers_jumps_by_itself() -> None:
             other.log._prune(final - 10)
     late.application.states.update(
         digest for other in cluster.keepers for digest in other.application.states
-    )  # what a driver fetches from a peer
+    )  # the state that a real node fetches from a peer
     cluster.at(cluster.now, late.restart)
     cluster.run(14.0)
     assert late.core.final.view >= cluster.keepers[0].core.final.view - 2

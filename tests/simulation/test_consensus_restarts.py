@@ -1,4 +1,4 @@
-"""Restarts of many at once: a committee goes on from what its members kept."""
+"""A committee resumes from its members' persisted state after simultaneous restarts."""
 
 from collections.abc import Sequence
 
@@ -11,12 +11,12 @@ from tests.support.consensus_restarts import LINKS, TIMING, Forgetting, goes_on
 
 @pytest.mark.parametrize("count", [4, 2])
 @pytest.mark.parametrize("links", ["20-80", "100-500"])
-def test_a_committee_goes_on_after_a_joint_restart(links: str, count: int) -> None:
+def test_a_committee_resumes_after_a_simultaneous_restart(links: str, count: int) -> None:
     halted = [seed for seed in range(6) if not goes_on(seed, LINKS[links], count)]
     assert halted == []
 
 
-def test_the_control_a_committee_that_keeps_final_states_only_halts() -> None:
+def test_control_a_committee_that_persists_only_finalized_states_halts() -> None:
     halted = [
         seed for seed in range(6) if not goes_on(seed, LINKS["100-500"], 4, keeper=Forgetting)
     ]
@@ -24,7 +24,7 @@ def test_the_control_a_committee_that_keeps_final_states_only_halts() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_machines_that_stand_still_links_that_fail_and_endpoints_that_lag(seed: int) -> None:
+def test_consensus_survives_stalls_link_outages_and_lagging_endpoints(seed: int) -> None:
     weather = Weather(calm_at=12.0, loss=0.05, jitter_s=0.1, stall=0.05, outage=0.2, lag=0.2)
     cluster = Cluster(4, seed, weather=weather)
     assert cluster.settle(5, 40.0), f"seed {seed}"
@@ -42,7 +42,7 @@ class Counting(Keeper):
         super().perform(effects)
 
 
-def test_a_slow_network_misses_some_deadlines_then_keeps_the_patience_that_worked() -> None:
+def test_timeouts_adapt_to_a_slow_network_and_stay_adapted() -> None:
     weather = Weather(calm_at=0.0, delay=(0.5, 1.0))
     cluster = Cluster(4, 1, weather=weather, timing=TIMING, keeper=Counting)
     cluster.run(20.0)

@@ -1,6 +1,6 @@
-"""What a committee of four goes through, as stories in tests/runs; `--update` tells them anew.
+"""Golden traces of a committee of four, stored in tests/runs. `--update` regenerates them.
 
-Links take 20 to 80 ms, a tick begins every half second.
+Links take 20 to 80 ms, and a tick begins every half second.
 """
 
 import inspect
@@ -144,7 +144,9 @@ STORIES = (
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.__name__)
-def test_the_story_is_still_true(story: Callable[[], str], request: pytest.FixtureRequest) -> None:
+def test_the_run_matches_its_golden_trace(
+    story: Callable[[], str], request: pytest.FixtureRequest
+) -> None:
     title = textwrap.fill(inspect.getdoc(story) or "", 100)
     text = f"{title}\n{story()}"
     path = RUNS / f"{story.__name__}.txt"

@@ -1,4 +1,4 @@
-"""One epoch ends and the next begins: links, starts, late members and lost shares, virtual time."""
+"""Epoch changes on virtual time: connections, the first view, late members and lost key shares."""
 
 import os
 from collections.abc import Awaitable, Callable
@@ -58,7 +58,7 @@ FIRST, SECOND = committee(1, OLD), committee(2, NEW)
 
 
 class Hall:
-    """Five keepers that may link with each other; each runs one epoch at a time."""
+    """Five keepers that can connect to each other. Each runs one epoch at a time."""
 
     def __init__(self, nursery: trio.Nursery, world: SimulatedWire) -> None:
         self.nursery, self.world = nursery, world
@@ -76,7 +76,7 @@ class Hall:
             await self.nursery.start(network.run)
 
     async def work(self, index: int, epoch: Committee, begins: Start = Start()) -> None:  # noqa: B008
-        """Let a keeper leave the epoch it is in and work in this one."""
+        """Stop a keeper's current epoch and start it in the given one."""
         if index in self._scopes:
             self._scopes[index].cancel()
         log, signer = self.logs[index], EcdsaSigner(seed_of(index))
@@ -117,7 +117,7 @@ class Hall:
         await self.nursery.start(run)
 
     def drops(self, index: int) -> set[Reason]:
-        """Return why this keeper dropped frames of others."""
+        """Return the reasons for which this keeper dropped peers' frames."""
         return {reason for row in self.networks[index].peers() for reason, _ in row.drops}
 
 
@@ -139,7 +139,7 @@ def start_after(hall: Hall, index: int = 0) -> Start:
     return Start(last.view, last.tick)
 
 
-def test_the_next_epoch_counts_views_on_and_names_its_config_as_parent() -> None:
+def test_the_next_epoch_continues_view_numbers_with_its_config_as_parent() -> None:
     async def play(hall: Hall) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
@@ -159,7 +159,7 @@ def test_the_next_epoch_counts_views_on_and_names_its_config_as_parent() -> None
     run(play)
 
 
-def test_who_is_in_the_other_epoch_is_not_punished() -> None:
+def test_a_peer_in_another_epoch_is_not_penalised() -> None:
     async def play(hall: Hall) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
@@ -171,17 +171,17 @@ def test_who_is_in_the_other_epoch_is_not_punished() -> None:
         assert max(hall.finals[1, 2]) > begins.view, "four of five are a quorum"
         for index in NEW:
             assert hall.drops(index) <= {Reason.OTHER_EPOCH, Reason.STALE, Reason.DUPLICATE}
-            assert all(row.connected for row in hall.networks[index].peers()), "links stand"
-        assert Reason.OTHER_EPOCH in hall.drops(0), "the check bites"
+            assert all(row.connected for row in hall.networks[index].peers()), "connections stay up"
+        assert Reason.OTHER_EPOCH in hall.drops(0), "the epoch check was exercised"
 
     run(play)
 
 
-def test_a_stranger_to_the_epoch_may_not_vote_in_it() -> None:
+def test_a_non_member_cannot_vote_in_an_epoch() -> None:
     async def play(hall: Hall) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
-        await hall.work(4, committee(1, NEW))  # it thinks that it has a seat already
+        await hall.work(4, committee(1, NEW))  # it wrongly assumes it is already a member
         await trio.sleep(3)
         assert Reason.NOT_A_MEMBER in hall.drops(0)
 
@@ -215,7 +215,7 @@ def chase(hall: Hall, index: int, newest: Committee) -> EpochCatchUp:
     return EpochCatchUp(FIRST, hall.networks[index], lambda: newest, view, follow)
 
 
-def test_a_late_member_ends_its_epoch_with_the_help_of_those_who_left() -> None:
+def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
     async def play(hall: Hall) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
@@ -235,17 +235,17 @@ def test_a_late_member_ends_its_epoch_with_the_help_of_those_who_left() -> None:
     run(play)
 
 
-def test_a_keeper_nobody_can_help_is_told_that_the_network_went_on() -> None:
+def test_catch_up_returns_when_the_next_epoch_runs_and_history_is_pruned() -> None:
     async def play(hall: Hall) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(2)
         begins = start_after(hall)
         for index in (1, 2, 3, 4):
-            hall.logs[index] = MemoryLog()  # what they had of the first epoch is pruned
+            hall.logs[index] = MemoryLog()  # they have pruned the first epoch
         with trio.move_on_after(8) as waiting:
             await chase(hall, 0, SECOND).run()
-        assert waiting.cancelled_caught, "before the second epoch is at work, it waits"
+        assert waiting.cancelled_caught, "it waits until the second epoch runs"
         for index in (1, 2, 3, 4):
             await hall.work(index, SECOND, begins)
         with trio.fail_after(20):
@@ -254,7 +254,7 @@ def test_a_keeper_nobody_can_help_is_told_that_the_network_went_on() -> None:
     run(play)
 
 
-# the key of the next committee
+# key generation for the next committee
 
 
 def keys_of(index: int) -> Keys:
@@ -270,7 +270,7 @@ async def pump(network: SimulatedNetwork, ceremony: KeyCeremony) -> None:
 
 
 async def make(hall: Hall, chosen: Committee) -> list[Made]:
-    """Return what each member of a committee made."""
+    """Run key generation and return each member's result."""
     ceremonies = [KeyCeremony(chosen, keys_of(i), hall.networks[i]) for i in range(chosen.size)]
     async with trio.open_nursery() as nursery:
         for index, ceremony in enumerate(ceremonies):
@@ -284,11 +284,13 @@ async def make(hall: Hall, chosen: Committee) -> list[Made]:
     return made
 
 
-def test_a_member_that_died_at_the_end_gets_its_share_from_the_record(tmp_path: Path) -> None:
+def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
+    tmp_path: Path,
+) -> None:
     async def play(hall: Hall) -> None:
         made = await make(hall, SECOND)
         assert await recovered(SECOND, keys_of(4), hall.networks[4]) is None, "nobody serves it"
-        for index in (0, 1, 2, 3):  # keeper 4 dies before it writes
+        for index in (0, 1, 2, 3):  # keeper 4 crashes before it saves its share
             folder = tmp_path / str(index)
             folder.mkdir()
             keep_share(folder, 2, made[index], "secret", QUICK)
@@ -303,7 +305,7 @@ def test_a_member_that_died_at_the_end_gets_its_share_from_the_record(tmp_path: 
     run(play)
 
 
-def test_a_newcomer_is_told_who_sits_whatever_peers_their_bonds_name_now(tmp_path: Path) -> None:
+def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
         keep_share(tmp_path, 2, made, "secret", QUICK)
@@ -320,7 +322,7 @@ def test_a_newcomer_is_told_who_sits_whatever_peers_their_bonds_name_now(tmp_pat
     run(play)
 
 
-def test_a_share_of_a_committee_that_never_sat_is_retired(tmp_path: Path) -> None:
+def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = []
         for chosen in (SECOND, committee(2, OLD)):
@@ -333,7 +335,7 @@ def test_a_share_of_a_committee_that_never_sat_is_retired(tmp_path: Path) -> Non
     run(play)
 
 
-def test_a_lost_share_is_kept_again_beside_its_record(tmp_path: Path) -> None:
+def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
         keep_share(tmp_path, 2, made, "secret", QUICK)
@@ -345,7 +347,7 @@ def test_a_lost_share_is_kept_again_beside_its_record(tmp_path: Path) -> None:
     run(play)
 
 
-def test_a_replacement_that_was_interrupted_can_be_made_again(tmp_path: Path) -> None:
+def test_an_interrupted_share_replacement_can_be_repeated(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
         keep_share(tmp_path, 2, made, "secret", QUICK)
@@ -360,7 +362,7 @@ def test_a_replacement_that_was_interrupted_can_be_made_again(tmp_path: Path) ->
     run(play)
 
 
-def test_a_share_that_was_dealt_anew_is_restored_too() -> None:
+def test_a_share_from_a_reshare_can_be_recovered() -> None:
     async def play(hall: Hall) -> None:
         made = await make(hall, SECOND)
         terms = replace(terms_of(SECOND), old=made[0][0].group, dealers=(0, 1, 2, 3))

@@ -1,4 +1,4 @@
-"""The executor on the simulated chain: stuck, dropped, replaced, cancelled, taken back."""
+"""The executor on a simulated chain: stuck, dropped, replaced and reorged transactions."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -45,7 +45,7 @@ class Rig:
         self.ledger, self.chain, self.executor = TransactionLedger(store), chain, executor
 
     async def settle(self) -> None:
-        """Let the lanes look twice at the present chain."""
+        """Let every sender poll the current chain state twice."""
         for _ in range(2):
             self.executor.poke(CHAIN)
             for lane in list(self.executor._lanes.values()):
@@ -93,7 +93,7 @@ def intent(number: int, lane: SenderRole = SenderRole.URGENT, **changes: object)
     return replace(base, **changes)  # type: ignore[arg-type]  # fields by name
 
 
-async def test_a_task_is_done_once_however_often_it_is_brought() -> None:
+async def test_a_task_submitted_many_times_is_executed_once() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         outcomes = []
 
@@ -111,10 +111,10 @@ async def test_a_task_is_done_once_however_often_it_is_brought() -> None:
         assert (await at.executor.submit(intent(1))).succeeded
         with pytest.raises(LocalError, match="another intent"):
             await at.executor.submit(intent(1, data=b"other"))
-        assert at.executor._journal._news == {}, "who waited for it leaves nothing behind"
+        assert at.executor._journal._news == {}, "waiters are cleaned up"
 
 
-async def test_stuck_housekeeping_does_not_delay_an_urgent_one() -> None:
+async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         stuck = [intent(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
         for each in stuck:
@@ -136,7 +136,7 @@ async def test_stuck_housekeeping_does_not_delay_an_urgent_one() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_reverted_receipt_is_no_success() -> None:
+async def test_a_reverted_receipt_is_reported_as_a_failure() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         wanted = intent(2, to=FUSED)
         nursery.start_soon(at.executor.submit, wanted)
@@ -154,8 +154,8 @@ def fused_now() -> bytes:
     raise Reverted
 
 
-async def test_a_cap_in_dollars_follows_the_coin() -> None:
-    """Of a coin of 20 cents a fixed twentieth would pay for nothing."""
+async def test_a_fee_cap_in_dollars_follows_the_gas_token_price() -> None:
+    """A fixed cap of 0.05 tokens would pay for nothing if the token is worth 20 cents."""
     async with rig() as at, trio.open_nursery() as nursery:
         at.executor._coin_price = lambda _: 20_000_000
         wanted = intent(17, fee_cap=Wei(1), cap_usd=3)
@@ -168,7 +168,7 @@ async def test_a_cap_in_dollars_follows_the_coin() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_what_would_revert_never_takes_a_nonce() -> None:
+async def test_a_call_that_would_revert_never_takes_a_nonce() -> None:
     async with rig() as at:
         outcome = await at.executor.submit(intent(3, data=b""))
         assert (outcome.status, outcome.reason) == (Status.REFUSED, Reason.REVERTED)
@@ -179,7 +179,7 @@ async def test_what_would_revert_never_takes_a_nonce() -> None:
         assert caught.value.reason is Reason.MISSING_BLOCK
 
 
-async def test_it_is_simulated_again_right_before_signing() -> None:
+async def test_a_call_is_simulated_again_right_before_signing() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.base_fee = Wei(10**12)
         wanted = intent(4, to=FUSED, fee_cap=Wei(10**15))
@@ -194,7 +194,9 @@ async def test_it_is_simulated_again_right_before_signing() -> None:
         assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
-async def test_no_estimate_asks_for_more_than_a_block(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_gas_limit_is_capped_below_the_block_gas_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with rig() as at, trio.open_nursery() as nursery:
 
         async def endless(call: Call, ref: BlockRef | None = None) -> Simulation:
@@ -211,7 +213,7 @@ async def test_no_estimate_asks_for_more_than_a_block(monkeypatch: pytest.Monkey
         nursery.cancel_scope.cancel()
 
 
-async def test_after_a_reorg_the_same_bytes_go_out_again() -> None:
+async def test_after_a_reorg_the_same_transaction_is_broadcast_again() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         wanted = intent(5, SenderRole.SETTLEMENT)
         nursery.start_soon(at.executor.submit, wanted)
@@ -234,7 +236,7 @@ async def test_after_a_reorg_the_same_bytes_go_out_again() -> None:
         assert states == ["planned", "signed", "sent", "mined", "sent", "mined", "final"]
 
 
-async def test_a_stuck_one_is_outbid_within_its_cap() -> None:
+async def test_a_stuck_transaction_is_replaced_within_its_fee_cap() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         wanted = intent(6)
         nursery.start_soon(at.executor.submit, wanted)
@@ -257,7 +259,7 @@ async def test_a_stuck_one_is_outbid_within_its_cap() -> None:
         assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 1
 
 
-async def test_a_stuck_one_is_outbid_where_no_endpoint_shows_what_waits(
+async def test_a_stuck_transaction_is_replaced_when_no_endpoint_shows_its_mempool(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with rig() as at, trio.open_nursery() as nursery:
@@ -279,7 +281,7 @@ async def test_a_stuck_one_is_outbid_where_no_endpoint_shows_what_waits(
         assert (await at.executor.wait(wanted.key)).succeeded
 
 
-async def test_past_its_deadline_it_is_cancelled() -> None:
+async def test_a_transaction_past_its_deadline_is_cancelled() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         head = (await at.chain.head()).ref.number
         wanted = intent(7, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
@@ -301,8 +303,8 @@ async def test_past_its_deadline_it_is_cancelled() -> None:
         assert (await at.executor.wait(following.key)).succeeded
 
 
-async def test_who_waits_for_a_block_hears_of_a_cancellation_before_it_is_final() -> None:
-    """Finality takes a quarter of an hour on many chains, and whoever waits does nothing else."""
+async def test_a_caller_that_waits_for_inclusion_learns_of_a_cancellation_before_finality() -> None:
+    """Finality takes 15 minutes on many chains, and the caller is blocked meanwhile."""
     async with rig() as at, trio.open_nursery() as nursery:
         head = (await at.chain.head()).ref.number
         wanted = intent(18, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
@@ -330,7 +332,7 @@ async def test_who_waits_for_a_block_hears_of_a_cancellation_before_it_is_final(
         assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
 
 
-async def test_a_planned_one_past_its_deadline_costs_nothing() -> None:
+async def test_a_planned_task_past_its_deadline_costs_nothing() -> None:
     async with rig() as at:
         head = (await at.chain.head()).ref.number
         outcome = await at.executor.submit(intent(9, deadline=BlockNumber(head)))
@@ -341,14 +343,14 @@ async def test_a_planned_one_past_its_deadline_costs_nothing() -> None:
 
 
 async def stranger_takes_the_nonce(at: Rig) -> None:
-    """Mine a transaction that somebody else has signed with our key, in place of ours."""
+    """Mine a transaction that another process signed with our key and our nonce."""
     at.chain.forget()
     thief = Envelope(CHAIN, 0, bytes(20), b"", 0, 21_000, FeeOffer(Wei(2 * 10**9), Wei(9 * 10**9)))
     await at.chain.submit(SIGNERS[SenderRole.URGENT].sign(thief)[1])
     await at.block()
 
 
-async def test_a_stranger_on_our_nonce_is_noticed() -> None:
+async def test_a_foreign_transaction_with_our_nonce_is_detected() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         wanted = intent(11)
         nursery.start_soon(at.executor.submit, wanted)
@@ -361,7 +363,7 @@ async def test_a_stranger_on_our_nonce_is_noticed() -> None:
         assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.NONCE_TAKEN)
 
 
-async def test_a_stranger_is_noticed_where_old_state_is_pruned(
+async def test_a_foreign_transaction_is_detected_when_old_state_is_pruned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with rig() as at, trio.open_nursery() as nursery:
@@ -384,8 +386,10 @@ async def test_a_stranger_is_noticed_where_old_state_is_pruned(
         assert (await at.executor.wait(wanted.key)).reason is Reason.NONCE_TAKEN
 
 
-async def test_receipts_that_come_late_are_no_stranger(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Behind one address stand several nodes: one tells the nonce, another has no receipt yet."""
+async def test_a_late_receipt_is_not_mistaken_for_a_foreign_transaction(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Behind a load balancer, one node reports the new nonce while another has no receipt."""
     async with rig() as at, trio.open_nursery() as nursery:
         told, lags = at.chain.receipts, False
 
@@ -398,14 +402,14 @@ async def test_receipts_that_come_late_are_no_stranger(monkeypatch: pytest.Monke
         while at.state(wanted) is not TaskState.SENT:
             await at.settle()
         lags = True
-        await at.block(3)  # the one that has it is final by now
+        await at.block(3)  # the transaction's block is final by now
         assert at.state(wanted) is TaskState.SENT
         lags = False
         await at.block(1)
         assert (await at.executor.wait(wanted.key)).succeeded
 
 
-async def test_an_effect_that_is_there_is_not_repeated() -> None:
+async def test_a_task_whose_effect_is_already_on_chain_is_not_sent() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.base_fee = Wei(10**12)
         wanted = intent(12, fee_cap=Wei(10**15), effect=Effect(ECHO, b"done", b"done"))
@@ -415,7 +419,7 @@ async def test_an_effect_that_is_there_is_not_repeated() -> None:
         assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
-async def test_a_fault_of_the_chain_loses_nothing() -> None:
+async def test_an_endpoint_outage_loses_no_task() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         wanted = intent(13)
         nursery.start_soon(at.executor.submit, wanted)
@@ -430,7 +434,7 @@ async def test_a_fault_of_the_chain_loses_nothing() -> None:
 
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
-async def test_no_signer_exists_in_any_other_mode(
+async def test_no_signer_is_created_outside_live_mode(
     mode: Mode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def forbidden(self: Signer, key: bytes) -> None:
@@ -477,7 +481,7 @@ async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeyp
         assert await at.chain.balances([ECHO]) == (0,)
 
 
-async def test_a_base_fee_below_the_heads_is_not_believed(monkeypatch) -> None:
+async def test_a_reported_base_fee_below_the_head_blocks_is_ignored(monkeypatch) -> None:
     async with rig() as at, trio.open_nursery() as nursery:
 
         async def too_low() -> Fees:
@@ -499,7 +503,7 @@ def gate(frame: CallFrame) -> bytes:
     return b""
 
 
-async def test_dependent_calls_leave_together_and_are_mined_in_one_block() -> None:
+async def test_dependent_calls_are_sent_together_and_mined_in_one_block() -> None:
     pair = [intent(32, to=FUSED, data=b"approve"), intent(33, to=FUSED, data=b"use", gas=90_000)]
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.contracts[FUSED] = gate

@@ -1,4 +1,4 @@
-"""States over restarts: what a keeper voted for it still knows, and what it lacks it gets."""
+"""Snapshot states across restarts: voted states persist, and missing ones come from peers."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -44,7 +44,7 @@ def blocks(*numbers: int) -> MemoryTables:
 
 
 def after(parent: bytes, view: int, tables: MemoryTables, block: int) -> Candidate:
-    """Return what a leader of a view has: three observations that name a block of the chain."""
+    """Return a leader's candidate: three observations of the given chain block."""
     observed = (signed(member, body(view, [tables.head(block)])) for member in range(3))
     return Candidate(parent, view, view, tuple(observed))
 
@@ -56,7 +56,7 @@ def proposed(application: SnapshotApplication, candidate: Candidate) -> Candidat
 
 
 class Machine:
-    """A keeper's application and final state over a database that outlives both."""
+    """A keeper's application and final state, on a database that survives restarts."""
 
     def __init__(self, network: SimulatedNetwork, sources: Callable[[], Sequence[bytes]]) -> None:
         self.store = Store(":memory:")
@@ -64,7 +64,7 @@ class Machine:
         self.boot(blocks(1))
 
     def boot(self, tables: MemoryTables) -> None:
-        """Start again: the index knows only the blocks in `tables`."""
+        """Restart with an index that contains only the blocks in `tables`."""
         self.tables, self.archive = tables, Archive(self.store)
         self.application = SnapshotApplication(setting((EchoRule(),)), tables, self.archive)
         self.state = FinalState(
@@ -74,7 +74,7 @@ class Machine:
         self.state.resume(1)
 
     def agree(self, views: int, final: int) -> None:
-        """Go through views, of which the first ones become final."""
+        """Run `views` views and finalize the first `final` of them."""
         run_views({0: self.application}, [self.tables.head(1)], views)
         for view in range(1, final + 1):
             self.archive.add(digest(view), self.application.states[digest(view)], 0)
@@ -84,17 +84,17 @@ def lonely() -> Machine:
     return Machine(SimulatedNetwork(SimulatedWire(1), SEEDS[0]), tuple)
 
 
-def test_a_block_follows_one_that_was_not_final_before_everybody_stopped() -> None:
+def test_a_block_can_extend_an_unfinalized_parent_after_a_restart() -> None:
     machine, later = lonely(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
-    later.blocks.pop(1)  # the chain went on: nobody's index has the old block any more
+    later.blocks.pop(1)  # the chain advanced, so no index has the old block any more
     machine.boot(later)
     assert machine.state.view == 2
     assert machine.application.propose(after(digest(4), 5, later, 3)) is not None
     assert machine.application.missing == {}
 
 
-def test_the_control_without_the_kept_states_nobody_can_go_on() -> None:
+def test_control_without_persisted_states_nobody_can_propose() -> None:
     machine, later = lonely(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
     for kept, _ in machine.archive.kept():
@@ -103,7 +103,7 @@ def test_the_control_without_the_kept_states_nobody_can_go_on() -> None:
     assert machine.application.propose(after(digest(4), 5, later, 3)) is None
 
 
-def test_what_is_kept_is_bounded_and_a_parent_outlives_the_views_that_failed_on_it() -> None:
+def test_persisted_states_are_bounded_and_a_parent_outlives_its_failed_children() -> None:
     machine = lonely()
     machine.agree(views=1, final=0)
     tables, application = machine.tables, machine.application
@@ -116,7 +116,7 @@ def test_what_is_kept_is_bounded_and_a_parent_outlives_the_views_that_failed_on_
     assert machine.archive.kept() == []
 
 
-def test_blocks_without_a_state_do_not_pile_up() -> None:
+def test_finalized_blocks_without_a_state_are_bounded() -> None:
     machine = lonely()
     for view in range(2, 2 + 2 * LOST_KEPT):
         place = (1, view, digest(view), digest(view - 1), view)
@@ -125,7 +125,7 @@ def test_blocks_without_a_state_do_not_pile_up() -> None:
 
 
 def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
-    """Return a snapshot as it is once so many accounts have been there."""
+    """Return the snapshot with the given number of registered accounts."""
     names = sorted(keccak(number.to_bytes(4, "big")) for number in range(accounts))
     registry = {name: Registered(place, 1, keccak(name)) for place, name in enumerate(names)}
     book = replace(snapshot.book, registry=registry)
@@ -133,7 +133,7 @@ def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
 
 
 @pytest.mark.parametrize("accounts", [10, 15_000, 30_000])
-def test_a_state_is_handed_over_however_many_accounts_there_ever_were(accounts: int) -> None:
+def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
     async def main() -> None:
         world = SimulatedWire(1)
         networks = [SimulatedNetwork(world, seed) for seed in SEEDS]
@@ -160,7 +160,7 @@ def test_a_state_is_handed_over_however_many_accounts_there_ever_were(accounts: 
 
 
 @pytest.mark.parametrize("held", [True, False])
-def test_a_state_that_cannot_be_derived_comes_from_a_peer_or_is_named(held: bool) -> None:
+def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> None:
     async def main() -> None:
         world = SimulatedWire(1)
         networks = [SimulatedNetwork(world, seed) for seed in SEEDS]
@@ -172,7 +172,7 @@ def test_a_state_that_cannot_be_derived_comes_from_a_peer_or_is_named(held: bool
         candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))
         if not held:
             giver.application.states.clear()
-        taker.boot(blocks(2))  # its index begins after the cut
+        taker.boot(blocks(2))  # its index begins after the candidate's block
         taker.application.adopt(digest(1), candidate)
         assert list(taker.application.missing) == [digest(1)]
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Members that sign many digests under derived keys, in one process: silent and lying ones too."""
+"""Batch signing under derived keys in one process, including silent and Byzantine members."""
 
 from collections.abc import Callable
 
@@ -28,10 +28,10 @@ Change = Callable[[BatchMessage], BatchMessage | None]
 
 
 class Members:
-    """Everybody's machine, and the messages between them, in order."""
+    """Every member's batch signer, with in-order message delivery."""
 
-    def __init__(self, least: int, most: int) -> None:
-        self.group, shares = deal(least, most)
+    def __init__(self, min_signers: int, max_signers: int) -> None:
+        self.group, shares = deal(min_signers, max_signers)
         self.all = [
             BatchSigner(shares[i], 1, seeded(("member", i))) for i in self.group.identifiers
         ]
@@ -47,7 +47,7 @@ class Members:
         return SigningJob(draw(32), tuple(items))
 
     def play(self, member: int, effects: tuple[Effect, ...], now: Instant) -> Signed | None:
-        """Deliver until nothing is under way; return what was signed."""
+        """Deliver messages until none is pending, and return the signatures, if any."""
         queue, done = [(member, one) for one in effects], None
         while queue:
             sender, effect = queue.pop(0)
@@ -74,7 +74,7 @@ class Members:
 
 @pytest.mark.parametrize(("early", "messages"), [(True, 2 + 2), (False, 3 + 3 + 2 + 2)])
 def test_a_full_batch_takes_as_many_messages_as_one_digest(early: bool, messages: int) -> None:
-    """Two round trips; one, a call and its shares, where nonces were promised before."""
+    """Signing takes two round trips, or one if nonces were offered in advance."""
     counts = []
     for size in (1, MAX_DIGESTS):
         members = Members(3, 4)
@@ -91,7 +91,7 @@ def test_a_full_batch_takes_as_many_messages_as_one_digest(early: bool, messages
     assert counts == [messages, messages]
 
 
-def test_offers_of_the_dead_are_asked_for_again() -> None:
+def test_nonces_of_restarted_members_are_requested_again() -> None:
     members = Members(3, 4)
     job = members.job(2)
     for one in members.all:
@@ -108,7 +108,7 @@ def test_offers_of_the_dead_are_asked_for_again() -> None:
     members.check(job, done)
 
 
-def test_nobody_signs_what_it_does_not_want() -> None:
+def test_a_member_signs_only_jobs_it_has_approved() -> None:
     members = Members(3, 4)
     job, other = members.job(2), members.job(2, seed=1)
     for one in members.all[:2]:
@@ -116,7 +116,7 @@ def test_nobody_signs_what_it_does_not_want() -> None:
     now = Instant(0.0)
     assert members.play(0, members.all[0].lead(now, job.name), now) is None
     assert members.all[0].lead(now, other.name) == ()
-    # another digest under the same name: its shares fit nothing, and name who gave them
+    # a different digest under the same job name gives invalid shares that identify the sender
     members.all[2].want(SigningJob(job.name, other.items))
     assert members.play(0, members.all[0].tick(Instant(TIMEOUT_S)), Instant(TIMEOUT_S)) is None
     assert Refused(2, Reason.BAD_SHARE) in members.refused
@@ -127,13 +127,13 @@ def test_nobody_signs_what_it_does_not_want() -> None:
     members.check(job, done)
 
 
-@pytest.mark.parametrize("sin", ["silent", "silent after offering", "lies", "short"])
-def test_a_bad_member_costs_one_attempt(sin: str) -> None:
+@pytest.mark.parametrize("fault", ["silent", "silent after offering", "lies", "short"])
+def test_a_bad_member_costs_one_attempt(fault: str) -> None:
     members = Members(3, 4)
     job = members.job(3)
 
     def bad(message: BatchMessage) -> BatchMessage | None:
-        match sin, message:
+        match fault, message:
             case "silent", _:
                 return None
             case "silent after offering", Shares():
@@ -158,7 +158,7 @@ def test_a_bad_member_costs_one_attempt(sin: str) -> None:
     members.check(job, done)
 
 
-def test_a_nonce_gives_one_share() -> None:
+def test_a_nonce_is_used_for_only_one_share() -> None:
     members = Members(3, 4)
     job = members.job(1)
     for one in members.all:
@@ -170,7 +170,7 @@ def test_a_nonce_gives_one_share() -> None:
         assert again == Refused(0, Reason.SPENT_NONCE, "attempt 1")
 
 
-def test_frames_are_strict() -> None:
+def test_malformed_frames_are_rejected() -> None:
     members = Members(3, 4)
     job = members.job(2)
     for one in members.all:
@@ -198,6 +198,6 @@ NAME = b"\x07" * 32
         [1, 3, 1, NAME, 1, [["1", b""], ["2", b""], ["3", b""]]],
     ],
 )
-def test_what_only_looks_like_a_field_is_refused(fields: list[object]) -> None:
+def test_fields_of_the_wrong_type_are_rejected(fields: list[object]) -> None:
     with pytest.raises(RemoteFault):
         decode(msgpack.packb(fields))

@@ -1,4 +1,4 @@
-"""Whole key generations: they end with one key, or with the name of who spoiled them."""
+"""Complete key generation runs. Each ends with one group key or identifies the faulty member."""
 
 from collections.abc import Sequence
 
@@ -37,11 +37,11 @@ def test_honest_members_get_one_key(t: int, n: int, name: str) -> None:
     check_key_works(net.shares())
 
 
-def test_loss_and_repetition_do_not_matter() -> None:
+def test_key_generation_tolerates_lost_and_duplicated_messages() -> None:
     def lossy(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        return (word,) * net.chance.choice((0, 1, 1, 2))
+        return (message,) * net.chance.choice((0, 1, 1, 2))
 
     for seed in range(3):
         check_key_works(Ceremonies(3, 4, seed=seed, wire=lossy).run().shares())
@@ -79,59 +79,59 @@ def test_a_forged_record_is_refused() -> None:
             Recovery.decode(damaged).open(net.seeds[0])
 
 
-def test_missing_members_are_named() -> None:
+def test_missing_members_are_blamed() -> None:
     net = Ceremonies(5, 7, down={2, 5}).run()
     for i in set(range(7)) - {2, 5}:
         assert net.outcomes[i].faults == ((2, CeremonyFault.MISSING), (5, CeremonyFault.MISSING))  # type: ignore[union-attr]  # a Completed would fail the test
 
 
 @pytest.mark.parametrize("kind", [MessageKind.COMMIT, MessageKind.DEAL, MessageKind.CONFIRM])
-def test_a_member_that_falls_silent_is_named(kind: MessageKind) -> None:
+def test_a_member_that_falls_silent_is_blamed(kind: MessageKind) -> None:
     def wire(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        return () if sender == 1 and word.kind >= kind else (word,)
+        return () if sender == 1 and message.kind >= kind else (message,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.MISSING)
 
 
 def restarting(times: int, after: MessageKind) -> Wire:
-    """Let member 3 lose everything whenever another one has said a word, so many times."""
+    """Restart member 3, up to `times` times, when member 0 sends it a message of kind `after`."""
     lives = 0
 
     def wire(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
         nonlocal lives
-        if (sender, receiver, word.kind) == (0, 3, after) and lives < times:
+        if (sender, receiver, message.kind) == (0, 3, after) and lives < times:
             lives += 1
             draw = seeded(("life", lives))
             net.members[3] = Ceremony(net.terms, net.seeds[3], random_bytes=draw)
             net.perform(3, net.members[3].start(Instant(net.now)))
-        return (word,)
+        return (message,)
 
     return wire
 
 
 @pytest.mark.parametrize("after", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL])
-def test_a_member_that_restarts_takes_its_place_again(after: MessageKind) -> None:
+def test_a_member_that_restarts_rejoins_the_ceremony(after: MessageKind) -> None:
     net = Ceremonies(3, 4, wire=restarting(1, after)).run(25.0)
     check_key_works(net.shares())
 
 
-def test_a_member_that_restarts_again_and_again_is_named() -> None:
+def test_a_member_that_restarts_too_often_is_blamed() -> None:
     net = Ceremonies(3, 4, wire=restarting(2 * MAX_RESTARTS, MessageKind.COMMIT)).run()
     net.blamed(3, CeremonyFault.RESTARTED)
 
 
-def test_thirteen_members_that_take_turns_on_a_busy_machine_make_a_key() -> None:
-    """Each word takes seconds to be made, and some processes stand still longer than a step."""
+def test_thirteen_members_on_an_overloaded_machine_generate_a_key() -> None:
+    """Each message takes seconds to compute, and some members stall for longer than a step."""
 
     class Starved(Ceremonies):
-        def post(self, sender: int, receiver: int, word: CeremonyMessage) -> None:
+        def post(self, sender: int, receiver: int, message: CeremonyMessage) -> None:
             before = self.now
-            self.now += 1.4 * sender if word.kind is not MessageKind.HELLO else 0.0
-            super().post(sender, receiver, word)
+            self.now += 1.4 * sender if message.kind is not MessageKind.HELLO else 0.0
+            super().post(sender, receiver, message)
             self.now = before
 
     net = Starved(9, 13)
@@ -139,29 +139,29 @@ def test_thirteen_members_that_take_turns_on_a_busy_machine_make_a_key() -> None
     assert len(net.run(400.0).shares()) == 13
 
 
-def test_another_configuration_is_named() -> None:
+def test_a_member_with_another_configuration_is_blamed() -> None:
     net = Ceremonies(3, 4, others={3: b"\x02" * 32}).run()
     net.blamed(3, CeremonyFault.WRONG_CONFIG)
 
 
 def altered(kind: MessageKind, change: object, only_to: int | None = None) -> object:
-    """A wire on which member 1 signs something else in one step."""
+    """Return a transport on which member 1 signs an altered message in one step."""
 
     def wire(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        if sender != 1 or word.kind is not kind or only_to not in (None, receiver):
-            return (word,)
-        if forged.get(word.body) is None:
-            body = change(net, word.body)  # type: ignore[operator]  # a test's function
+        if sender != 1 or message.kind is not kind or only_to not in (None, receiver):
+            return (message,)
+        if forged.get(message.body) is None:
+            body = change(net, message.body)  # type: ignore[operator]  # a test's function
             if body is None:
                 return ()
-            forged[word.body] = net.forge(1, word, body)
-            forged[forged[word.body].body] = forged[word.body]
+            forged[message.body] = net.forge(1, message, body)
+            forged[forged[message.body].body] = forged[message.body]
         net.liars = {1}
         if only_to is None:
-            net.members[1]._messages[kind, 1] = forged[word.body]
-        return (forged[word.body],)
+            net.members[1]._messages[kind, 1] = forged[message.body]
+        return (forged[message.body],)
 
     forged: dict[bytes, CeremonyMessage] = {}
     return wire
@@ -182,7 +182,7 @@ def lower_threshold(net: Ceremonies, body: bytes) -> bytes:
 
 
 def rogue_key(net: Ceremonies, body: bytes) -> bytes | None:
-    """Wait for somebody else's constant term, and claim it with their proof."""
+    """Wait for another member's commitment, and send a copy of it with that member's proof."""
     said = net.members[1]._messages.get((MessageKind.COMMIT, 0))
     return said.body if said is not None else None
 
@@ -209,14 +209,14 @@ def identity_point(net: Ceremonies, body: bytes) -> bytes:
         (lambda net, body: b"", CeremonyFault.BAD_MESSAGE),
     ],
 )
-def test_a_bad_commitment_is_named(change: object, fault: CeremonyFault) -> None:
+def test_the_sender_of_a_bad_commitment_is_blamed(change: object, fault: CeremonyFault) -> None:
     net = Ceremonies(3, 4, wire=altered(MessageKind.COMMIT, change))  # type: ignore[arg-type]  # a wire
     net.run().blamed(1, fault)
 
 
 @pytest.mark.parametrize("only_to", [0, 2])
 @pytest.mark.parametrize("kind", [MessageKind.COMMIT, MessageKind.DEAL])
-def test_an_equivocating_member_is_named_by_all(kind: MessageKind, only_to: int) -> None:
+def test_an_equivocating_member_is_blamed_by_all(kind: MessageKind, only_to: int) -> None:
     changes = {MessageKind.COMMIT: other_proof, MessageKind.DEAL: other_box}
     wire = altered(kind, changes[kind], only_to)
     net = Ceremonies(3, 4, wire=wire).run()  # type: ignore[arg-type]  # a wire
@@ -227,12 +227,12 @@ def test_an_equivocating_member_is_named_by_all(kind: MessageKind, only_to: int)
 
 
 @pytest.mark.parametrize("only_to", [0, 2])
-def test_a_false_confirm_to_one_member_does_not_part_it_from_the_others(only_to: int) -> None:
+def test_a_false_confirmation_to_one_member_does_not_split_the_committee(only_to: int) -> None:
     wire = altered(MessageKind.CONFIRM, other_digest, only_to)
     check_key_works(Ceremonies(3, 4, wire=wire).run().shares())  # type: ignore[arg-type]  # a wire
 
 
-def test_a_false_confirm_to_all_is_named() -> None:
+def test_the_sender_of_a_false_confirmation_to_all_is_blamed() -> None:
     net = Ceremonies(3, 4, wire=altered(MessageKind.CONFIRM, other_digest))  # type: ignore[arg-type]  # a wire
     net.run().blamed(1, CeremonyFault.FALSE_CONFIRM)
 
@@ -253,50 +253,50 @@ def box_of_another_share(net: Ceremonies, body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("change", [other_box, box_of_another_share])
-def test_a_dealer_of_bad_shares_is_named(change: object) -> None:
+def test_a_dealer_of_bad_shares_is_blamed(change: object) -> None:
     net = Ceremonies(3, 4, wire=altered(MessageKind.DEAL, change))  # type: ignore[arg-type]  # a wire
     net.run().blamed(1)
 
 
-def test_a_dealer_that_does_not_answer_a_complaint_is_named() -> None:
+def test_a_dealer_that_does_not_answer_a_complaint_is_blamed() -> None:
     lie = altered(MessageKind.DEAL, other_box)
 
     def wire(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        silent = sender == 1 and word.kind not in (
+        silent = sender == 1 and message.kind not in (
             MessageKind.HELLO,
             MessageKind.COMMIT,
             MessageKind.DEAL,
         )
-        return () if silent else lie(net, sender, receiver, word)  # type: ignore[operator]  # a wire
+        return () if silent else lie(net, sender, receiver, message)  # type: ignore[operator]  # a wire
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.BAD_SHARE)
 
 
-def test_a_false_accuser_is_named() -> None:
+def test_a_false_accuser_is_blamed() -> None:
     def wire(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        if sender == 1 and word.kind is MessageKind.CONFIRM:
+        if sender == 1 and message.kind is MessageKind.CONFIRM:
             body = net.members[1]._copies(2)
             session = net.members[1]._session
             return (CeremonyMessage.make(session, MessageKind.COMPLAINT, body, net.seeds[1]),)
-        return (word,)
+        return (message,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.FALSE_COMPLAINT)
 
 
-def test_framing_with_forged_words_names_the_framer() -> None:
+def test_a_member_that_presents_forged_evidence_is_blamed() -> None:
     def wire(
-        net: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        if sender == 1 and word.kind is MessageKind.CONFIRM:
+        if sender == 1 and message.kind is MessageKind.CONFIRM:
             shown = net.members[1]._messages[MessageKind.COMMIT, 2]
             body = pack([2, 1, raise_threshold(net, shown.body), shown.signature])
             session = net.members[1]._session
             return (CeremonyMessage.make(session, MessageKind.EXPOSE, body, net.seeds[1]),)
-        return (word,)
+        return (message,)
 
     Ceremonies(3, 4, wire=wire).run().blamed(1, CeremonyFault.BAD_MESSAGE)
 
@@ -304,7 +304,7 @@ def test_framing_with_forged_words_names_the_framer() -> None:
 @pytest.mark.parametrize(
     "kind", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL, MessageKind.CONFIRM]
 )
-def test_every_flipped_byte_of_a_signed_body_names_its_author_or_changes_nothing(
+def test_a_flipped_byte_in_a_signed_body_blames_only_its_author(
     kind: MessageKind,
 ) -> None:
     size = {
@@ -324,7 +324,7 @@ def test_every_flipped_byte_of_a_signed_body_names_its_author_or_changes_nothing
                 assert [member for member, _ in outcome.faults] == [1], f"{kind.name} byte {at}"
 
 
-def test_a_word_not_signed_by_its_sender_is_ignored() -> None:
+def test_a_message_not_signed_by_its_sender_is_ignored() -> None:
     net = Ceremonies(3, 4)
     for member in net.members:
         member.start(0.0)  # type: ignore[arg-type]  # an Instant
@@ -334,7 +334,7 @@ def test_a_word_not_signed_by_its_sender_is_ignored() -> None:
     assert 1 in net.members[0].missing
 
 
-# ---- reshare: the old key, dealt anew
+# ---- resharing: new shares of the existing key
 
 
 def old_shares() -> list[KeyShare]:
@@ -342,7 +342,9 @@ def old_shares() -> list[KeyShare]:
 
 
 @pytest.mark.parametrize("dealers", [(0, 1, 2), (0, 1, 2, 3), (0, 2, 3)])
-def test_a_reshare_keeps_the_key_and_serves_who_lost_its_share(dealers: tuple[int, ...]) -> None:
+def test_a_reshare_keeps_the_key_and_gives_every_member_a_new_share(
+    dealers: tuple[int, ...],
+) -> None:
     old = old_shares()
     net = Ceremonies(3, 4, seed=6, old=old, dealers=dealers).run()
     new = net.shares()
@@ -376,14 +378,14 @@ def test_a_reshare_to_a_larger_committee() -> None:
         (MessageKind.DEAL, box_of_another_share),
     ],
 )
-def test_a_lying_dealer_of_a_reshare_is_named(kind: MessageKind, change: object) -> None:
+def test_a_byzantine_dealer_of_a_reshare_is_blamed(kind: MessageKind, change: object) -> None:
     wire = altered(kind, change)
     net = Ceremonies(3, 4, seed=6, old=old_shares(), dealers=(0, 1, 2), wire=wire)  # type: ignore[arg-type]  # a wire
     net.run().blamed(1)
 
 
-def test_a_dealer_of_another_share_is_named() -> None:
-    """A member that deals a share it does not hold cannot open the old verifying share."""
+def test_a_dealer_that_reshares_the_wrong_share_is_blamed() -> None:
+    """A member that deals a share it does not hold cannot match its old verifying share."""
     old = old_shares()
     strange = Ceremonies(3, 4, seed=7).run().shares()
     net = Ceremonies(3, 4, seed=6, old=old, dealers=(0, 1, 2))
@@ -391,18 +393,18 @@ def test_a_dealer_of_another_share_is_named() -> None:
     package = pack_package(other.members[1]._new_participant().round1())
 
     def wire(
-        _: Ceremonies, sender: int, receiver: int, word: CeremonyMessage
+        _: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
-        if sender == 1 and word.kind is MessageKind.COMMIT:
-            net.members[1]._messages[MessageKind.COMMIT, 1] = net.forge(1, word, package)
+        if sender == 1 and message.kind is MessageKind.COMMIT:
+            net.members[1]._messages[MessageKind.COMMIT, 1] = net.forge(1, message, package)
             return (net.members[1]._messages[MessageKind.COMMIT, 1],)
-        return (word,)
+        return (message,)
 
     net.wire, net.liars = wire, {1}
     net.run().blamed(1, CeremonyFault.BAD_PROOF)
 
 
-def test_a_silent_dealer_of_a_reshare_is_named() -> None:
+def test_a_silent_dealer_of_a_reshare_is_blamed() -> None:
     net = Ceremonies(3, 4, seed=6, old=old_shares(), dealers=(0, 1, 2), down={1})
     net.run().blamed(1, CeremonyFault.MISSING)
 

@@ -1,4 +1,4 @@
-"""Sealing by whole committees on virtual time: one round trip, loss, silence, lies, restarts."""
+"""Threshold signing of decision roots on virtual time, with loss, faulty members and restarts."""
 
 import dataclasses
 import random
@@ -41,7 +41,7 @@ def check_all_sealed(net: Net, views: Sequence[int], root: bytes = ROOT) -> None
 
 
 def shares_by_nonce(net: Net) -> None:
-    """No published nonce ever gave two different shares."""
+    """Assert that no published nonce was used for two different signature shares."""
     asked: dict[tuple[int, int, int, int], SignRequest] = {}
     spent: dict[tuple[int, int, int], int] = {}
     for sender, receiver, message in net.sent:
@@ -55,7 +55,7 @@ def shares_by_nonce(net: Net) -> None:
 
 
 @pytest.mark.parametrize(("t", "n"), SIZES)
-def test_a_seal_costs_one_round_trip(t: int, n: int) -> None:
+def test_a_signature_takes_one_round_trip(t: int, n: int) -> None:
     net = Net(t, n, through_bytes=True, delay=(0.05, 0.05))
     net.run(1.0)
     net.final(1, ROOT)
@@ -99,7 +99,7 @@ def test_loss_delay_and_late_finality(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_what_is_lost_is_asked_for_again_while_a_member_is_dead(seed: int) -> None:
+def test_lost_messages_are_requested_again_while_a_member_is_down(seed: int) -> None:
     chance = random.Random(seed)
 
     def lossy(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
@@ -129,32 +129,32 @@ def test_silent_members_up_to_n_minus_t(t: int, n: int) -> None:
 def test_attempts_are_bounded_with_silent_late_and_lying_signers(t: int, n: int, seed: int) -> None:
     chance = random.Random(seed)
     bad = chance.sample(range(1, n), n - t)
-    sins = {member: chance.choice(("silent", "liar", "late", "refuser")) for member in bad}
+    faults = {member: chance.choice(("silent", "liar", "late", "refuser")) for member in bad}
 
     def wire(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
-        sin = sins.get(sender)
-        if not isinstance(message, Share) or sin is None:
+        fault = faults.get(sender)
+        if not isinstance(message, Share) or fault is None:
             return (message,)
-        if sin == "liar":
+        if fault == "liar":
             return (dataclasses.replace(message, z=message.z ^ 1),)
-        if sin == "refuser":
+        if fault == "refuser":
             return (SigningRefusal(message.epoch, message.view, message.attempt, message.fresh),)
-        return () if sin == "silent" else (message,)
+        return () if fault == "silent" else (message,)
 
     net = Net(t, n, seed=seed, filter=wire, timing=SigningTiming(fallback_s=1000.0))
     net.run(0.5)
-    net.slow = {member: 2.0 for member, sin in sins.items() if sin == "late"}
+    net.slow = {member: 2.0 for member, fault in faults.items() if fault == "late"}
     net.final(n, ROOT)
     net.run(net.now + 60)
     check_all_sealed(net, [n])
     requests = [(r, m) for _, r, m in net.sent if isinstance(m, SignRequest)]
     assert len({m.attempt for _, m in requests}) <= n - t + 1
     blamed = {e.member for e in net.refusals(0) if e.reason is Reason.BAD_SHARE}
-    assert blamed <= {member for member, sin in sins.items() if sin == "liar"}
+    assert blamed <= {member for member, fault in faults.items() if fault == "liar"}
     shares_by_nonce(net)
 
 
-def test_a_liar_in_the_first_attempt_is_named_and_left_out() -> None:
+def test_the_sender_of_an_invalid_share_is_blamed_and_excluded() -> None:
     def lie(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
         if sender == 2 and isinstance(message, Share):
             return (dataclasses.replace(message, z=message.z ^ 1),)
@@ -172,7 +172,7 @@ def test_a_liar_in_the_first_attempt_is_named_and_left_out() -> None:
 
 
 def seal_times(net: Net, views: range, leader: int) -> list[float]:
-    """Finalise views one after the other; return how long those of one leader waited for a seal."""
+    """Finalize views in order and return the signing latency of those led by `leader`."""
     waited = []
     for view in views:
         began = net.now
@@ -187,7 +187,7 @@ def seal_times(net: Net, views: range, leader: int) -> list[float]:
 
 
 class Stingy(signer.SealSigner):
-    """Control: refuses nonces to whom it once promised enough, as a release before did."""
+    """Negative control: refuses nonces once enough are outstanding, as an older release did."""
 
     def _wanted(self, member: int) -> list[signer.Effect]:
         if self._pool.ahead(Identifier(member + 1)) >= MAX_AHEAD:
@@ -196,7 +196,7 @@ class Stingy(signer.SealSigner):
 
 
 @pytest.mark.parametrize("kind", [signer.SealSigner, Stingy])
-def test_a_leader_that_restarts_again_and_again_seals_as_quickly(
+def test_repeated_leader_restarts_do_not_slow_signing(
     kind: type[signer.SealSigner],
 ) -> None:
     net = Net(3, 4, seed=1, kind=kind)
@@ -213,7 +213,7 @@ def test_a_leader_that_restarts_again_and_again_seals_as_quickly(
         assert refused == []
 
 
-def test_a_leader_whose_nonces_were_lost_seals_as_quickly_again() -> None:
+def test_signing_latency_recovers_after_nonce_messages_were_lost() -> None:
     lossy = True
 
     def wire(_sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
@@ -226,7 +226,7 @@ def test_a_leader_whose_nonces_were_lost_seals_as_quickly_again() -> None:
     assert max(seal_times(net, range(49, 89), leader=2)) <= 0.25
 
 
-def test_asking_for_nonces_is_bounded_and_never_refused_for_long() -> None:
+def test_nonce_requests_are_rate_limited_only_briefly() -> None:
     net = Net(3, 4)
     net.run(1.0)
     asked, now = net.signers[0], Instant(net.now)
@@ -258,7 +258,7 @@ def test_a_restarted_signer_gives_no_share_for_earlier_nonces() -> None:
     assert all(message.fresh.boot == 2 for message in spent)
 
 
-def test_another_root_is_refused_and_named() -> None:
+def test_a_request_for_another_root_is_refused_and_reported() -> None:
     def lie(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
         if sender == 1 and isinstance(message, SignRequest):
             return (dataclasses.replace(message, root=b"\x0b" * 32),)
@@ -272,7 +272,7 @@ def test_another_root_is_refused_and_named() -> None:
     assert any(e.member == 1 and e.reason is Reason.OTHER_ROOT for e in net.refusals(2))
 
 
-def test_a_lock_of_an_earlier_life_forbids_another_digest() -> None:
+def test_a_lock_from_before_a_restart_forbids_signing_another_digest() -> None:
     net = Net(3, 4)
     net.locks[2, 1] = b"\x01" * 32
     net.boot(2, 2)
@@ -283,7 +283,7 @@ def test_a_lock_of_an_earlier_life_forbids_another_digest() -> None:
     check_all_sealed(net, [1])
 
 
-def test_forged_seal_and_stranger_are_refused() -> None:
+def test_a_forged_signature_and_a_non_member_are_rejected() -> None:
     net = Net(3, 4)
     net.run(0.5)
     net.final(1, ROOT)

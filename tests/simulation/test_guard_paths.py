@@ -1,4 +1,4 @@
-"""A guarded position on random crashes; `scripts/bench guard` plays a hundred of them."""
+"""A guarded position in random price crashes. `scripts/bench guard` runs a hundred of them."""
 
 import random
 
@@ -8,7 +8,7 @@ from tests.support.guard_chains import WISH
 from tests.support.guard_paths import draw, play, shares
 
 
-def test_no_position_is_lost_that_funds_and_lanes_could_save() -> None:
+def test_no_position_is_lost_that_available_funds_and_routes_could_save() -> None:
     chance = random.Random(7)
     found = shares([draw(chance) for _ in range(8)], WISH)
     assert found["savable"] >= 6
@@ -16,7 +16,7 @@ def test_no_position_is_lost_that_funds_and_lanes_could_save() -> None:
     assert found["unguarded_lost"] >= 6, "the control: without a guard most of them are lost"
 
 
-def test_it_spends_no_more_than_it_may() -> None:
+def test_the_guard_stays_within_its_spending_limit() -> None:
     chance = random.Random(3)
     wish = type(WISH)(WISH.floor_ppm, WISH.target_ppm, 1_000 * USD)
     for _ in range(3):

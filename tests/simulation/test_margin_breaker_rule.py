@@ -1,4 +1,4 @@
-"""Breakers inside agreed views: tripped by what was observed, told to chains, followed back."""
+"""Circuit breakers in the state transition: tripping, relaying to chains, and resetting."""
 
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
@@ -44,7 +44,7 @@ ALICE, BOB, CAROL = trader(1), trader(2), trader(3)
 
 
 def patient() -> Parameters:
-    """Return parameters under which the world's slow blocks are young."""
+    """Return parameters under which the model's chain state never counts as stale."""
     base = Parameters.devnet([A, B])
     limits = replace(base.breakers, state_soft_age_s=10**9, state_hard_age_s=10**9)
     return replace(base, breakers=limits)
@@ -52,7 +52,7 @@ def patient() -> Parameters:
 
 @dataclass
 class BreakerWorld(World):
-    """The world with the breaker rule alone; `forged` heads are seen by some members too."""
+    """The model with only the breaker rule. `forgers` members also report `forged` heads."""
 
     forged: tuple[SeenHead, ...] = ()
     forgers: int = 0
@@ -76,7 +76,7 @@ class BreakerWorld(World):
         return {trip.rule for trip in board}
 
     def tell(self, decision: Decision) -> None:
-        """Bring a change to the model of Breaker.vy."""
+        """Apply a breaker change to the model of Breaker.vy."""
         scope, action, level, nonce, until = fields(decision)
         model = self.chains[decision.chain]
         model.use("Breaker", decision.leaf)
@@ -112,7 +112,7 @@ def told(decisions: tuple[Decision, ...]) -> set[tuple[int, bytes, int, int]]:
     return {(d.chain, *fields(d)[:3]) for d in decisions}
 
 
-def test_a_price_far_from_its_mean_stops_entry_and_is_released() -> None:
+def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
     net = world()
     for _ in range(5):
         net.view(skip=20)
@@ -123,7 +123,7 @@ def test_a_price_far_from_its_mean_stops_entry_and_is_released() -> None:
         (c, ETH, int(a), 2) for c in (A, B) for a in (Action.OPEN, Action.INCREASE, Action.WITHDRAW)
     }
     assert told(made) == stop | {(c, ETH, int(Action.LIQUIDATE), 1) for c in (A, B)}
-    assert net.view().decisions == ()  # all are on their way
+    assert net.view().decisions == ()  # all changes are already pending
     for decision in made:
         net.tell(decision)
     assert net.view().decisions == ()
@@ -139,12 +139,12 @@ def test_a_price_far_from_its_mean_stops_entry_and_is_released() -> None:
     }
 
 
-def test_debts_that_insurance_cannot_pay_gate_withdrawals_for_their_blocks() -> None:
+def test_debt_above_the_insurance_fund_stops_withdrawals_for_the_hold_period() -> None:
     net = world()
     net.chains[A].set_balance(INSURANCE, net.token(A), 10_000 * USD)
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     assert net.view().decisions == ()
-    assert net.rules_of() == set()  # insurance is good for one alone
+    assert net.rules_of() == set()  # insurance covers this debt alone
     net.chains[B].set_position(BOB, ETH, 0, -2_000 * USD)
     made = net.view().decisions
     assert TripRule.NEGATIVE in net.rules_of()
@@ -164,13 +164,13 @@ def test_debts_that_insurance_cannot_pay_gate_withdrawals_for_their_blocks() -> 
     ("answers", "tripped"),
     [
         ([100, 100, 100, 100], False),
-        ([1, 100, 100, 100], False),  # f = 1: one liar stretches nothing
+        ([1, 100, 100, 100], False),  # f = 1: one Byzantine report cannot widen the spread
         ([100, 100, 101, 10**6], False),
         ([100, 100, 103, 103], True),
         ([100, 101, 104, 10**6], True),
     ],
 )
-def test_answers_that_lie_apart_make_a_price_uncertain(answers: list[int], tripped: bool) -> None:
+def test_widely_spread_reports_make_a_price_uncertain(answers: list[int], tripped: bool) -> None:
     net = world()
     net.answers = {ETH: [net.prices[ETH] * part // 100 for part in answers]}
     net.view()
@@ -178,11 +178,11 @@ def test_answers_that_lie_apart_make_a_price_uncertain(answers: list[int], tripp
     assert not tripped or "uncertain" in decode(net.snapshot.book.rules["breakers"]).board[0].why
 
 
-def test_a_price_that_nobody_saw_for_a_moment_is_no_fault_and_for_long_is() -> None:
+def test_a_missing_price_trips_the_breaker_only_after_a_while() -> None:
     net = world()
     seen = dict(net.prices)
     for seconds, tripped in ((1, False), (100, False), (19, False), (2, True)):
-        net.prices = {}  # every answer came too late
+        net.prices = {}  # every price response came too late
         net.view(skip=2 * seconds - 1)
         assert net.rules_of() == ({TripRule.ORACLE} if tripped else set())
     net.prices = seen
@@ -192,14 +192,14 @@ def test_a_price_that_nobody_saw_for_a_moment_is_no_fault_and_for_long_is() -> N
     assert net.rules_of() == set()
 
 
-def test_one_small_debt_or_a_house_that_is_short_for_a_moment_stops_nobody() -> None:
+def test_a_small_debt_or_a_brief_pool_deficit_trips_nothing() -> None:
     rules = (BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
     net = BreakerWorld(rules=rules, parameters=patient())
     net.deposit(CAROL, A, 1_000 * USD)
     net.deposit(HOUSE, A, 100 * USD)
     net.chains[B].set_position(ALICE, ETH, 0, 0)
-    net.chains[B].add_realised(ALICE, -50 * USD)  # nobody liquidates, nobody insures: 50 dollars
-    net.chains[B].add_realised(BOB, 5_000 * USD)  # who lost it has not closed yet
+    net.chains[B].add_realised(ALICE, -50 * USD)  # 50 dollars, neither liquidated nor insured
+    net.chains[B].add_realised(BOB, 5_000 * USD)  # the losing side has not closed yet
     net.chains[B].add_realised(HOUSE, -4_950 * USD)
     net.view()
     assert net.snapshot.margins[HOUSE].equity < 0
@@ -209,7 +209,7 @@ def test_one_small_debt_or_a_house_that_is_short_for_a_moment_stops_nobody() -> 
 
 
 def stopped_world() -> tuple[BreakerWorld, tuple[Decision, ...]]:
-    """Return a world whose withdrawals have just been stopped, and the changes that say so."""
+    """Return a model whose withdrawals were just stopped, and the breaker changes for that."""
     net = world()
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     made = net.view().decisions
@@ -217,13 +217,13 @@ def stopped_world() -> tuple[BreakerWorld, tuple[Decision, ...]]:
 
 
 def later(net: BreakerWorld) -> tuple[Decision, ...]:
-    """Decide a view after some seconds: eighty of them outlast what nobody brings."""
+    """Finalize a view after a delay. Eighty such delays outlast an undelivered decision."""
     for chain in net.chains.values():
         chain.elapse(MIN_LIFE_S // 30)
     return net.view().decisions
 
 
-def test_a_change_that_nobody_brought_is_worth_nothing_once_all_is_well() -> None:
+def test_an_undelivered_stop_is_superseded_once_the_breaker_resets() -> None:
     net, stops = stopped_world()
     assert {fields(one)[2:4] for one in stops} == {(2, 1)}
     net.chains[B].set_position(ALICE, ETH, 0, 0)
@@ -233,13 +233,13 @@ def test_a_change_that_nobody_brought_is_worth_nothing_once_all_is_well() -> Non
     newest = {one.chain: one for one in made if fields(one)[1] == Action.WITHDRAW}
     assert {fields(one)[2] for one in newest.values()} == {BreakerLevel.CLOSED}
     for one in newest.values():
-        net.tell(one)  # the contract takes rising numbers only, so the old stop is dead
+        net.tell(one)  # the contract accepts only increasing nonces, so the old stop is void
         assert fields(one)[3] > 1
     for _ in range(80):
         assert not [one for one in later(net) if fields(one)[1] == Action.WITHDRAW]
 
 
-def test_a_stop_ends_by_itself_and_is_told_again_while_it_holds() -> None:
+def test_a_stop_expires_and_is_renewed_while_its_cause_persists() -> None:
     net, stops = stopped_world()
     for one in stops:
         assert 0 < fields(one)[4] - net.chains[one.chain].now <= HELD_S + 5
@@ -252,7 +252,7 @@ def test_a_stop_ends_by_itself_and_is_told_again_while_it_holds() -> None:
     assert {fields(one)[2:4] for one in again} == {(2, 2)}
 
 
-def test_broken_finality_curses_a_chain_until_governance_lifts_it() -> None:
+def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
     net = world()
     old = net.chains[B].head()
     net.view()
@@ -276,7 +276,7 @@ def test_broken_finality_curses_a_chain_until_governance_lifts_it() -> None:
     assert net.rules_of() == set()
 
 
-def test_an_old_state_is_told_to_its_own_chain_only() -> None:
+def test_stale_state_trips_the_breaker_of_that_chain_only() -> None:
     net = BreakerWorld(rules=(BreakerRule(),))
     net.view()
     for _ in range(70):
@@ -291,7 +291,7 @@ def test_an_old_state_is_told_to_its_own_chain_only() -> None:
 PAUSE = {int(action) for action, _ in GRADES[TripRule.PAUSE]}
 
 
-def test_a_pause_of_the_hub_is_told_to_every_other_chain_and_its_grace_too() -> None:
+def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> None:
     net = world()
     paused(net.chains[A])
     made = net.view().decisions
@@ -317,11 +317,11 @@ def test_a_pause_of_the_hub_is_told_to_every_other_chain_and_its_grace_too() -> 
     assert net.rules_of() == set()
 
 
-def test_a_pause_of_another_chain_or_of_a_scope_is_that_chains_own() -> None:
+def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
     net = world()
     paused(net.chains[B])
     paused(net.chains[B], ETH)
-    assert net.view().decisions == ()  # B holds it itself; A is not concerned
+    assert net.view().decisions == ()  # B enforces it itself, and A is not affected
     board = decode(net.snapshot.book.rules["breakers"]).board
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.PAUSE, chain_scope(B))]
     paused(net.chains[A], ETH)
@@ -329,7 +329,7 @@ def test_a_pause_of_another_chain_or_of_a_scope_is_that_chains_own() -> None:
 
 
 def everything(**limits: Any) -> World:
-    """Return a world in which breakers meet the rules that they hold back."""
+    """Return a model with the breaker rule and the rules that it restricts."""
     base = patient()
     parameters = replace(base, breakers=replace(base.breakers, **limits))
     rules = (BreakerRule(), ReleaseRule(), CreditRule(), AwardRule())
@@ -351,13 +351,16 @@ def test_nothing_is_granted_on_a_chain_that_paused_itself() -> None:
     net.request_credit(ALICE, 100 * USD)
     for _ in range(3):
         net.view()
-        assert not kinds(net) & {"Release", "Credit"}  # the credit waits: the pause is on its way
+        assert not kinds(net) & {
+            "Release",
+            "Credit",
+        }  # the credit waits while the pause is being relayed
     paused(net.chains[A], now=False, liquidate_at=1)
     net.view()
     assert "Release" in kinds(net)
 
 
-def test_no_task_is_made_in_a_chains_grace() -> None:
+def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
     until = GENESIS_MS // 1000 + 40
     for liquidate_at, tasks in ((until, False), (1, True)):
         net = everything()
@@ -375,7 +378,7 @@ def test_no_task_is_made_in_a_chains_grace() -> None:
 
 
 def thin(net: World, depth: int) -> World:
-    """Return the world with another depth of every traded market, µUSD."""
+    """Return the model with every market's depth capped at `depth` µUSD."""
     margin = net.parameters.margin
     shallow = tuple(replace(u, depth=min(u.depth, depth)) for u in margin.underlyings)
     net.parameters = replace(net.parameters, margin=replace(margin, underlyings=shallow))
@@ -384,13 +387,13 @@ def thin(net: World, depth: int) -> World:
 
 
 def crowd(net: World, members: int = 20) -> None:
-    """Let accounts stand one after another below the price, each to be liquidated a bit later."""
+    """Add accounts whose liquidation prices are staggered just below the current price."""
     for i in range(members):
         net.deposit(trader(100 + i), A, (300 + 20 * i) * USD)
         net.chains[B].set_position(trader(100 + i), ETH, 2 * UNIT, -4_000 * USD)
 
 
-def test_liquidations_that_would_feed_themselves_slow_entry_and_liquidation() -> None:
+def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
     slow = {int(a) for a in (Action.OPEN, Action.INCREASE, Action.LIQUIDATE)}
     deep, shallow = everything(), thin(everything(), 100_000 * USD)
     for net in (deep, shallow):
@@ -410,7 +413,7 @@ def test_liquidations_that_would_feed_themselves_slow_entry_and_liquidation() ->
     assert board == ()
 
 
-def test_bad_debt_at_a_probed_fall_is_compared_with_the_insurance_fund() -> None:
+def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() -> None:
     for fund, begin, tripped in ((10_000, 0, False), (10, 0, True), (10, 10**12, False)):
         net = everything(bad_debt_begin=begin)
         net.chains[A].set_balance(INSURANCE, net.token(A), fund * USD)
@@ -421,7 +424,7 @@ def test_bad_debt_at_a_probed_fall_is_compared_with_the_insurance_fund() -> None
         assert not tripped or "bad debt" in board[0].why
 
 
-def test_a_slowed_increase_needs_more_and_a_slowed_window_closes_less() -> None:
+def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
     largest = {}
     for slowed in (False, True):
         net = everything(cascade_ppm=10**12, insurance_ppm=10**12)
@@ -429,7 +432,7 @@ def test_a_slowed_increase_needs_more_and_a_slowed_window_closes_less() -> None:
             for action in (Action.INCREASE, Action.LIQUIDATE):
                 graded(net.chains[B], EVERYWHERE, int(action), int(BreakerLevel.SLOW), 1, 0)
         low, high = 0, 10_000
-        while high - low > 1:  # the largest credit that is given
+        while high - low > 1:  # binary search for the largest credit that is granted
             asked = (low + high) // 2
             one = deepcopy(net)
             one.request_credit(ALICE, asked * USD)
@@ -444,7 +447,7 @@ def test_a_slowed_increase_needs_more_and_a_slowed_window_closes_less() -> None:
     assert largest[False][1] > window // 4 >= largest[True][1] > window // 5
 
 
-def test_a_price_far_from_its_mean_holds_back_who_stands_in_it() -> None:
+def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:
     net = everything()
     net.deposit(trader(2), A, 500 * USD)
     net.chains[B].set_position(ALICE, ETH, UNIT, -2_000 * USD)
@@ -456,25 +459,25 @@ def test_a_price_far_from_its_mean_holds_back_who_stands_in_it() -> None:
     made = [net.view(skip=20)]
     made += [net.view() for _ in range(3)]
     released = {fields(d)[0] for one in made for d in one.decisions if d.kind == "Release"}
-    assert released == {trader(2)}  # no position, so no price is asked
+    assert released == {trader(2)}  # it has no position, so the price does not matter
     net.request_credit(ALICE, 10 * USD)
     net.view()
     assert "Credit" not in kinds(net)
     net.prices[ETH] = net.prices[ETH] * 100 // 120
     for chain in net.chains.values():
-        chain.elapse(2 * MIN_LIFE_S)  # what stopped them has not been brought
+        chain.elapse(2 * MIN_LIFE_S)  # the undelivered stop expires
     for _ in range(60):
         net.view()
     assert ALICE in {fields(d)[0] for d in net.sealed if d.kind == "Release"}
 
 
-# --- chains that nobody can rely on ---------------------------------------------------------------
+# --- halted and stale chains -------------------------------------------------------------------
 
 
-def test_collateral_of_a_cursed_chain_secures_nothing_elsewhere() -> None:
+def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
     for cursed in (False, True):
         net = everything()
-        net.deposit(trader(3), B, 10_000 * USD)  # perhaps it never happened
+        net.deposit(trader(3), B, 10_000 * USD)  # this deposit may have been reorged away
         net.deposit(trader(3), A, 50 * USD)
         net.chains[A].set_position(trader(3), ETH, UNIT // 100, -20 * USD)
         net.view()
@@ -488,7 +491,7 @@ def test_collateral_of_a_cursed_chain_secures_nothing_elsewhere() -> None:
         assert served == ({ALICE} if cursed else {ALICE, trader(3)})
 
 
-def test_a_gain_on_a_cursed_chain_secures_nothing_elsewhere() -> None:
+def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
     for cursed in (False, True):
         net = everything(cascade_ppm=10**12)
         net.deposit(trader(3), A, 1_000 * USD)
@@ -499,13 +502,13 @@ def test_a_gain_on_a_cursed_chain_secures_nothing_elsewhere() -> None:
         net.request_withdraw(trader(3), A, 900 * USD)
         net.view()
         assert ("Release" in kinds(net)) != cursed
-        if cursed:  # its own collateral still answers for its position
+        if cursed:  # collateral on the healthy chain still backs the position
             net.request_withdraw(trader(3), A, 100 * USD)
             net.view()
             assert "Release" in kinds(net)
 
 
-def test_collateral_of_a_chain_not_heard_of_for_the_hard_age_secures_nothing_elsewhere() -> None:
+def test_collateral_on_a_chain_past_the_hard_age_limit_does_not_count_elsewhere() -> None:
     for hard, given in ((10**9, True), (60, False)):
         net = everything(state_hard_age_s=hard)
         net.deposit(trader(3), A, 10_000 * USD)
@@ -518,7 +521,7 @@ def test_collateral_of_a_chain_not_heard_of_for_the_hard_age_secures_nothing_els
         assert ("Credit" in kinds(net)) == given
 
 
-def test_no_result_is_cleared_while_a_chain_is_cursed() -> None:
+def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
     net = World(rules=(BreakerRule(), TransferRule()), parameters=patient())
     net.deposit(ALICE, A, 100 * USD)
     net.chains[B].add_realised(ALICE, -50 * USD)
@@ -532,11 +535,11 @@ def test_no_result_is_cleared_while_a_chain_is_cursed() -> None:
     assert [decision.kind for decision in net.sealed] == ["Transfer"]
 
 
-# --- what leaves ----------------------------------------------------------------------------------
+# --- outflow limits ----------------------------------------------------------------------------
 
 
 def banked(left_ppm: int, **limits: Any) -> World:
-    """Return a world in which a share of a big vault is left, whoever took the rest."""
+    """Return a model in which only `left_ppm` of a large vault's balance remains."""
     net = everything(**limits)
     token = net.token(A)
     for i in range(10):
@@ -550,7 +553,7 @@ def banked(left_ppm: int, **limits: Any) -> World:
     return net
 
 
-def test_too_much_that_leaves_a_vault_stops_its_token_until_the_window_ends() -> None:
+def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends() -> None:
     net = banked(600_000)
     scope = net.token(A).rjust(32, b"\0")
     board = decode(net.snapshot.book.rules["breakers"]).board
@@ -563,7 +566,7 @@ def test_too_much_that_leaves_a_vault_stops_its_token_until_the_window_ends() ->
         action, level, nonce, until = fields(decision)[1:]
         net.chains[A].use("Breaker", decision.leaf)
         graded(net.chains[A], scope, action, level, nonce, until)
-    net.deposit(trader(49), A, 10**6 * USD)  # what comes back does not reopen it early
+    net.deposit(trader(49), A, 10**6 * USD)  # new deposits do not reset the breaker early
     net.view(skip=20)
     assert "Release" not in kinds(net)
     net.view(skip=2 * net.parameters.breakers.outflow_window_s)
@@ -575,12 +578,12 @@ def test_too_much_that_leaves_a_vault_stops_its_token_until_the_window_ends() ->
 @pytest.mark.parametrize(
     ("left_ppm", "limits"), [(710_000, {}), (0, {"outflow_begin": 2_000_000 * USD})]
 )
-def test_what_may_leave_trips_nothing(left_ppm: int, limits: dict[str, int]) -> None:
+def test_outflow_within_the_limit_trips_nothing(left_ppm: int, limits: dict[str, int]) -> None:
     net = banked(left_ppm, **limits)
     assert decode(net.snapshot.book.rules["breakers"]).board == ()
 
 
-def test_who_moves_in_and_out_uses_nothing_up() -> None:
+def test_withdrawing_and_redepositing_does_not_use_up_the_outflow_limit() -> None:
     net = everything()
     token = net.token(A)
     net.deposit(trader(50), A, 1_000_000 * USD)
@@ -593,7 +596,7 @@ def test_who_moves_in_and_out_uses_nothing_up() -> None:
             assert decode(net.snapshot.book.rules["breakers"]).board == ()
 
 
-def test_a_state_of_the_first_release_is_read_and_written_alike() -> None:
+def test_breaker_state_of_the_first_release_round_trips() -> None:
     raw = msgpack.packb([[], [[ETH, [[1, 2]]]], [[A, [[3, b"x"]]]], []])
     memory = decode(raw)
     assert memory == BreakerMemory(samples={ETH: ((1, 2),)}, cuts={A: ((3, b"x"),)})

@@ -1,4 +1,4 @@
-"""The clearing sum checked while the node runs: it holds, and every way to break it shows."""
+"""The node's runtime conservation check passes normally and detects each kind of imbalance."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ ALICE = trader(1)
 
 @dataclass
 class Tokens:
-    """A chain's token contracts, which count for themselves; `held` is changed by thieves."""
+    """Fake token contracts that report vault balances, reduced by `stolen`."""
 
     world: World
     stolen: int = 0
@@ -57,9 +57,9 @@ async def checked(net: World, **broken: object) -> tuple[tuple[str, ...], str]:
     return found, metrics.exposition().decode()
 
 
-async def test_the_sum_holds_and_is_shown() -> None:
+async def test_the_check_passes_and_is_exported_as_metrics() -> None:
     net = world()
-    for _ in range(6):  # the loss moves from the vault of the loser
+    for _ in range(6):  # the loss is transferred out of the loser's balance
         found, shown = await checked(net)
         assert found == ()
         assert "keeper_clearing_faults 0.0" in shown
@@ -80,7 +80,7 @@ BREAKS: list[tuple[Callable[[World], None], str]] = [
 
 
 @pytest.mark.parametrize(("broken", "word"), BREAKS)
-async def test_a_unit_out_of_nowhere_is_noticed(broken: Callable[[World], None], word: str) -> None:
+async def test_an_unbacked_unit_is_detected(broken: Callable[[World], None], word: str) -> None:
     net = world()
     broken(net)
     net.view()
@@ -89,7 +89,7 @@ async def test_a_unit_out_of_nowhere_is_noticed(broken: Callable[[World], None],
     assert f"keeper_clearing_faults {len(found)}.0" in shown
 
 
-async def test_missing_tokens_are_noticed_and_gifts_are_not() -> None:
+async def test_missing_tokens_are_a_fault_and_donations_are_not() -> None:
     net = world()
     found, _ = await checked(net, stolen=1)
     assert ["the vault holds" in text for text in found] == [True]
@@ -97,7 +97,7 @@ async def test_missing_tokens_are_noticed_and_gifts_are_not() -> None:
     assert found == ()
 
 
-async def test_a_silent_chain_is_counted_and_the_other_sums_are_checked() -> None:
+async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() -> None:
     net = world()
     found, shown = await checked(net, down=True)
     assert found == ()

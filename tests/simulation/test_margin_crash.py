@@ -1,7 +1,7 @@
-"""A crash through the product's own rules: −30 %, all closed, and every unit accounted for.
+"""A 30 % price crash under the real clearing rules, with all positions closed and funds conserved.
 
-Longs lose what shorts win. Who cannot pay is paid for by the insurance fund, then by the winners
-pro rata; the clearing sum is checked in every view on the way.
+Longs lose what shorts win. Bad debt is covered by the insurance fund, then by the winners pro rata.
+Conservation is checked in every view.
 """
 
 import random
@@ -35,7 +35,7 @@ PARAMETERS = replace(BASE, clearing=replace(BASE.clearing, netting_ticks=1, tran
 
 
 def crowd(seed: int, fund: int) -> tuple[World, dict[bytes, int]]:
-    """Return a world of longs and shorts of equal sizes, and what each put in, µUSD."""
+    """Return a model with equally sized longs and shorts, and each account's deposit in µUSD."""
     draw, net = random.Random(seed), World(rules=(TransferRule(),), parameters=PARAMETERS)
     deposits: dict[bytes, int] = {}
     for i in range(PAIRS):
@@ -53,7 +53,7 @@ def crowd(seed: int, fund: int) -> tuple[World, dict[bytes, int]]:
 
 
 def checked_view(net: World) -> int:
-    """Decide a view, bring what it decided, check every sum; return how many decisions it made."""
+    """Finalize a view, apply its decisions, check conservation, and return the decision count."""
     made = net.view().decisions
     for decision in made:
         net.bring(decision)
@@ -73,7 +73,7 @@ def has(net: World, account: bytes) -> int:
 
 
 @pytest.mark.parametrize(("seed", "fund"), [(1, 300_000 * USD), (2, 10**7 * USD)])
-def test_a_crash_leaves_every_unit_somewhere(seed: int, fund: int) -> None:
+def test_funds_are_conserved_in_a_crash(seed: int, fund: int) -> None:
     net, deposits = crowd(seed, fund)
     net.prices[ETH] = PRICE * E8 * 70 // 100
     profits = {who: net.close(who) for who in deposits if who != INSURANCE}
@@ -90,7 +90,7 @@ def test_a_crash_leaves_every_unit_somewhere(seed: int, fund: int) -> None:
     shared = sum(gain - (has(net, who) - deposits[who]) for who, gain in won.items())
     assert bad_debt > 100_000 * USD
     assert insured == min(fund, bad_debt)
-    assert shared == bad_debt - insured  # what the fund could not, the winners bear, to the unit
+    assert shared == bad_debt - insured  # the winners bear exactly what the fund could not cover
     assert (shared > 0) == (seed == 1)
     for who, gain in profits.items():
         if gain < 0:
@@ -100,7 +100,7 @@ def test_a_crash_leaves_every_unit_somewhere(seed: int, fund: int) -> None:
     assert sum(has(net, who) for who in deposits) == sum(deposits.values())
 
 
-def test_the_engine_sees_the_same_hole_as_the_clearing() -> None:
+def test_the_margin_engine_and_clearing_agree_on_the_bad_debt() -> None:
     net, deposits = crowd(3, 0)
     crashed = PRICE * E8 * 70 // 100
     prices = dict(net.prices) | {ETH: crashed}
@@ -109,7 +109,7 @@ def test_the_engine_sees_the_same_hole_as_the_clearing() -> None:
     for who in deposits:
         legs = net.snapshot.legs.get(who, ())
         rows = [(rate._replace(weight=10**6), *rest) for rate, *rest in engine.rows(legs)]
-        hole += max(0, -engine.margin(rows).equity)  # before haircuts, as cash is
+        hole += max(0, -engine.margin(rows).equity)  # before haircuts, like cash
     net.prices[ETH] = crashed
     profits = {who: net.close(who) for who in deposits if who != INSURANCE}
     assert hole == sum(max(0, -deposits[who] - gain) for who, gain in profits.items())

@@ -1,4 +1,4 @@
-"""Parameters change inside agreed views: by a step, after the delay, or not at all."""
+"""Governed parameter changes take effect after a delay, and only if the step is small enough."""
 
 from dataclasses import replace
 from typing import Any
@@ -60,7 +60,7 @@ def state(net: World) -> governance.Governed:
     return governance.decode(net.snapshot.book.rules[governance.STATE])
 
 
-def test_a_step_is_in_force_after_its_delay_for_every_computation() -> None:
+def test_a_change_applies_to_every_computation_after_its_delay() -> None:
     net = world()
     propose(net, STEP.encode())
     wait(net, DELAY - 5)
@@ -79,10 +79,10 @@ def test_a_step_is_in_force_after_its_delay_for_every_computation() -> None:
     mmr, before = (one.snapshot.margins[trader(1)].mmr for one in (net, other))
     assert mmr - before == STEP.margin.leg_cost - MARGIN.leg_cost
     wait(net, 10**4)
-    assert in_force(net) == STEP  # and it stays; the same proposal is not judged again
+    assert in_force(net) == STEP  # it stays in force, and the proposal is not evaluated again
 
 
-def test_the_next_step_is_measured_from_the_set_in_force() -> None:
+def test_the_next_step_is_measured_from_the_current_parameters() -> None:
     net = world()
     propose(net, STEP.encode())
     wait(net, DELAY)
@@ -107,7 +107,7 @@ def test_the_next_step_is_measured_from_the_set_in_force() -> None:
         (bytes(4_096), "parameters"),
     ],
 )
-def test_what_is_no_step_is_refused_with_its_reason(raw: bytes, why: str) -> None:
+def test_an_invalid_proposal_is_rejected_with_its_reason(raw: bytes, why: str) -> None:
     net = world()
     propose(net, raw)
     assert state(net) == governance.Governed()
@@ -119,7 +119,7 @@ def test_what_is_no_step_is_refused_with_its_reason(raw: bytes, why: str) -> Non
     assert in_force(net) == STEP
 
 
-def test_a_proposal_that_nobody_could_agree_on_in_time_expires() -> None:
+def test_a_proposal_that_is_not_adopted_in_time_expires() -> None:
     net = world()
     propose(net, STEP.encode())
     wait(net, DELAY + EXPIRY + 1)  # the network was down
@@ -145,18 +145,18 @@ def test_a_newer_proposal_replaces_and_an_empty_one_withdraws() -> None:
     assert in_force(net) == other
 
 
-def test_only_the_hubs_breaker_is_heard() -> None:
+def test_only_proposals_from_the_hubs_breaker_contract_count() -> None:
     net = world()
     propose(net, STEP.encode(), B)
     wait(net, DELAY)
     assert in_force(net) == BASE
     net.chains[A].log("Vault", "ParametersProposed(uint64,bytes)", [], ["bytes"], STEP.encode())
     net.chains[A].log("Breaker", "ParametersProposed(uint64,bytes)", [], ["uint64"], 7)
-    wait(net, DELAY)  # neither another contract nor a malformed record
+    wait(net, DELAY)  # ignores both another contract's log and a malformed one
     assert in_force(net) == BASE
 
 
-def test_every_keeper_says_the_same() -> None:
+def test_parameter_changes_are_deterministic() -> None:
     roots = set()
     for _ in range(2):
         net = world()

@@ -1,4 +1,4 @@
-"""Margins kept from one view to the next are those computed anew, and few are computed."""
+"""Incrementally updated margins equal a full recomputation and need fewer computations."""
 
 import random
 from collections.abc import Iterable
@@ -28,7 +28,7 @@ def legs(draw: random.Random) -> tuple[Leg, ...]:
 
 
 def moved(marks: Marks, draw: random.Random) -> Marks:
-    """Return the next tick: mostly only older, sometimes with a price or a funding that moved."""
+    """Return the next tick's marks: older, and sometimes with a changed price or funding."""
     prices, funding = dict(marks.prices), dict(marks.funding)
     if draw.random() < 0.4:
         market = draw.choice(sorted(prices))
@@ -50,7 +50,7 @@ class CountingEngine(Engine):
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_kept_margins_are_those_computed_anew(seed: int) -> None:
+def test_incremental_margins_equal_a_full_recomputation(seed: int) -> None:
     draw = random.Random(seed)
     marks = Marks(
         support.PRICES, support.funding(draw), support.parameters(local=seed == 2), support.AGES
@@ -69,7 +69,7 @@ def test_kept_margins_are_those_computed_anew(seed: int) -> None:
     assert saved > 40 * 80 // 3
 
 
-def test_what_follows_from_margins_is_made_once_for_the_same_ones() -> None:
+def test_derived_values_are_cached_while_margins_and_inputs_are_unchanged() -> None:
     marks = Marks(support.PRICES, {}, support.parameters(), support.AGES)
     held = {keccak(b"a"): legs(random.Random(5))}
     one, other, made = object(), object(), []

@@ -1,5 +1,7 @@
-"""Real markets: λ with J covers the worst path of crash days, a √time-only rule does not; books of
-thousands of positions under −30 % keep every unit accounted for.
+"""The latency haircut on historical market data, and conservation in a large simulated crash.
+
+With its jump term, the haircut covers the worst price path of crash days; √time scaling alone does
+not. Funds are conserved when thousands of positions face a 30 % crash.
 """
 
 import csv
@@ -74,7 +76,7 @@ def test_the_haircut_covers_the_worst_path_of_every_day(day: str, minutes: int) 
 
 
 @pytest.mark.parametrize("minutes", [5, 20])
-def test_the_root_of_time_alone_fails_on_the_crash(minutes: int) -> None:
+def test_square_root_of_time_scaling_alone_fails_on_the_crash(minutes: int) -> None:
     worst = worst_path_ppm(crash_day(), minutes)
     assert worst > 50_000  # the crash is in the data
     assert haircut(minutes, jumps=False) < worst
@@ -96,8 +98,8 @@ def test_an_hour_of_bitcoin_never_exceeded_its_bucket() -> None:
     assert int(worst * PPM) <= latency_haircut(MARGIN.latency, btc, 3_600)
 
 
-def test_slow_bridges_are_beyond_every_bucket() -> None:
-    """Real transfers: what takes as long as the slowest percent has no value as margin."""
+def test_the_slowest_bridge_transfers_get_a_full_haircut() -> None:
+    """On real transfer times, collateral as slow as the 99th percentile has no margin value."""
     times = sorted(int(r["time_difference"]) for r in rows("nomad_cctxs_withdrawals"))
     assert len(times) == 4_482
     slow = times[len(times) * 99 // 100]
@@ -131,15 +133,13 @@ class Desk:
 
 
 @pytest.mark.parametrize(("seed", "sides"), [(1, (1, -1)), (2, (1, -1, -1)), (3, (1, 1, -1))])
-def test_a_book_under_minus_thirty_percent_accounts_for_every_unit(
-    seed: int, sides: tuple[int, ...]
-) -> None:
+def test_funds_are_conserved_in_a_thirty_percent_crash(seed: int, sides: tuple[int, ...]) -> None:
     desk, bonus = Desk(seed, 13_000, sides), 5_000
     crashed = desk.price * 70 // 100
     bad_debt = 0
-    sick = [a for a in sorted(desk.size) if desk.cash[a] + desk.pnl(a, crashed) <= 0]
-    assert len(sick) > 1_000
-    for account in sick:  # close whole: realise, pay the keeper from what is left, book the rest
+    insolvent = [a for a in sorted(desk.size) if desk.cash[a] + desk.pnl(a, crashed) <= 0]
+    assert len(insolvent) > 1_000
+    for account in insolvent:  # close fully: realise PnL, pay the keeper, record any bad debt
         desk.move(account, desk.pnl(account, crashed))
         left = desk.cash[account]
         fee = max(0, min(left, abs(desk.size[account]) * crashed // 10**10 * bonus // PPM))
@@ -149,7 +149,7 @@ def test_a_book_under_minus_thirty_percent_accounts_for_every_unit(
         if left < 0:
             desk.cash[account] = 0
         del desk.size[account]
-    assert sum(desk.cash.values()) == desk.deposits + bad_debt  # the hole is exactly the bad debt
+    assert sum(desk.cash.values()) == desk.deposits + bad_debt  # the difference is the bad debt
 
     profits = {a: desk.pnl(a, crashed) for a in desk.size}
     insured = min(bad_debt, desk.cash[b"insurance"])
@@ -161,8 +161,8 @@ def test_a_book_under_minus_thirty_percent_accounts_for_every_unit(
         del desk.size[account]
     uncovered = bad_debt - insured - sum(shares.values())
     assert bad_debt > 2_000_000 * PPM
-    assert (uncovered > 0) == (sides == (1, 1, -1))  # winners too few for so many losers
-    desk.cash[b"venue"] -= uncovered  # the venue's own account is the other side of the rest
+    assert (uncovered > 0) == (sides == (1, 1, -1))  # too few winners to cover the losses
+    desk.cash[b"venue"] -= uncovered  # the venue's own account absorbs the rest
     assert sum(desk.cash.values()) == desk.deposits
     for account in sorted(desk.size):
         desk.move(account, desk.pnl(account, crashed))

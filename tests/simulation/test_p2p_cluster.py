@@ -1,4 +1,4 @@
-"""Agreement shell, sync and followers over the simulated network, on virtual time."""
+"""The consensus service, history sync and followers on the simulated network, on virtual time."""
 
 from collections.abc import Callable
 from typing import Any
@@ -34,7 +34,7 @@ def committee() -> Committee:
 
 
 class Cluster:
-    """Four keepers and a follower on one world."""
+    """Four keepers and a follower on one simulated network."""
 
     def __init__(self, nursery: trio.Nursery, world: SimulatedWire) -> None:
         self.nursery, self.world = nursery, world
@@ -110,7 +110,7 @@ def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_decides_in_bad_weather(seed: int) -> None:
+def test_blocks_are_finalized_despite_loss_duplication_and_reordering(seed: int) -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(15)
         cluster.world.set_faults(loss=0.0, duplicate=0.0, reorder=0.0)
@@ -145,7 +145,7 @@ def test_nobody_honest_is_blamed() -> None:
     run(play, LinkFaults(loss=0.1, duplicate=0.2, reorder=0.2))
 
 
-def test_a_member_that_was_away_is_blamed_by_nobody_and_is_back_at_once() -> None:
+def test_a_partitioned_member_rejoins_quickly_and_is_not_penalised() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(2)
         cluster.world.partition(ids(0, 1, 2), ids(3))
@@ -194,7 +194,7 @@ def test_a_follower_refuses_a_forged_certificate() -> None:
     run(play)
 
 
-def test_a_follower_serves_what_it_holds() -> None:
+def test_a_follower_serves_history_to_other_followers() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(6)
         first = await cluster.follower()

@@ -1,4 +1,4 @@
-"""The simulated network keeps the contract of the port, on virtual time."""
+"""The simulated network passes the contract tests of the network interface, on virtual time."""
 
 from typing import Any
 

@@ -1,9 +1,8 @@
-"""The routing policy over hours of traffic: what is asked for is there, and few moves bring it.
+"""The routing policy over hours of traffic serves nearly all demand with few transfers.
 
-    traffic (seeded, drains one chain) ─▶ holdings ─▶ Routing.decide ─▶ moves ─▶ arrive later
+    traffic (seeded, drains one chain) ─▶ holdings ─▶ Routing.decide ─▶ transfers ─▶ arrive later
 
-Two controls run through the same traffic: nobody moves anything, and a policy that is not told what
-is already on its way.
+Two controls get the same traffic: one never rebalances, and one does not see funds in flight.
 """
 
 import random
@@ -26,7 +25,7 @@ FEE_PPM = 400
 
 @dataclass
 class World:
-    """Holdings on three chains, and what is on its way between them."""
+    """Holdings on three chains, and the transfers in flight between them."""
 
     seed: int
     told: bool = True
@@ -54,7 +53,7 @@ class World:
         return MarketView(minute, minute * MINUTE, self.seed, inventory=rows, bridges=lanes)
 
     def traffic(self, chance: random.Random, minute: int) -> None:
-        """Let users take on one chain what they bring on another; the first is drained."""
+        """Simulate users who deposit on one chain and withdraw on another, draining one chain."""
         for _ in range(chance.randint(0, 2)):
             start, end = chance.sample(CHAINS, 2)
             if chance.random() < 0.4 and minute % 240 < 120:
@@ -97,7 +96,7 @@ def run(seed: int, policy: Routing | None, told: bool = True) -> World:
 
 
 @pytest.mark.parametrize("seed", range(200, 208))
-def test_what_is_asked_for_is_there_and_few_moves_bring_it(seed: int) -> None:
+def test_demand_is_served_with_few_transfers(seed: int) -> None:
     config = RoutingConfig(floor=START // 10)
     still = run(seed, None)
     aware = run(seed, Routing(config))

@@ -1,8 +1,9 @@
-"""A node's own funds over a warp route in memory: what runs short is filled, once, whatever breaks.
+"""Rebalancing a node's own funds over an in-memory warp route: one transfer, despite any failure.
 
-    a place runs short ─▶ policy ─▶ permit ─▶ shipment ─▶ executor ─▶ a stranger delivers ─▶ ARRIVED
+    low balance ─▶ policy ─▶ permit ─▶ shipment ─▶ executor ─▶ a relayer delivers ─▶ ARRIVED
 
-The chains, the adapter, the executor and the store are those of the node; the contracts are Python.
+The chain interface, adapter, executor and store are the node's own. The contracts are Python
+models.
 """
 
 import json
@@ -62,7 +63,7 @@ class Died(BaseException):
 
 @dataclass
 class Fuse:
-    """Ends the process at one step; None: never."""
+    """Kills the process after `left` steps, or never if `left` is None."""
 
     left: int | None = None
     names: list[str] = field(default_factory=list)
@@ -98,7 +99,7 @@ class FusedBook(ShipmentStore):
 
 @dataclass
 class Fixed:
-    """The built-in policy, in this process; it remembers what it was shown."""
+    """The built-in policy, run in this process. Records the views it was given."""
 
     config: RoutingConfig = field(default_factory=lambda: RoutingConfig(floor=FLOOR))
     state: bytes = b""
@@ -121,7 +122,7 @@ class Fixed:
 
 @dataclass
 class Node:
-    """One life of the process."""
+    """One run of the node process, from start to exit."""
 
     world: WarpWorld
     router: RoutingRunner
@@ -132,7 +133,7 @@ class Node:
     metrics: Metrics
 
     async def round(self, clock: "Clock", seconds: float = 5.0, deliver: bool = False) -> None:
-        """Mine a block, let the lanes work, and let the router look and decide once."""
+        """Mine a block, let the executor work, and run one round of the router."""
         self.world.mine()
         clock.now += seconds
         if deliver:
@@ -144,7 +145,7 @@ class Node:
         await self.settle()
 
     async def settle(self) -> None:
-        """Let the lanes work until nothing can happen before another block."""
+        """Run the executor until nothing more can happen before the next block."""
         with trio.fail_after(20):
             while not self.quiet():
                 for lane in self.executor._lanes.values():
@@ -212,7 +213,7 @@ async def life(
 
 
 def short(amount: int = 1_000 * USD) -> WarpWorld:
-    """Funds at home, none away."""
+    """Return a model with funds on the HOME chain and none on AWAY."""
     world = WarpWorld()
     world.mine(3)
     world.fund(HOME, ME, amount)
@@ -222,7 +223,7 @@ def short(amount: int = 1_000 * USD) -> WarpWorld:
 
 
 async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
-    """Go on, with a stranger who delivers, until nothing is under way and nothing is wanted."""
+    """Run rounds with a relayer until no shipment is open and the AWAY balance is restored."""
     for _ in range(rounds):
         await node.round(clock, deliver=True)
         if not any(one.open for one in node.shipments) and node.stock(AWAY).available >= FLOOR:
@@ -230,7 +231,7 @@ async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
     raise AssertionError([(one.state, one.why) for one in node.shipments])
 
 
-async def test_a_place_that_runs_short_is_filled_once(tmp_path: Path) -> None:
+async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     async with life(world, tmp_path, clock) as node:
         await node.round(clock)
@@ -266,7 +267,7 @@ async def test_a_place_that_runs_short_is_filled_once(tmp_path: Path) -> None:
 
 
 async def lives(world: WarpWorld, path: Path, clock: Clock, fuse: Fuse) -> bool:
-    """Run until the end or until the fuse; return whether it reached the end."""
+    """Run until the transfer completes or the process is killed. Return whether it completed."""
     try:
         async with life(world, path, clock, fuse) as node:
             await ended(node, clock)
@@ -306,13 +307,13 @@ async def test_a_kill_at_every_step_sends_nothing_twice(tmp_path: Path) -> None:
 
 
 class Forgetful(FusedBook):
-    """The control: it remembers nothing over a restart."""
+    """Negative control: loses all shipments on restart."""
 
     def all(self) -> list[Shipment]:
         return []
 
 
-async def test_without_its_book_a_node_sends_twice(
+async def test_control_without_its_shipment_store_a_node_sends_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, clock = short(), Clock()
@@ -326,7 +327,7 @@ async def test_without_its_book_a_node_sends_twice(
     assert len(await world.dispatched(HOME)) == 2
 
 
-async def test_what_an_origins_reorganisation_takes_back_is_not_in_flight(tmp_path: Path) -> None:
+async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     async with life(world, tmp_path, clock) as node:
         home = world.chains[HOME]
@@ -336,7 +337,7 @@ async def test_what_an_origins_reorganisation_takes_back_is_not_in_flight(tmp_pa
         home.reorg(1)
         home.forget()
         assert await world.dispatched(HOME) == []
-        for _ in range(60):  # until its deadline: the executor brings the same bytes again
+        for _ in range(60):  # the executor rebroadcasts the transaction until its deadline
             await node.round(clock)
             if not node.shipments[0].open:
                 break
@@ -355,7 +356,7 @@ async def test_what_an_origins_reorganisation_takes_back_is_not_in_flight(tmp_pa
 
 
 def _closed(router: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """A router that takes no transfer."""
+    """Return a router that reverts every transfer."""
 
     def run(frame: Any) -> bytes:
         if (
@@ -368,7 +369,7 @@ def _closed(router: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     return run
 
 
-async def test_one_that_is_late_is_told_and_stays_in_flight(tmp_path: Path) -> None:
+async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     async with life(world, tmp_path, clock) as node:
         for _ in range(6):
@@ -390,7 +391,7 @@ async def test_one_that_is_late_is_told_and_stays_in_flight(tmp_path: Path) -> N
         assert node.metrics.registry.get_sample_value("keeper_shipments_late") == 0
 
 
-async def test_a_bridge_that_is_not_as_known_is_never_used(tmp_path: Path) -> None:
+async def test_a_bridge_with_an_unexpected_configuration_is_never_used(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     world.fault = True
     async with life(world, tmp_path, clock) as node:
@@ -408,7 +409,7 @@ def command(home: Path, *words: str) -> Any:
     return json.loads(found.stdout)
 
 
-async def test_an_operator_can_write_off_what_will_never_end(tmp_path: Path) -> None:
+async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     text = template.render(
         mode="live", password_file="", p2p_port=0, bootstrap=(), http_port=1,
@@ -437,11 +438,11 @@ async def test_an_operator_can_write_off_what_will_never_end(tmp_path: Path) -> 
         assert (node.policy.acts, len(node.policy.views[-1].bridges)) == (1, 2)
 
 
-@pytest.mark.parametrize("sin", ["divert", "unpaid"])
-async def test_funds_that_a_bridge_took_for_itself_are_told(tmp_path: Path, sin: str) -> None:
+@pytest.mark.parametrize("fault", ["divert", "unpaid"])
+async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, fault: str) -> None:
     world, clock = short(), Clock()
-    world.divert = b"\x66" * 20 if sin == "divert" else b""
-    world.unpaid = sin == "unpaid"
+    world.divert = b"\x66" * 20 if fault == "divert" else b""
+    world.unpaid = fault == "unpaid"
     async with life(world, tmp_path, clock) as node:
         for _ in range(12):
             await node.round(clock, deliver=True)
@@ -469,7 +470,7 @@ async def test_other_modes_send_nothing(tmp_path: Path, mode: Mode) -> None:
 
 
 class Away:
-    """A chain that nobody can ask."""
+    """A chain whose endpoints are all down."""
 
     id = AWAY
 
@@ -480,7 +481,9 @@ class Away:
         return ask
 
 
-async def test_a_chain_that_is_away_moves_nothing_and_hides_nothing(tmp_path: Path) -> None:
+async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
+    tmp_path: Path,
+) -> None:
     world, clock = short(), Clock()
     ports: dict[Any, Any] = {HOME: world.chains[HOME], AWAY: world.chains[AWAY]}
     async with life(world, tmp_path, clock, chains=ports) as node:
@@ -496,11 +499,13 @@ async def test_a_chain_that_is_away_moves_nothing_and_hides_nothing(tmp_path: Pa
         await ended(node, clock)
 
 
-async def test_what_is_over_a_limit_goes_in_parts(tmp_path: Path) -> None:
+async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     tight = RoutingLimits(200, 250, window_s=600, cost_ppm=20_000)
     async with life(world, tmp_path, clock, limits=tight) as node:
-        node.policy.config = RoutingConfig(floor=FLOOR, max_cost_ppm=20_000)  # coin weighs more
+        node.policy.config = RoutingConfig(
+            floor=FLOOR, max_cost_ppm=20_000
+        )  # gas is a larger share of small transfers
         for _ in range(8):
             await node.round(clock)
         assert [one.amount for one in node.shipments] == [200 * USD, 50 * USD]
@@ -511,7 +516,7 @@ async def test_what_is_over_a_limit_goes_in_parts(tmp_path: Path) -> None:
         assert sum(one.amount for one in node.shipments) == FLOOR
 
 
-async def test_limits_are_kept_whatever_the_policy_says(tmp_path: Path) -> None:
+async def test_limits_are_enforced_whatever_the_policy_decides(tmp_path: Path) -> None:
     world, clock = short(), Clock()
     async with life(world, tmp_path, clock, limits=RoutingLimits(transfer_usd=299)) as node:
         node.policy.greedy = True

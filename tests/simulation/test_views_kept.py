@@ -1,4 +1,4 @@
-"""What a view keeps of its parent's is what would be made anew: who joins later says the same."""
+"""Data cached from the parent view equals a full recomputation, so a new node derives the same."""
 
 from dataclasses import replace
 from typing import Any
@@ -12,7 +12,7 @@ from tests.support import campaign, clearing_model
 
 
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
-    """Derive on the parent as it is here, and on its book alone, as one takes it from a peer."""
+    """Derive with the parent's caches and without them, as after state transfer, and compare."""
     made = derive(setting, tables, parent, *more)
     bare = replace(parent, legs={}, margins={}, tree=Tree(), known=None)
     anew = derive(setting, tables, bare, *more)
@@ -32,16 +32,16 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("still", [True, False])
-def test_a_history_of_the_model(seed: int, still: bool) -> None:
+def test_caches_match_recomputation_on_a_model_history(seed: int, still: bool) -> None:
     assert test_clear_conservation.run(seed, still, 80)
 
 
-def test_a_history_of_the_contracts() -> None:
+def test_caches_match_recomputation_on_a_contract_history() -> None:
     campaign.Campaign(3).play(40)
 
 
 @pytest.mark.parametrize(("rule_set", "counted"), [(1, 300), (2, 0)])
-def test_accounts_with_a_single_unit_change_no_other(rule_set: int, counted: int) -> None:
+def test_dust_accounts_do_not_affect_other_accounts(rule_set: int, counted: int) -> None:
     views: list[Any] = []
     for dust in (0, 300):
         world = clearing_model.World(rule_set=rule_set)

@@ -1,4 +1,4 @@
-"""Says different things to different members: two blocks as leader, every vote it can think of."""
+"""A Byzantine member that proposes two blocks per view and signs conflicting votes."""
 
 from dataclasses import dataclass, field, replace
 
@@ -11,7 +11,7 @@ from tests.support.consensus_cluster import Keeper, Shameless, root_of
 
 @dataclass
 class Equivocator(Keeper):
-    """Follows the certificates so that it knows the views, and signs whatever it sees."""
+    """Follows certificates to track the current view, and signs every block it sees."""
 
     kind = Shameless
     sprayed: set[tuple[Kind, int, bytes]] = field(default_factory=set)
@@ -31,7 +31,7 @@ class Equivocator(Keeper):
             self.spray(Kind.FINALIZE, message.view, message.digest)
 
     def spray(self, kind: Kind, view: int, digest: bytes) -> None:
-        """Sign a vote and show it to a random part of the committee, once."""
+        """Sign a vote and send it once to a random subset of the committee."""
         digest = NO_DIGEST if kind is Kind.NULLIFY else digest
         if (kind, view, digest) in self.sprayed:
             return
@@ -60,7 +60,7 @@ class Equivocator(Keeper):
                 self.cluster.carry(self.index, member, blocks[side])
 
     def rival(self, block: Proposal) -> Proposal:
-        """Return another block of the same view: as valid as the first if it can be."""
+        """Return a second block for the same view, valid if possible."""
         spare = len(block.observations) > self.cluster.committee.quorum
         observations = block.observations[1:] if spare else block.observations
         payload = self.application._payload(replace(candidate_of(block), observations=observations))

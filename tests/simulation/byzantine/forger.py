@@ -1,4 +1,4 @@
-"""Writes other members' names under its own words; everything else it does is honest."""
+"""A Byzantine member that forges other members' messages and is otherwise honest."""
 
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ from tests.support.consensus_cluster import Keeper
 
 
 class Forger(Keeper):
-    """Answers each message with a forgery of it."""
+    """Responds to received messages by broadcasting forgeries of them."""
 
     def deliver(self, sender: int, message: Message) -> None:
         super().deliver(sender, message)
@@ -39,7 +39,7 @@ class Forger(Keeper):
                     Certificate(
                         message.epoch, kind, message.view, digest, everyone, (junk,) * size
                     ),
-                    # its own signature for everybody's
+                    # one signature repeated for every signer
                     Certificate(
                         message.epoch,
                         kind,

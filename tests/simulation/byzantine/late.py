@@ -1,4 +1,4 @@
-"""Says the right thing when it no longer helps."""
+"""A Byzantine member that sends correct messages too late."""
 
 from functools import partial
 
@@ -7,7 +7,7 @@ from tests.support.consensus_cluster import Keeper
 
 
 class Late(Keeper):
-    """Holds back each message for up to several views, differently for each member."""
+    """Delays each message by up to several views, differently for each recipient."""
 
     def send(self, to: int | None, message: Message) -> None:
         cluster = self.cluster

@@ -1,4 +1,4 @@
-"""Says again what it once heard, to whom it likes, whenever it likes."""
+"""A Byzantine member that replays old messages to random members at random times."""
 
 from dataclasses import dataclass, field, replace
 
@@ -10,7 +10,7 @@ _HELD = 200
 
 @dataclass
 class Replayer(Keeper):
-    """Honest, but for old messages of others, also under another epoch."""
+    """Honest, except that it replays others' messages, sometimes with a changed epoch."""
 
     heard: list[Message] = field(default_factory=list)
 

@@ -1,11 +1,11 @@
-"""Hears everything and says nothing."""
+"""A Byzantine member that receives messages but sends none."""
 
 from p2p.types import Message
 from tests.support.consensus_cluster import Keeper
 
 
 class Silent(Keeper):
-    """A dead member, for everybody else."""
+    """Looks like a crashed member to the others."""
 
     def send(self, to: int | None, message: Message) -> None:
         pass

@@ -1,4 +1,4 @@
-"""One key, two machines: each obeys every rule of voting, and looks away from the other's votes."""
+"""Two nodes that share one key. Each follows the voting rules but ignores the other's votes."""
 
 from dataclasses import dataclass, field
 from functools import partial
@@ -11,7 +11,7 @@ from tests.support.consensus_cluster import Keeper, Shameless
 
 @dataclass
 class Half(Keeper):
-    """One of the two; until the weather is calm it reaches one side of the committee only."""
+    """One twin. Until the network stabilises, it reaches only one side of the partition."""
 
     kind = Shameless
     side: int = 0
@@ -31,7 +31,7 @@ class Half(Keeper):
                 cluster.carry(self.index, member, message)
 
     def sees(self, member: int) -> bool:
-        """Return whether a member is on this half's side, as other twins are."""
+        """Return whether a member is on this twin's side. Other twins always are."""
         other = self.cluster.keepers[member]
         return isinstance(other, Twins) or self.cluster.sides[member] == self.side
 
@@ -49,7 +49,7 @@ class Half(Keeper):
 
 @dataclass
 class Twins(Half):
-    """The first half; carries the second one along."""
+    """The first twin, which also drives the second."""
 
     other: Half = field(init=False)
 

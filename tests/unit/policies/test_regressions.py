@@ -29,7 +29,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
     (
         "a reverted receipt is not success",
         "tests/simulation/test_execute_lanes.py",
-        "test_a_reverted_receipt_is_no_success",
+        "test_a_reverted_receipt_is_reported_as_a_failure",
     ),
     (
         "restart between sign and send, send and receipt",
@@ -39,7 +39,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
     (
         "urgent is not delayed by stuck housekeeping",
         "tests/simulation/test_execute_lanes.py",
-        "test_stuck_housekeeping_does_not_delay_an_urgent_one",
+        "test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one",
     ),
     (
         "zero bids meet a reserve",
