@@ -30,7 +30,7 @@ async def test_a_fault_brings_one_message_and_its_end_another(
 ) -> None:
     shop = Shop(tmp_path)
     messenger = Notifier(Notify((receiver.url,)), Metrics())
-    shop.overview._messenger = messenger
+    shop.overview._notifier = messenger
 
     def looks(seconds: float) -> None:
         for _ in range(int(seconds / LOOK_S)):
@@ -55,7 +55,7 @@ async def test_a_fault_brings_one_message_and_its_end_another(
     assert first["title"] == "Keeper 0, live mode: A chain is silent"
     assert first["message"].splitlines() == [
         "Chain 31501: no new block for 12 s.",
-        "See what its endpoints say: keeper doctor",
+        "Check its endpoints: keeper doctor",
     ]
     assert (second["title"], second["type"]) == (
         "Keeper 0, live mode: The chain is read again",
@@ -75,4 +75,4 @@ def test_the_test_message_says_who_took_it(tmp_path: Path, receiver: Receiver) -
     assert done.exit_code == 1
     (tmp_path / "keeper.toml").write_text(base + '[notify]\nurls = ["carrier-pigeon://x"]\n')
     done = CliRunner().invoke(app, ["notify", "test", "--home", str(tmp_path)])
-    assert "no address that messages can be sent to" in str(done.exception)
+    assert "not a supported notification URL" in str(done.exception)

@@ -156,7 +156,7 @@ class Shop:
             metrics=self.metrics,
         )
         for chain in (A, B):
-            self.owner._purse.held[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
+            self.owner._gas_balances.held[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
         for who in KEEPERS:
             self.world.bond(who)
         self._open(traders)

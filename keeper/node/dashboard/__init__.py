@@ -1,8 +1,7 @@
-"""What the owner of a keeper is told: how things stand, why, and what to do.
+"""The operator's dashboard: the keeper's status, its cause, and the recommended actions.
 
-    sources ─ troubles ─▶ Watch ─▶ verdict ─┬─▶ the page, `keeper top`
-            └ parts ──────────────────────────┘
-                            └─ began, over ─▶ Diary ─▶ history, messages
+    sources ─ alerts ─▶ AlertTracker ─┬─ verdict ──────────▶ web page, `keeper top`
+                                      └─ raised, resolved ─▶ EventLog, notifications
 
-A sentence is made once, here; whatever shows it only places it.
+All display text is produced here. The web page and the terminal only lay it out.
 """

@@ -1,10 +1,9 @@
-"""The accounts on a keeper's page: rows by health, each with its past and what falls would do.
+"""The dashboard's table of network accounts, with health history and price-fall scenarios.
 
-    newest final snapshot ─ every look ─▶ healths of all accounts (one small array) ─▶ lines
-    marks of the newest risk report ────▶ health after a fall of prices, for the rows asked for
+    latest finalized snapshot ─ each poll ─▶ one array of all health factors ─▶ sparklines
+    marks of the latest risk report ───────▶ health after a price fall, for the requested rows
 
-Ten thousand accounts cost one pass over their margins a look; everything else is done for the rows
-on somebody's screen.
+Each poll makes one pass over all margins. Everything else is computed only for the displayed rows.
 """
 
 from array import array
@@ -26,7 +25,7 @@ from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot
 
 LINE = 100
-"""Points of a line: what its 400 pixels can show."""
+"""Points in a sparkline, which is 400 pixels wide."""
 FALLS_PPM = (100_000, 200_000, 300_000)
 ABSENT = -1
 KINDS = {LegKind.COLLATERAL: "held", LegKind.DEBT: "owed", LegKind.PERP: "position"}
@@ -34,13 +33,13 @@ UNSETTLED = "result on its way"
 
 
 class Accounts(Protocol):
-    """Accounts that a page shows; whoever watches some gives them."""
+    """A list of accounts that the dashboard can show."""
 
     title: str
-    """What they are to the reader: "My positions"."""
+    """The heading, such as "My positions"."""
 
     def say(self) -> str:
-        """Return one sentence over all of them."""
+        """Return a one-sentence summary of all accounts."""
         ...
 
     def find(self, text: str) -> Sequence[str]:
@@ -48,19 +47,19 @@ class Accounts(Protocol):
         ...
 
     def row(self, account: str) -> dict[str, Any] | None:
-        """Return all that a row shows, or None where the account is gone."""
+        """Return an account's row, or None if the account no longer exists."""
         ...
 
 
 class NetworkAccounts:
-    """Every trader's account in the state that keepers agree on.
+    """All trader accounts in the consensus state.
 
     Args:
-        network: whose system accounts are left out.
-        parameters: where decimals of markets and assets stand.
-        shown: the newest snapshots.
-        marks: the newest marks, or None before the first.
-        diary: what happened to an account last.
+        network: identifies the system accounts, which are left out.
+        parameters: provides the decimals of markets and assets.
+        shown: returns the latest snapshots.
+        marks: returns the latest marks, or None before the first.
+        event_log: provides each account's last event.
     """
 
     title = "Accounts of the network"
@@ -71,10 +70,15 @@ class NetworkAccounts:
         parameters: Parameters,
         shown: Callable[[], SnapshotRoutes | None],
         marks: Callable[[], Marks | None],
-        diary: EventLog,
+        event_log: EventLog,
     ) -> None:
-        self._parameters, self._shown, self._marks, self._diary = parameters, shown, marks, diary
-        self._apart = system_accounts(network)
+        self._parameters, self._shown, self._marks, self._event_log = (
+            parameters,
+            shown,
+            marks,
+            event_log,
+        )
+        self._system_accounts = system_accounts(network)
         self._names = {
             (spec.id, address): name for spec in network.chains for name, address in spec.contracts
         }
@@ -83,7 +87,7 @@ class NetworkAccounts:
         self._seen: Snapshot | None = None
 
     def look(self, now: float) -> None:
-        """Note how every account stands now."""
+        """Sample every account's health factor."""
         shown = self._shown()
         newest = None if shown is None else shown.newest
         if newest is None or newest is self._seen:
@@ -94,7 +98,7 @@ class NetworkAccounts:
         found = []
         for account, margin in newest.margins.items():
             entry = registry.get(account)
-            if entry is not None and account not in self._apart:
+            if entry is not None and account not in self._system_accounts:
                 line[entry.index] = max(0, min(MOST_HEALTH, margin.health_ppm))
                 found.append((margin.health_ppm, account))
         found.sort()
@@ -102,10 +106,10 @@ class NetworkAccounts:
         self._lines.append((now, line))
 
     def say(self) -> str:
-        """Return how many there are and how many are unhealthy."""
+        """Return the number of accounts and how many are unhealthy."""
         newest = self._seen
         if newest is None or not self._order:
-            return "None yet. Once somebody deposits, the account's health stands here."
+            return "None yet. Accounts appear here after their first deposit."
         worth = dollars(newest.header.totals.equity)
         below = sum(
             not newest.margins[bytes.fromhex(account[2:])].healthy for account in self._order[:99]
@@ -116,7 +120,7 @@ class NetworkAccounts:
         )
 
     def find(self, text: str) -> Sequence[str]:
-        """Return ids that hold this text; all where it is empty."""
+        """Return the ids that contain this text, or all ids if it is empty."""
         wanted = text.strip().lower()
         if "…" in wanted:
             first, _, last = wanted.partition("…")
@@ -124,7 +128,7 @@ class NetworkAccounts:
         return [one for one in self._order if wanted in one] if wanted else self._order
 
     def lowest(self, account: bytes) -> int | None:
-        """Return the lowest health of an account that is remembered."""
+        """Return an account's lowest sampled health factor."""
         line = self._line(account)
         return min(line) if line else None
 
@@ -144,7 +148,7 @@ class NetworkAccounts:
         if newest is None or margin is None:
             return None
         legs = newest.legs.get(raw, ())
-        last = self._diary.last_about(account)
+        last = self._event_log.last_about(account)
         chains = sorted({leg.chain for leg in legs})
         passed = max(1, round((self._lines[-1][0] - self._lines[0][0]) / 60))
         shown = self._shown()
@@ -216,7 +220,7 @@ class NetworkAccounts:
 
 
 def fallen(marks: Marks, fall_ppm: int) -> Marks:
-    """Return marks after a fall of all prices but those of stable coins."""
+    """Return the marks after a fall of all prices except those of stablecoins."""
     table = marks.parameters
     stable = {
         asset.symbol

@@ -1,4 +1,4 @@
-"""What a keeper earned and spent, as receipts say, and the coins it has for gas."""
+"""The dashboard's earnings and costs, computed from receipts, and the gas balances."""
 
 from collections.abc import Callable
 from typing import Any
@@ -11,41 +11,46 @@ from keeper.transactions.ledger import TransactionLedger
 from policies.lib.view_index import WEI_PRICE
 
 PLENTY = 1_000
-"""Transactions beyond which nobody counts."""
+"""Above this number of affordable transactions, the exact count is not shown."""
 LABELS: dict[str, str] = {
-    EarningKind.LIQUIDATIONS: "Liquidations, after their gas",
-    EarningKind.OTHER_WORK: "Other work",
-    EarningKind.PENALTIES: "Fines",
+    EarningKind.LIQUIDATIONS: "Liquidations, net of gas",
+    EarningKind.OTHER_WORK: "Other transactions",
+    EarningKind.PENALTIES: "Penalties",
     EarningKind.FILL_FEES: "Fees for filling orders",
     EarningKind.MEMBER_REWARDS: "Member rewards",
     EarningKind.AWARD_REWARDS: "Rewards for executed awards",
     EarningKind.GAS_REFUNDS: "Gas refunds",
-    EarningKind.GUARD_BRIDGE_FEES: "Bridge fees of the guard, at most",
+    EarningKind.GUARD_BRIDGE_FEES: "Guard bridge fees (upper bound)",
     EarningKind.RPC_CALLS: "RPC calls, at the configured price",
 }
 
 
 class Earnings:
-    """The money of one keeper.
+    """The earnings, costs and gas balances of one keeper.
 
     Args:
-        diary: what was earned, each with the gas it paid.
-        ledger: everything that was paid for gas.
-        purse: the accounts that pay it.
-        coin: the price of a chain's coin in 10**-8 USD, or 0 where nobody knows it.
+        event_log: the recorded earnings, each with the gas that it paid.
+        ledger: all gas payments.
+        balances: the accounts that pay for gas.
+        coin: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
     """
 
     def __init__(
         self,
-        diary: EventLog,
+        event_log: EventLog,
         ledger: TransactionLedger,
-        purse: GasBalanceMonitor,
+        balances: GasBalanceMonitor,
         coin: Callable[[ChainId], int],
     ) -> None:
-        self._diary, self._ledger, self._purse, self._coin = diary, ledger, purse, coin
+        self._event_log, self._ledger, self._balances, self._coin = (
+            event_log,
+            ledger,
+            balances,
+            coin,
+        )
 
     def part(self) -> dict[str, Any]:
-        """Return this part of the page."""
+        """Return this section of the dashboard."""
         flow: list[dict[str, Any]] = [
             {
                 "id": VERSION_2_LABELS.get(code, code),
@@ -53,7 +58,7 @@ class Earnings:
                 "times": times,
                 "uusd": uusd,
             }
-            for code, times, uusd in self._diary.earned()
+            for code, times, uusd in self._event_log.earned()
         ]
         flow += self._gas()
         total = sum(row["uusd"] or 0 for row in flow)
@@ -65,8 +70,8 @@ class Earnings:
         return {"say": say, "flow": flow, "funds": self._funds()}
 
     def _gas(self) -> list[dict[str, Any]]:
-        """Return what gas cost that is in no other row; in coins where these have no price."""
-        booked, times, cost, rows = self._diary.gas_booked(), 0, 0, []
+        """Return the gas costs that no other row includes; in native tokens if unpriced."""
+        booked, times, cost, rows = self._event_log.gas_booked(), 0, 0, []
         for chain, (sent, gwei) in self._ledger.fees().items():
             known, paid = booked.get(chain, (0, 0))
             count, wei, price = sent - known, max(0, gwei - paid) * GWEI, self._coin(chain)
@@ -81,16 +86,16 @@ class Earnings:
         return rows
 
     def _funds(self) -> list[dict[str, Any]]:
-        """Return per chain the sending account that has least."""
+        """Return the sending account with the lowest balance on each chain."""
         rows = []
-        for chain, accounts in sorted(self._purse.held.items()):
-            name, least = min(accounts.items(), key=lambda item: item[1].wei)
+        for chain, accounts in sorted(self._balances.held.items()):
+            name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
             rows.append(
                 {
                     "id": str(chain),
                     "chain": f"{title(chain_name(chain))}, {name}",
-                    "coins": coins(least.wei),
-                    "pays": f"{least.pays:,}" if least.pays < PLENTY else f"over {PLENTY:,}",
+                    "coins": coins(lowest.wei),
+                    "pays": f"{lowest.pays:,}" if lowest.pays < PLENTY else f"over {PLENTY:,}",
                 }
             )
         return rows

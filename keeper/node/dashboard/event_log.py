@@ -1,8 +1,8 @@
-"""What happened to this keeper, kept over restarts: one numbered list, and what was earned.
+"""The keeper's persistent event history, open alerts and earnings.
 
-happenings   id counts up by one · key: the same thing is written once      newest KEPT
-told         troubles whose end is still to be told
-earned       µUSD a transaction or a fine, by what it was for               newest BOOKED, and sums
+happenings   events with increasing ids, deduplicated by key; the latest KEPT
+told         alerts that were announced and are not resolved yet
+earned       µUSD per transaction or penalty, by kind; the latest BOOKED, and sums of older ones
 """
 
 import json
@@ -16,10 +16,11 @@ from keeper.common.store import Store
 from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
 
 KEPT = 10_000
-"""Happenings kept: months of a quiet keeper, about 5 MB."""
+"""Events to keep: months of a quiet keeper, about 5 MB."""
 BOOKED = 4_096
-"""Transactions and fines told apart, so that none counts twice: a start tells the last ones again.
-The page adds them up every few seconds."""
+"""Earnings stored individually, so that those reported again after a restart are not counted
+twice. The dashboard sums them every few seconds.
+"""
 _EARNED = (
     "CREATE TABLE earned (id INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, what TEXT NOT NULL,"
     " uusd INTEGER NOT NULL, chain INTEGER NOT NULL, gas_gwei INTEGER NOT NULL)",
@@ -64,16 +65,16 @@ VERSION_2_LABELS: dict[str, str] = {
 
 @dataclass(frozen=True, slots=True)
 class DashboardEvent:
-    """One line of the history.
+    """One event in the history.
 
     Args:
-        key: names it for ever: whoever tells it again, after a restart say, adds nothing.
-        state: its mark.
-        text: who did what to whom.
-        why: a sentence or two below it.
-        uusd: what it earned or cost.
-        account: whom it is about, 0x text.
-        facts: names and values below it.
+        key: a permanent id. An event that is logged again, as after a restart, is ignored.
+        state: its urgency.
+        text: the headline.
+        why: one or two sentences of explanation.
+        uusd: its profit or cost.
+        account: the affected account, as 0x-prefixed hex.
+        facts: names and values for the detail view.
     """
 
     key: str
@@ -86,7 +87,7 @@ class DashboardEvent:
 
 
 class EventLog:
-    """The stored list."""
+    """The stored events, open alerts and earnings."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -102,17 +103,17 @@ class EventLog:
             steps={(1, 2): _number_earned, (2, 3): _replace_labels},
         )
 
-    def tell(self, happening: DashboardEvent, at_ms: int) -> bool:
-        """Write something down; return whether it is new."""
-        facts = json.dumps(happening.facts)
+    def tell(self, event: DashboardEvent, at_ms: int) -> bool:
+        """Store an event, and return whether it is new."""
+        facts = json.dumps(event.facts)
         with self._store.cached() as rows:
             added = rows.execute(
                 "INSERT INTO happenings (key, at, state, text, why, uusd, account, facts)"
                 " SELECT ?, ?, ?, ?, ?, ?, ?, ? WHERE NOT EXISTS"
                 " (SELECT 1 FROM happenings WHERE key = ?1)",
                 (
-                    *(happening.key, at_ms, happening.state.value, happening.text),
-                    *(happening.why, happening.uusd, happening.account, facts),
+                    *(event.key, at_ms, event.state.value, event.text),
+                    *(event.why, event.uusd, event.account, facts),
                 ),
             ).rowcount
             rows.execute(
@@ -121,7 +122,7 @@ class EventLog:
         return added == 1
 
     def newest(self, count: int, before: int = 0, until_ms: int = 0) -> list[dict[str, Any]]:
-        """Return the newest rows: of all, before an id, or up to a time."""
+        """Return the latest events, optionally before an id or up to a time."""
         found = self._store.read(
             f"SELECT {_COLUMNS} FROM happenings WHERE (?1 = 0 OR id < ?1) AND (?2 = 0 OR at <= ?2)"  # noqa: S608 constant text
             " ORDER BY id DESC LIMIT ?3",
@@ -130,7 +131,7 @@ class EventLog:
         return [_row(one) for one in found]
 
     def since_ms(self) -> int:
-        """Return from when on nothing that was told is forgotten, or 0 if nothing ever was."""
+        """Return the time of the oldest kept event, or 0 if none was ever pruned."""
         found = self._store.read("SELECT id, at FROM happenings ORDER BY id LIMIT 1")
         return found[0][1] if found and found[0][0] > 1 else 0
 
@@ -142,10 +143,10 @@ class EventLog:
         )
         return _row(found[0]) if found else None
 
-    # troubles that were told
+    # announced alerts
 
     def told(self) -> list[Alert]:
-        """Return the troubles whose end is still to be told."""
+        """Return the announced alerts that are not resolved yet."""
         found = []
         for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):
             kind, about, why, todo = json.loads(raw)
@@ -154,27 +155,27 @@ class EventLog:
         return found
 
     def keep_told(self, began: Iterable[Alert], over: Iterable[Alert] = ()) -> None:
-        """Remember troubles that are told now, and forget those whose end is."""
+        """Store newly announced alerts, and delete the resolved ones."""
         with self._store.cached() as rows:
-            for trouble in began:
-                steps = [(step.text, step.command) for step in trouble.todo]
-                raw = json.dumps([trouble.kind, trouble.about, trouble.why, steps])
-                rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (trouble.key, raw))
-            rows.executemany("DELETE FROM told WHERE key = ?", [(trouble.key,) for trouble in over])
+            for alert in began:
+                steps = [(step.text, step.command) for step in alert.todo]
+                raw = json.dumps([alert.kind, alert.about, alert.why, steps])
+                rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (alert.key, raw))
+            rows.executemany("DELETE FROM told WHERE key = ?", [(alert.key,) for alert in over])
 
-    # money
+    # earnings
 
     def earn(
         self, key: bytes, what: EarningKind, uusd: int, chain: int = 0, gas_gwei: int = 0
     ) -> None:
-        """Book once what a transaction or a fine brought.
+        """Record an income or a cost once.
 
         Args:
-            key: the transaction's hash, or what else names it.
-            what: what it was for.
-            uusd: after its gas.
-            chain: where it was mined, if it was.
-            gas_gwei: what it paid for gas there, so that nobody counts it twice.
+            key: the transaction's hash, or another unique id.
+            what: its kind.
+            uusd: the amount, net of gas.
+            chain: the chain where it was mined, if any.
+            gas_gwei: the gas that it paid there, so that the gas is not counted twice.
         """
         with self._store.cached() as rows:
             rows.execute(
@@ -199,7 +200,7 @@ class EventLog:
         )
 
     def gas_booked(self) -> dict[int, tuple[int, int]]:
-        """Return per chain how many transactions are booked, and the gwei they paid for gas."""
+        """Return the number of recorded transactions and their gas cost in gwei, per chain."""
         found = self._store.read(
             f"SELECT chain, sum(times), sum(gas_gwei) FROM {_ALL_EARNED} WHERE chain > 0"  # noqa: S608 constant text
             " GROUP BY chain"
@@ -208,7 +209,7 @@ class EventLog:
 
 
 def _number_earned(rows: sqlite3.Connection) -> None:
-    """Version 2 knows in which order things were earned, and adds up the old ones."""
+    """Migrate to version 2, which numbers the earnings so that old ones can be summed."""
     rows.execute("ALTER TABLE earned RENAME TO earned_once")
     for statement in _EARNED:
         rows.execute(statement)

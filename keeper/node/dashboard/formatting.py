@@ -1,13 +1,13 @@
-"""Numbers and names as people read them."""
+"""Format amounts, addresses and chain names for display."""
 
 from keeper.common.units import PPM
 
 MOST_HEALTH = 10 * PPM
-"""Above it nobody needs the digits."""
+"""Higher health factors are shown as "> 10"."""
 
 
 def short(identity: bytes) -> str:
-    """Return an account or an address by its ends: 0xfc17…11ac."""
+    """Abbreviate an account or an address: 0xfc17…11ac."""
     return f"0x{identity.hex()[:4]}…{identity.hex()[-4:]}"
 
 
@@ -43,26 +43,26 @@ CHAINS = {
     534352: ("Scroll", "ETH"),
     11155111: ("Sepolia", "ETH"),
 }
-"""The name of a chain, and of the coin that pays for gas there; any other is told by its number."""
+"""Chain id → (name, native token). Other chains are shown by their id."""
 
 
 def chain_name(chain: int) -> str:
-    """Return a chain as people call it: Base, chain 31501."""
+    """Return a chain's display name: Base, chain 31501."""
     return CHAINS[chain][0] if chain in CHAINS else f"chain {chain}"
 
 
 def gas(wei: int, chain: int) -> str:
-    """Return an amount of a chain's coin with its name: 0.25 ETH."""
+    """Format an amount of a chain's native token with its symbol: 0.25 ETH."""
     return f"{coins(wei)} {CHAINS[chain][1] if chain in CHAINS else 'coins'}"
 
 
 def title(clause: str) -> str:
-    """Return a clause that begins with a capital."""
+    """Capitalize the first letter of a clause."""
     return clause[:1].upper() + clause[1:]
 
 
 def coins(wei: int) -> str:
-    """Return an amount of native coin with up to four places, rounded down."""
+    """Format an amount of a native token with up to four decimals, rounded down."""
     return f"{wei // 10**14 / 10**4:,.4f}".rstrip("0").rstrip(".")
 
 

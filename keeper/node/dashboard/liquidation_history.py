@@ -1,7 +1,7 @@
-"""What could be liquidated at a time, and who won it: read from a node's record.
+"""Read from a node's record which positions were liquidatable at a time, and who won them.
 
-A node writes down a view whenever something could be liquidated, and every seal. So a time without
-such a view, and with seals, was one with nothing to liquidate.
+A node records every seal, and every view with a liquidatable position. A period with seals and no
+such view therefore had nothing to liquidate.
 """
 
 import math
@@ -14,18 +14,19 @@ from policies.api import MarketView
 from policies.records.format import Awarded, RecordError, RecordReader, Sealed, Viewed, files_in
 
 LATELY_MS = 10_000
-"""A view or a seal this old is news no longer."""
+"""A view or a seal older than this does not describe the requested time."""
 AWARDS_MS = 60_000
-"""How long before the time awards are told: a round and its execution take less."""
-MOST = 10
-"""Positions and awards that are told."""
+"""Awards are reported for this long before the time. An auction round and its execution take less.
+"""
+MAX_ITEMS = 10
+"""The maximum number of positions and of awards in an answer."""
 
 
 def liquidations_at(folder: Path, at_ms: int) -> dict[str, Any]:
-    """Return an answer in words, with the positions and awards behind it.
+    """Return a summary sentence with the positions and awards behind it.
 
     Args:
-        folder: of the node's records.
+        folder: the directory of the node's records.
         at_ms: unix milliseconds.
     """
     past = LiquidationHistory(at_ms)
@@ -42,25 +43,25 @@ def liquidations_at(folder: Path, at_ms: int) -> dict[str, Any]:
 
 
 def _began_ms(file: Path) -> float:
-    """Return when the first seal of a record came."""
+    """Return the time of a record's first seal."""
     seals = (entry.at_ms for entry in RecordReader(file) if isinstance(entry, Sealed))
     return next(seals, math.inf)
 
 
 class LiquidationHistory:
-    """The newest of everything up to a time."""
+    """The latest seal, view and awards up to a time."""
 
     def __init__(self, at_ms: int) -> None:
         self._at_ms = at_ms
         self._sealed_ms = 0
-        """When the last seal up to the time came; 0 before there is one."""
+        """The time of the last seal up to the requested time; 0 if there is none."""
         self._now = 0
-        """The time that the files read so far end at."""
+        """The last timestamp in the files read so far."""
         self._seen: MarketView | None = None
-        self._awards = deque[tuple[int, Awarded]](maxlen=MOST)
+        self._awards = deque[tuple[int, Awarded]](maxlen=MAX_ITEMS)
 
     def read(self, file: Path) -> bool:
-        """Take a record's entries up to the time; return whether the next may have more."""
+        """Read a record's entries up to the time; return whether the next record may have more."""
         now = self._now
         for entry in RecordReader(file):
             match entry:
@@ -74,13 +75,13 @@ class LiquidationHistory:
                         self._seen = entry.view
                 case Awarded() if now <= self._at_ms:
                     self._awards.append((now, entry))
-            if now > self._at_ms + LATELY_MS:  # entries of one moment come in no strict order
+            if now > self._at_ms + LATELY_MS:  # entries close in time are not strictly ordered
                 return False
         self._now = now
         return True
 
     def answer(self) -> dict[str, Any]:
-        """Return what is known of the time."""
+        """Return the answer for the requested time."""
         if not self._sealed_ms or self._at_ms - self._sealed_ms > LATELY_MS:
             return {"answer": "This keeper wrote nothing down then."}
         won = [
@@ -90,7 +91,7 @@ class LiquidationHistory:
         ]
         seen = self._seen
         if seen is None or self._at_ms - seen.now_ms > LATELY_MS:
-            said, positions = "Nothing could be liquidated: no account was below its limit.", []
+            text, positions = "Nothing could be liquidated: no account was below its limit.", []
         else:
             ppm = {account.account: account.health_ppm for account in seen.accounts}
             positions = [
@@ -99,8 +100,8 @@ class LiquidationHistory:
                     "chain": task.chain,
                     "health": health(ppm[task.account]) if task.account in ppm else None,
                 }
-                for task in seen.tasks[:MOST]
+                for task in seen.tasks[:MAX_ITEMS]
             ]
-            said = f"{count(len(seen.tasks), 'position')} could be liquidated, or nearly."
-        said += f" {count(len(won), 'award')} in the minute before."
-        return {"answer": said, "positions": positions, "awards": won}
+            text = f"{count(len(seen.tasks), 'position')} could be liquidated, or nearly."
+        text += f" {count(len(won), 'award')} in the minute before."
+        return {"answer": text, "positions": positions, "awards": won}

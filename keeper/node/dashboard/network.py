@@ -1,6 +1,6 @@
-"""A keeper in a network, as its owner sees it: what is wrong, who agrees, what is at risk.
+"""The dashboard of a network keeper: alerts, committee members, earnings and risk.
 
-Everything is read from the parts of the running node; nothing here decides anything.
+It only reads the components of the running node and makes no decisions.
 """
 
 import time
@@ -34,22 +34,22 @@ from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView
 from p2p.types import Committee, Kind
 
-PACE = 20
-"""Looks over which the pace of views is taken: a minute."""
+VIEW_SAMPLES = 20
+"""Polls over which the view rate is measured: one minute."""
 GAS_S = 60.0
 """Time between two reads of the gas balances: 1,440 calls a day on each chain."""
 FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
 
 
 class NetworkDashboard:
-    """What one node of a network has to tell its owner.
+    """The dashboard's data source for a node in a network.
 
     Args:
-        parts: what the node has.
-        epochs: which epoch is at work.
-        status: what its chains say.
-        config: what it may do with its keys, and whose price is each chain's coin's.
-        diary: where its history is kept.
+        parts: the node's components.
+        epochs: provides the active epoch.
+        status: provides the chains' status.
+        config: provides the mode, and the price market of each chain's native token.
+        event_log: the stored history.
     """
 
     def __init__(
@@ -58,44 +58,54 @@ class NetworkDashboard:
         epochs: EpochManager,
         status: NetworkStatus,
         config: Config,
-        diary: EventLog,
+        event_log: EventLog,
     ) -> None:
         self._parts, self._epochs, self._status, self._coins = parts, epochs, status, config.coins
         self._config = config
         self._log = StoreLog(parts.store)
-        self._pace: deque[tuple[float, int]] = deque(maxlen=PACE)
+        self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
         self._faults = NetworkFaults(parts, epochs, status, self.member)
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
         lanes = SenderRole if config.node.mode == "live" else ()
         senders = {lane.value: account_of(parts.keys, lane) for lane in lanes}
-        self._purse = GasBalanceMonitor(chains, senders, time.time, parts.executor.unsigned, GAS_S)
-        self._money = Earnings(diary, TransactionLedger(parts.store), self._purse, self._coin)
+        self._gas_balances = GasBalanceMonitor(
+            chains, senders, time.time, parts.executor.unsigned, GAS_S
+        )
+        self._money = Earnings(
+            event_log, TransactionLedger(parts.store), self._gas_balances, self._coin
+        )
         self.accounts = NetworkAccounts(
-            parts.network, parts.parameters, lambda: epochs.shown, self._marks, diary
+            parts.network, parts.parameters, lambda: epochs.shown, self._marks, event_log
         )
-        self._income = NetworkIncome(parts, config, diary, lambda: epochs.shown)
+        self._income = NetworkIncome(parts, config, event_log, lambda: epochs.shown)
         me = parts.keys.address
-        self._tale = NetworkEvents(
-            me, parts.archive, self.accounts, diary, self._coin, self.member, self._income.decided
+        self._events = NetworkEvents(
+            me,
+            parts.archive,
+            self.accounts,
+            event_log,
+            self._coin,
+            self.member,
+            self._income.decided,
         )
-        parts.recorder.heard = self._tale.hear
+        parts.recorder.heard = self._events.hear
 
     async def run(self) -> None:
         """Read balances and clocks until cancelled."""
-        await self._purse.run()
+        await self._gas_balances.run()
 
     def look(self, now: float) -> None:
-        """Note how accounts, decisions and views went on."""
+        """Sample the accounts, the new decisions and the current view."""
         self.accounts.look(now)
-        self._tale.look()
+        self._events.look()
         self._income.look(now)
         if self._epochs.work is not None:
-            self._pace.append((now, self._epochs.work.state.view))
+            self._view_samples.append((now, self._epochs.work.state.view))
 
     def troubles(self, now: float) -> Iterator[Alert]:
-        """Yield everything that is wrong now."""
+        """Yield the current alerts."""
         yield from self._faults.troubles(now)
-        yield from self._purse.troubles()
+        yield from self._gas_balances.troubles()
 
     def _marks(self) -> Marks | None:
         work = self._epochs.work
@@ -103,17 +113,17 @@ class NetworkDashboard:
         return None if tick is None else tick.marks
 
     def _coin(self, chain: ChainId) -> int:
-        """Return the agreed price of a chain's coin in 10**-8 USD, or 0."""
+        """Return the agreed price of a chain's native token in 10**-8 USD, or 0."""
         shown = self._epochs.shown
         newest = None if shown is None else shown.newest
         price = None if newest is None else newest.book.prices.get(self._coins.get(chain, b""))
         return 0 if price is None else price.price_e8
 
-    # who is who
+    # names
 
     @property
     def committee(self) -> Committee | None:
-        """The committee of the epoch at work."""
+        """The committee of the active epoch."""
         return self._epochs.committee
 
     def member(self, address: bytes) -> str:
@@ -123,13 +133,13 @@ class NetworkDashboard:
         return f"Keeper {short(address)}" if seat is None else f"Keeper {seat}"
 
     def name(self) -> str:
-        """Return this keeper's name, and what it may do."""
+        """Return this keeper's name and mode."""
         return f"{self.member(self._parts.keys.address)}, {self._config.modes_text}"
 
-    # what is so
+    # dashboard sections
 
     def say(self) -> str:
-        """Return the sentence for when nothing is wrong."""
+        """Return the status sentence for when there is no alert."""
         committee = self.committee
         if committee is None:
             return "It follows its chains."
@@ -140,7 +150,7 @@ class NetworkDashboard:
         return " ".join([does, *(sentence(wait.text) for wait in self._epochs.waits())])
 
     def parts(self, now: float) -> dict[str, dict[str, Any]]:
-        """Return the parts of the page that only a network has."""
+        """Return the dashboard sections of a network keeper."""
         money = self._money.part()
         money["say"] += self._income.rpc_text()
         found = {"network": self._network(now), "money": money}
@@ -151,7 +161,7 @@ class NetworkDashboard:
     def _network(self, now: float) -> dict[str, Any]:
         committee, work = self.committee, self._epochs.work
         rows: list[dict[str, Any]] = []
-        say = "No committee is at work yet."
+        say = "No committee is active yet."
         if committee is not None and work is not None:
             view = work.state.view
             signers: set[int] = set()
@@ -164,7 +174,9 @@ class NetworkDashboard:
                 rows.append(_member(seat, mine, seat in signers, peers.get(member.peer_id)))
             agree = sum(row["state"] == Urgency.FINE for row in rows)
             say = f"{agree} of {count(committee.size, 'keeper')} agree on view {view:,}"
-            say += f"; a new one comes every {pace:.1f} s." if (pace := self._seconds()) else "."
+            say += (
+                f"; a new one comes every {view_s:.1f} s." if (view_s := self._seconds()) else "."
+            )
             spare = agree - committee.quorum
             if spare == 0 and committee.size > 1:
                 say += " If one more is lost, nothing is decided."
@@ -178,10 +190,10 @@ class NetworkDashboard:
         }
 
     def _seconds(self) -> float | None:
-        """Return how long a view takes lately."""
-        if len(self._pace) < 2:
+        """Return the recent average duration of a view."""
+        if len(self._view_samples) < 2:
             return None
-        (before, old), (after, new) = self._pace[0], self._pace[-1]
+        (before, old), (after, new) = self._view_samples[0], self._view_samples[-1]
         return (after - before) / (new - old) if new > old else None
 
     def _chain(self, chain: ChainId) -> dict[str, Any]:
@@ -197,28 +209,28 @@ class NetworkDashboard:
 
     def _risk(self, report: Report | None) -> dict[str, Any]:
         board = self._faults.board()
-        said = (
+        text = (
             f"{count(len(board), 'breaker has', 'breakers have')} tripped."
             if board
             else ("No breaker has tripped.")
         )
         points = [] if report is None else [p for p in report.points if p.fall_ppm in FALLS_PPM]
-        most = max((p.liquidated for p in points), default=0) or 1
+        largest = max((p.liquidated for p in points), default=0) or 1
         tenth = next((p for p in points if p.fall_ppm == 100_000), None)
         if tenth is not None:
-            said += (
+            text += (
                 f" If prices fell by 10 % at once, {dollars(tenth.liquidated)[:-3]} would be "
                 f"liquidated and {dollars(tenth.bad_debt)[:-3]} stay unpaid."
             )
         return {
-            "say": said,
+            "say": text,
             "falls": [
                 {
                     "id": p.fall_ppm,
                     "fall_ppm": p.fall_ppm,
                     "liquidated_uusd": p.liquidated,
                     "bad_debt_uusd": p.bad_debt,
-                    "share": round(p.liquidated / most, 3),
+                    "share": round(p.liquidated / largest, 3),
                 }
                 for p in points
             ],
@@ -235,14 +247,14 @@ class NetworkDashboard:
 
 
 def _hedged(work: object) -> list[dict[str, Any]]:
-    """Return a line per coin that a keeper hedges."""
+    """Return one row per hedged asset."""
     hedger = work.hedger if isinstance(work, MemberWork) else None
     coins = [] if hedger is None else hedger.status()["coins"]
     return [{"id": coin["coin"], "name": coin["coin"], "says": coin["says"]} for coin in coins]
 
 
 def _member(seat: int, mine: bool, agrees: bool, row: PeerView | None) -> dict[str, Any]:
-    """Return one keeper's line."""
+    """Return one committee member's row."""
     state, standing = Urgency.FINE, "agrees"
     if not mine and (row is None or not row.reachable):
         state, standing = Urgency.SOON, "silent"
@@ -265,5 +277,5 @@ def _ms(seconds: float | None) -> int | None:
 
 
 def _holds(rule: TripRule) -> str:
-    """Return which actions a breaker holds back."""
+    """Return the actions that a breaker restricts."""
     return ", ".join(action.name.lower() for action, _ in GRADES[rule])

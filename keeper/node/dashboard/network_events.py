@@ -1,7 +1,7 @@
-"""What the network decided about this keeper and its accounts, as happenings.
+"""Turn the network's decisions and this keeper's receipts into dashboard events.
 
-archive ─ decisions since the last look ─▶ Award, Penalty ─┐
-recorder ─ receipts ─▶ liquidations, other work ───────────┴─▶ Diary
+archive ─ decisions since the last poll ─▶ Award, Penalty ──┐
+recorder ─ receipts ─▶ liquidations, other transactions ────┴─▶ EventLog
 """
 
 import time
@@ -21,25 +21,25 @@ from policies.lib.view_index import WEI_PRICE
 from policies.records.format import Entry, Received
 
 LOOK_BACK = 500
-"""Views read again after a start: what happened while nobody wrote it down."""
+"""Views that are read again at startup, to log events that were missed."""
 KEPT = 4_096
-"""Subjects remembered: as many as the record remembers awards."""
+"""Award targets to remember: as many as the recorder keeps awards."""
 
 CoinPrice = Callable[[ChainId], int]
-"""The agreed price of a chain's coin in 10**-8 USD, or 0."""
+"""Returns the agreed price of a chain's native token in 10**-8 USD, or 0."""
 
 
 class NetworkEvents:
-    """Tells what concerns this keeper.
+    """Logs the awards, penalties and receipts that concern this keeper.
 
     Args:
         me: this keeper's address.
-        archive: the final views.
-        accounts: how accounts stood.
-        diary: where it is written.
-        coin: what gas and bonds are worth.
-        member: the name of a keeper by its address.
-        on_transfer: gets every transfer that a final view decided.
+        archive: the finalized views.
+        accounts: provides the accounts' health history.
+        event_log: stores the events.
+        coin: prices gas and bonds.
+        member: returns a keeper's name for its address.
+        on_transfer: receives every transfer that a finalized view decided.
     """
 
     def __init__(
@@ -47,19 +47,19 @@ class NetworkEvents:
         me: bytes,
         archive: Archive,
         accounts: NetworkAccounts,
-        diary: EventLog,
+        event_log: EventLog,
         coin: CoinPrice,
         member: Callable[[bytes], str],
         on_transfer: Callable[[Decision], None] = lambda _: None,
     ) -> None:
         self._on_transfer = on_transfer
         self._me, self._archive, self._accounts = me, archive, accounts
-        self._diary, self._coin, self._member = diary, coin, member
+        self._event_log, self._coin, self._member = event_log, coin, member
         self._view: int | None = None
         self._targets: OrderedDict[bytes, Target] = OrderedDict()
 
     def look(self) -> None:
-        """Tell the decisions of every view that is final since the last look."""
+        """Log the decisions of the views finalized since the last poll."""
         if self._view is None:
             newest = self._archive.newest()
             self._view = max(0, newest.header.view - LOOK_BACK) if newest else 0
@@ -87,13 +87,13 @@ class NetworkEvents:
             self._targets.popitem(last=False)
         who = "Your keeper" if ranks[0] == self._me else self._member(ranks[0])
         lowest = self._accounts.lowest(account)
-        ill = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
-        self._diary.tell(
+        health_note = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
+        self._event_log.tell(
             DashboardEvent(
                 f"award {task.hex()}",
                 Urgency.INFO,
                 f"{who} won the right to liquidate {short(account)}",
-                f"Below 1.00 an account is liquidated.{ill}",
+                f"Below 1.00 an account is liquidated.{health_note}",
                 account="0x" + account.hex(),
                 facts=(
                     ("Price of the right", dollars(price)),
@@ -110,12 +110,12 @@ class NetworkEvents:
             return
         cost = ceil_div(amount * self._coin(decision.chain), WEI_PRICE)
         if cost:
-            self._diary.earn(decision.leaf, EarningKind.PENALTIES, -cost)
-        self._diary.tell(
+            self._event_log.earn(decision.leaf, EarningKind.PENALTIES, -cost)
+        self._event_log.tell(
             DashboardEvent(
                 f"penalty {decision.leaf.hex()}",
                 Urgency.SOON,
-                "Your keeper was fined",
+                "Your keeper was penalized",
                 "It had won a task or committed to a bid and did not follow in time. "
                 "If this repeats, look at the latency of your keeper.",
                 uusd=-cost or None,
@@ -132,24 +132,24 @@ class NetworkEvents:
         )
 
     def hear(self, entry: Entry) -> None:
-        """Take an entry of the record: receipts are what was done, and what it brought."""
+        """Log a record entry if it is a receipt, and record its earnings."""
         if not isinstance(entry, Received):
             return
         if entry.step != "execute":
-            book(self._diary, entry, EarningKind.OTHER_WORK)
-            tell_act(self._diary, entry)
+            book(self._event_log, entry, EarningKind.OTHER_WORK)
+            tell_act(self._event_log, entry)
             return
-        book(self._diary, entry)
+        book(self._event_log, entry)
         target = self._targets.get(entry.task)
-        whom = short(target.account) if target else "an account"
+        target_name = short(target.account) if target else "an account"
         done = bool(entry.status)
-        self._diary.tell(
+        self._event_log.tell(
             DashboardEvent(
                 f"receipt {entry.hash.hex()}",
                 Urgency.FINE if done else Urgency.SOON,
-                f"Your keeper liquidated {whom}"
+                f"Your keeper liquidated {target_name}"
                 if done
-                else f"Your keeper tried to liquidate {whom}, and failed",
+                else f"Your keeper tried to liquidate {target_name}, and failed",
                 "It closed the position, took the bonus and paid for the right and for gas."
                 if done
                 else "The transaction was mined and reverted: nothing happened, the gas is paid.",

@@ -1,11 +1,11 @@
-"""Looks at a keeper every few seconds, keeps its history, and shows its page.
+"""Poll a keeper's components every few seconds, keep its history, and serve the dashboard.
 
-    every LOOK_S: troubles ─▶ Watch ─┬─ began, over ─▶ Diary, Messenger
-                                     └─ verdict ──────────────┐
-    while somebody looks: parts ──────────────────────────────┴─▶ GET /events
-    rows, when asked for:  GET /positions, /history
+    every LOOK_S: alerts ─▶ AlertTracker ─┬─ raised, resolved ─▶ EventLog, Notifier
+                                          └─ verdict ───────┐
+    while a client is connected: sections ──────────────────┴─▶ GET /events
+    rows, on request: GET /positions, /history
 
-A keeper hands it what it has; one without a network hands it less, and its page shows less.
+A standalone keeper supplies fewer sources, so its dashboard has fewer sections.
 """
 
 import json
@@ -39,13 +39,13 @@ from keeper.web.server import Response, Route, Send, StreamingResponse
 
 log = structlog.get_logger(__name__)
 LOOK_S = 3.0
-"""Between two looks: the page hears as often that its keeper lives."""
+"""The poll interval, which is also the interval of the page's keep-alive events."""
 ROWS = 8
-"""Of the history at a time: what a screen shows."""
+"""History rows per response: one screenful."""
 MOST_ROWS = 50
-"""Accounts in one answer."""
-MOST_TEXT = 66
-"""Of a search: an account id."""
+"""The maximum number of accounts in one response."""
+MAX_SEARCH_LENGTH = 66
+"""The maximum length of a search text: that of an account id."""
 FILES = {
     "/": ("page.html", "text/html"),
     "/page.css": ("page.css", "text/css"),
@@ -54,41 +54,41 @@ FILES = {
 
 
 class PageSource(Protocol):
-    """A part of a keeper that has something to tell its owner."""
+    """A component that supplies alerts and sections to the dashboard."""
 
     def look(self, now: float) -> None:
-        """Note what changes with time; called at every look, before the others."""
+        """Update time-dependent state. Called at every poll, before the other methods."""
         ...
 
-    def troubles(self, now: float) -> Iterable[Alert]:
-        """Return what is wrong now."""
+    def alerts(self, now: float) -> Iterable[Alert]:
+        """Return the current alerts."""
         ...
 
     def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
-        """Return parts of the page by name: a sentence `say`, and rows of tables."""
+        """Return dashboard sections by name, each with a sentence `say` and table rows."""
         ...
 
 
 class Overview:
-    """Everything the owner of one keeper sees.
+    """The dashboard of one keeper.
 
     Args:
-        name: the keeper's name, and what it may do.
-        address: of its operator key.
-        diary: the stored history.
-        sources: what has something to tell.
-        accounts: what it watches, the owner's own first; at least one.
-        fine: the sentence for when nothing is wrong.
-        messenger: who tells people that are not looking.
-        metrics: where troubles are shown to Prometheus.
-        clock: unix seconds, for what is stored.
+        name: returns the keeper's name and mode.
+        address: the operator's address.
+        event_log: the stored history.
+        sources: supply alerts and sections.
+        accounts: at least one list of accounts, with the owner's own first.
+        fine: returns the status sentence for when there is no alert.
+        messenger: sends notifications.
+        metrics: exports the alerts to Prometheus.
+        clock: returns unix seconds for stored events.
     """
 
     def __init__(
         self,
         name: Callable[[], str],
         address: bytes,
-        diary: EventLog,
+        event_log: EventLog,
         sources: Sequence[PageSource],
         accounts: Sequence[Accounts],
         fine: Callable[[], str],
@@ -96,45 +96,47 @@ class Overview:
         metrics: Metrics | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._name, self._address, self._diary = name, address, diary
+        self._name, self._address, self._event_log = name, address, event_log
         self._sources, self._accounts, self._fine = sources, accounts, fine
-        self._messenger, self._clock = messenger, clock
+        self._notifier, self._clock = messenger, clock
         self._gauge = (metrics or Metrics()).gauge(
-            "keeper_trouble", "1 for everything that is wrong now.", ("kind", "about")
+            "keeper_trouble", "1 for each active alert.", ("kind", "about")
         )
-        self._watch = AlertTracker(diary.told())
+        self._tracker = AlertTracker(event_log.told())
         self._looked = trio.Event()
         self._readers = 0
         self._parts: dict[str, bytes] = {}
 
     async def run(self) -> None:
-        """Look until cancelled."""
-        told = self._diary.told()
-        self._watch = AlertTracker(told, trio.current_time())
-        for trouble in told:
-            self._gauge.labels(trouble.kind, trouble.about).set(1)
+        """Poll until cancelled."""
+        told = self._event_log.told()
+        self._tracker = AlertTracker(told, trio.current_time())
+        for alert in told:
+            self._gauge.labels(alert.kind, alert.about).set(1)
         async with trio.open_nursery() as nursery:
-            if self._messenger is not None:
-                nursery.start_soon(self._messenger.run)
+            if self._notifier is not None:
+                nursery.start_soon(self._notifier.run)
             while True:
                 self.look(trio.current_time())
                 await rest(LOOK_S)
 
     def look(self, now: float) -> None:
-        """Look once."""
-        troubles: list[Alert] = []
+        """Poll every source once."""
+        alerts: list[Alert] = []
         for source in self._sources:
             source.look(now)
-            troubles += source.troubles(now)
-        changes = self._watch.step(now, troubles)
+            alerts += source.troubles(now)
+        changes = self._tracker.step(now, alerts)
         for change in changes:
             self._write(change)
         if changes:
             began = [change.trouble for change in changes if isinstance(change, AlertRaised)]
             over = [change.trouble for change in changes if isinstance(change, AlertResolved)]
-            self._diary.keep_told(began, over)
-        for change in changes:  # once all is written: where that fails, it is told later, not lost
-            self._tell(change)
+            self._event_log.keep_told(began, over)
+        for (
+            change
+        ) in changes:  # after storing: a failed write delays a notification but does not lose it
+            self._publish(change)
         if self._readers:
             self._parts = self._encoded(now)
         self._looked.set()
@@ -142,20 +144,20 @@ class Overview:
 
     def _write(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
-        trouble, at_ms = change.trouble, int(self._clock() * 1000)
+        alert, at_ms = change.trouble, int(self._clock() * 1000)
         over = isinstance(change, AlertResolved)
-        state = Urgency.INFO if over or trouble.kind == "starting" else trouble.means.state
-        text = trouble.means.over if over else trouble.means.title.removesuffix(".")
-        about = trouble.about
+        state = Urgency.INFO if over or alert.kind == "starting" else alert.means.state
+        text = alert.means.over if over else alert.means.title.removesuffix(".")
+        about = alert.about
         if about.isdigit():
             about = chain_name(int(about))
         text += f": {about}" if about else ""
-        why = "" if over else sentence(trouble.why)
-        key = f"{trouble.key} {'over' if over else 'began'} {at_ms}"
-        self._diary.tell(DashboardEvent(key, state, text, why), at_ms)
+        why = "" if over else sentence(alert.why)
+        key = f"{alert.key} {'over' if over else 'began'} {at_ms}"
+        self._event_log.tell(DashboardEvent(key, state, text, why), at_ms)
 
-    def _tell(self, change: AlertRaised | AlertResolved) -> None:
-        """Show a change to Prometheus, and send it to people."""
+    def _publish(self, change: AlertRaised | AlertResolved) -> None:
+        """Export an alert change to Prometheus, and send a notification."""
         labels = change.trouble.kind, change.trouble.about
         if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
@@ -163,15 +165,15 @@ class Overview:
                 log.warning("alert", kind=labels[0], about=labels[1], why=change.trouble.why)
         else:
             self._gauge.remove(*labels)
-        if self._messenger is not None:
-            self._messenger.tell(self._name(), change)
+        if self._notifier is not None:
+            self._notifier.tell(self._name(), change)
 
     def verdict(self, now: float) -> AlertVerdict:
-        """Return how things stand."""
-        return judge(self._watch.standing(now), self._fine())
+        """Return the overall status."""
+        return judge(self._tracker.standing(now), self._fine())
 
     def parts(self, now: float) -> dict[str, Any]:
-        """Return every part of the page."""
+        """Return every section of the dashboard."""
         found: dict[str, Any] = {
             "node": {
                 "name": self._name(),
@@ -194,14 +196,14 @@ class Overview:
         return next((account for account in self._accounts if account.find("")), self._accounts[-1])
 
     def _history(self) -> dict[str, Any]:
-        rows = self._diary.newest(ROWS)
-        say = "The newest first. A line opens to say why." if rows else "Nothing yet."
+        rows = self._event_log.newest(ROWS)
+        say = "The newest first. Open a row for details." if rows else "Nothing yet."
         return {"say": say, "rows": rows}
 
-    # over HTTP
+    # HTTP
 
     def routes(self) -> dict[str, Route]:
-        """Return what answers each path of the page."""
+        """Return the handler of each dashboard path."""
         return {path: page_file(*found) for path, found in FILES.items()} | {
             "/events": lambda _: StreamingResponse(self._feed),
             "/overview": lambda _: Response(_json(self.parts(trio.current_time()))),
@@ -216,7 +218,7 @@ class Overview:
         }
 
     async def _feed(self, send: Send) -> None:
-        """Send every part that changed, as often as its reader takes them: the newest only."""
+        """Stream the changed sections as fast as the client reads, skipping outdated versions."""
         sent: dict[str, bytes] = {}
         self._readers += 1
         try:
@@ -234,7 +236,7 @@ class Overview:
     def _positions(self, query: str) -> Response:
         """Answer /positions?first=&count=&find= or ?ids=: rows of accounts."""
         asked = {name: values[0] for name, values in parse_qs(query).items()}
-        text = asked.get("find", "")[:MOST_TEXT]
+        text = asked.get("find", "")[:MAX_SEARCH_LENGTH]
         if "ids" in asked:
             chosen: Sequence[str] = asked["ids"].split(",")[:MOST_ROWS]
             total = len(chosen)
@@ -253,7 +255,7 @@ class Overview:
         """Answer /history?before=&until=: rows before an id, or up to a time in ms."""
         asked = {name: values[0] for name, values in parse_qs(query).items()}
         before, until_ms = _number(asked, "before", 0), _number(asked, "until", 0)
-        return Response(_json({"rows": self._diary.newest(ROWS, before, until_ms)}))
+        return Response(_json({"rows": self._event_log.newest(ROWS, before, until_ms)}))
 
 
 def _number(asked: Mapping[str, str], name: str, otherwise: int) -> int:

@@ -1,7 +1,7 @@
-"""What receipts say of a keeper's own acts: booked once, and those at venues told.
+"""Record the earnings of this keeper's receipts, and log its liquidations at venues.
 
-desk ─▶ record ─▶ Received ─┬▶ earned, after its gas
-                            └▶ one happening an act, with its last receipt
+venue runner ─▶ record ─▶ Received ─┬▶ earnings, net of gas
+                                    └▶ one event per liquidation, at its last receipt
 """
 
 import time
@@ -14,17 +14,19 @@ from keeper.node.monitoring.gas_balance import GWEI
 from policies.records.format import Received
 
 
-def book(diary: EventLog, entry: Received, what: EarningKind = EarningKind.LIQUIDATIONS) -> None:
-    """Book what a transaction brought, and what it paid for gas."""
+def book(
+    event_log: EventLog, entry: Received, what: EarningKind = EarningKind.LIQUIDATIONS
+) -> None:
+    """Record a transaction's profit and its gas cost."""
     paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
-    diary.earn(entry.hash, what, entry.realised, entry.chain, paid)
+    event_log.earn(entry.hash, what, entry.realised, entry.chain, paid)
 
 
-def tell_act(diary: EventLog, entry: Received) -> None:
-    """Tell a liquidation at a venue; receipts of its first steps say nothing yet."""
+def tell_act(event_log: EventLog, entry: Received) -> None:
+    """Log a liquidation at a venue. Receipts of its preparatory steps are ignored."""
     if not entry.predicted and not entry.realised:
         return
-    diary.tell(
+    event_log.tell(
         DashboardEvent(
             f"receipt {entry.hash.hex()}",
             Urgency.FINE,

@@ -1,4 +1,4 @@
-"""What a keeper without a network tells its owner: its chains, its venues, its money."""
+"""The dashboard of a standalone keeper: its chains, venues and earnings."""
 
 import math
 import time
@@ -26,18 +26,18 @@ FIRST_S = 15.0
 
 
 class StandaloneDashboard:
-    """The source of a page for one keeper alone.
+    """The dashboard's data source for a standalone keeper.
 
     Args:
-        config: where it lives, and what it may do with its keys.
-        address: of its operator key.
-        chains: that it follows.
-        status: what a chain's follower says: `head`, `final`, `trouble`.
-        senders: the addresses that it sends from, by what they are for.
-        desks: what its venues say: `venue`, `trouble`; of those at work, `acts` and `notes` too.
-        diary, ledger: what was earned, and paid for gas.
-        unsigned: accounts whose keys cannot be had now, and why.
-        coin_price: of a chain's native token in 10**-8 USD, or 0 if it is unknown.
+        config: provides the home and the mode.
+        address: the operator's address.
+        chains: the chains that the keeper follows.
+        status: returns a chain follower's status: `head`, `final`, `trouble`.
+        senders: the sending addresses, by role.
+        desks: returns each venue's `venue` and `trouble`, and `acts` and `notes` once it is open.
+        event_log, ledger: the recorded earnings and gas payments.
+        unsigned: returns the accounts that cannot sign now, with the reasons.
+        coin_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class StandaloneDashboard:
         status: Callable[[ChainId], Mapping[str, Any]],
         senders: Mapping[str, bytes],
         desks: Callable[[], Sequence[Mapping[str, Any]]],
-        diary: EventLog,
+        event_log: EventLog,
         ledger: TransactionLedger,
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
         coin_price: Callable[[ChainId], int] = lambda _: 0,
@@ -59,77 +59,81 @@ class StandaloneDashboard:
         paying = senders if config.node.mode == "live" else {}
         # The guard reads its own gas with its other balances, so only liquidators are polled here.
         polled = {chain: chains[chain] for chain in liquidator_chains(config) if chain in chains}
-        self._purse = GasBalanceMonitor(polled, paying, time.time, unsigned, STANDALONE_EVERY_S)
-        self._money = Earnings(diary, ledger, self._purse, coin_price)
-        self._diary = diary
+        self._gas_balances = GasBalanceMonitor(
+            polled, paying, time.time, unsigned, STANDALONE_EVERY_S
+        )
+        self._money = Earnings(event_log, ledger, self._gas_balances, coin_price)
+        self._event_log = event_log
 
     async def run(self) -> None:
         """Read balances and clocks until cancelled."""
-        await self._purse.run()
+        await self._gas_balances.run()
 
     def hear(self, entry: Entry) -> None:
-        """Take an entry of the record: receipts are what was done, and what it brought."""
+        """Log a record entry if it is a receipt, and record its earnings."""
         if isinstance(entry, Received):
-            book(self._diary, entry)
-            tell_act(self._diary, entry)
+            book(self._event_log, entry)
+            tell_act(self._event_log, entry)
 
     def name(self) -> str:
-        """Return this keeper's name, and what it may do."""
+        """Return this keeper's name and mode."""
         return f"Keeper {short(self._address)}, {self._config.modes_text}"
 
     def say(self) -> str:
-        """Return the sentence for when nothing is wrong."""
+        """Return the status sentence for when there is no alert."""
         desks = self._desks()
         on = f" and works on {count(len(desks), 'venue')}" if desks else ""
-        told = [f"It follows {count(len(self._chains), 'chain')}{on}."]
+        sentences = [f"It follows {count(len(self._chains), 'chain')}{on}."]
         acts = sum(desk.get("acts", {}).get(ended, 0) for desk in desks for ended in NOT_SENT)
         if acts:
             mode = self._config.mode_of("liquidation")
             worth = dollars(sum(desk.get("predicted_uusd", 0) for desk in desks))
-            told.append(
+            sentences.append(
                 f"In {mode} mode it sends nothing:"
                 f" {count(acts, 'liquidation')} would have brought {worth}."
             )
-        told += [
+        sentences += [
             sentence(f"{desk['venue']}: {desk['notes']}") for desk in desks if desk.get("notes")
         ]
-        told += [sentence(f"{desk['venue']}: {bids}") for desk in desks if (bids := bids_say(desk))]
-        return " ".join(told)
+        sentences += [
+            sentence(f"{desk['venue']}: {bids}") for desk in desks if (bids := bids_say(desk))
+        ]
+        return " ".join(sentences)
 
     def look(self, now: float) -> None:
-        """Note when it was first looked at."""
+        """Remember the time of the first poll."""
         self._began = min(self._began, now)
 
     def troubles(self, now: float) -> Iterator[Alert]:
-        """Yield everything that is wrong now."""
+        """Yield the current alerts."""
         yield from machine(self._config.home)
         for chain in self._chains:
-            said = self._status(chain)
-            if said["head"] is None and now - self._began < FIRST_S:
+            reported = self._status(chain)
+            if reported["head"] is None and now - self._began < FIRST_S:
                 yield Alert(
                     "starting", str(chain), f"it asks {chain_name(chain)} for its newest block"
                 )
-            elif said["trouble"]:
-                yield unread(chain, str(said["trouble"]))
-            elif said.get("warnings"):
+            elif reported["trouble"]:
+                yield unread(chain, str(reported["trouble"]))
+            elif reported.get("warnings"):
                 step = Remedy("Check the endpoints:", "keeper doctor")
-                yield Alert("endpoint", str(chain), "; ".join(said["warnings"])[:300], (step,))
-        yield from self._purse.troubles()
+                yield Alert("endpoint", str(chain), "; ".join(reported["warnings"])[:300], (step,))
+        yield from self._gas_balances.troubles()
         yield from unworked(self._desks())
 
     def parts(self, now: float) -> dict[str, dict[str, Any]]:
-        """Return the parts of the page."""
+        """Return the dashboard sections."""
         rows = []
         for chain in self._chains:
-            said = self._status(chain)
+            reported = self._status(chain)
             rows.append(
                 {
                     "id": str(chain),
                     "name": title(chain_name(chain)),
-                    "state": Urgency.ACT if said["trouble"] else Urgency.FINE,
-                    "standing": "silent" if said["trouble"] else "read",
-                    "final": said["final"] or said["head"],
-                    "age_s": said.get("age_s"),
+                    "state": Urgency.ACT if reported["trouble"] else Urgency.FINE,
+                    "standing": "silent" if reported["trouble"] else "read",
+                    "final": reported["final"] or reported["head"],
+                    "age_s": reported.get("age_s"),
                 }
             )
         say = "This keeper works without a network. To join one, run: keeper join"

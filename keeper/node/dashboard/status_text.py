@@ -1,7 +1,4 @@
-"""What `/status` says, as people read it: a sentence for each venue, position and chain.
-
-/status (names, numbers, µUSD) ─▶ rows(value) ─▶ `keeper status`
-"""
+"""Format the JSON of `/status` for `keeper status`: one sentence per venue, position and chain."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -16,7 +13,7 @@ Row = tuple[str, object]
 
 
 def rows(value: Mapping[str, Any]) -> Iterator[Row]:
-    """Yield a name and what to say of it; what is empty is left out."""
+    """Yield (label, text) rows, and skip empty values."""
     for name, item in value.items():
         match name:
             case "desks":
@@ -33,8 +30,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 linked = sum(one["connected"] or one.get("relayed", False) for one in item)
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"
             case "prices":
-                said = (f"{market} {dollars(price // PRICE)}" for market, price in item.items())
-                yield "prices", ", ".join(said)
+                text = (f"{market} {dollars(price // PRICE)}" for market, price in item.items())
+                yield "prices", ", ".join(text)
             case "waits":
                 pass  # the notes of the health report show them
             case "reachability":
@@ -46,15 +43,15 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
 
 
 def guarded(one: Mapping[str, Any]) -> str:
-    """Return how a guarded position stands, and what is done or would be."""
+    """Describe a guarded position's health and the guard's current or planned action."""
     stands = "not read yet" if one["health"] is None else f"health {one['health']}"
     return f"{one['venue']}: {stands}. " + " ".join(
-        sentence(said) for said in (*one["open"], one["says"], one["trouble"]) if said
+        sentence(text) for text in (*one["open"], one["says"], one["trouble"]) if text
     )
 
 
 def followed(one: Mapping[str, Any]) -> str:
-    """Return how far a chain is read."""
+    """Describe how far a chain has been read."""
     if one["trouble"]:
         return sentence(one["trouble"])
     final = "no final block yet" if one["final"] is None else f"final up to block {one['final']:,}"

@@ -27,7 +27,7 @@ SHOWN_SKIPS = 3
 
 
 def venue_says(desk: Mapping[str, Any]) -> str:
-    """Return what one liquidator sees, has done and earned, and what it lacks."""
+    """Summarize one liquidator's borrowers, actions, earnings and problems."""
     if "people" not in desk:
         return f"not opened yet: {desk['trouble']}"
     return "; ".join(filter(None, _parts(desk)))
@@ -89,14 +89,14 @@ def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_C
 
 
 def bids_say(desk: Mapping[str, Any]) -> str:
-    """Return what became of bids for price updates, or nothing if no auction is configured."""
+    """Summarize the outcomes of bids for price updates; empty if no auction is configured."""
     auction = desk.get("auction")
     if auction is None:
         return ""
     ended = [
-        f"{auction['bids'][how]} {said}" for how, said in BIDS.items() if how in auction["bids"]
+        f"{auction['bids'][how]} {label}" for how, label in BIDS.items() if how in auction["bids"]
     ]
     heard = f"{count(auction['updates'], 'auctioned price')} heard"
-    told = f"{heard}, bids: {', '.join(ended) or 'none yet'}"
+    text = f"{heard}, bids: {', '.join(ended) or 'none yet'}"
     worth = auction["realised_uusd"]
-    return told + (f", {dollars(worth)} earned by them" if worth else "")
+    return text + (f", {dollars(worth)} earned by them" if worth else "")

@@ -1,8 +1,8 @@
-"""The preflight: what would keep a node from its work, found before it starts.
+"""Preflight checks that find what would prevent a node from working.
 
     machine.py  keccak, engines, disk, clock ─┐
     home.py     configuration, keys, ports   ─┼─▶ Finding(check, grade, says, remedy) ─▶ CLI
-    chains.py   endpoints, contracts, money  ─┘
+    chains.py   endpoints, contracts, funds  ─┘
 
-What is measured and what is judged are apart: judging is pure, so every grade has a test.
+Measuring is separate from grading. The grading functions are pure, so every grade has a test.
 """

@@ -27,20 +27,20 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Findi
             found.append(bad(check, f"{name} does not answer as a daemon: {error}", remedy))
             continue
         if first != network.genesis_id[::-1].hex():
-            said = f"{name} serves another ledger than {network.name}"
-            found.append(bad(check, said, "give the address of a daemon of this ledger"))
+            text = f"{name} serves another ledger than {network.name}"
+            found.append(bad(check, text, "give the address of a daemon of this ledger"))
         elif behind > 1:
-            said = f"{name} is still reading {behind} blocks"
-            found.append(bad(check, said, "wait until it has them"))
+            text = f"{name} is still reading {behind} blocks"
+            found.append(bad(check, text, "wait until it has them"))
         elif pruned_below is not None:
-            grade, said = odd, f"{name} prunes blocks, so a keeper that was offline may miss some"
+            grade, text = odd, f"{name} prunes blocks, so a keeper that was offline may miss some"
             if pruned_below > chain.start_block:
-                said = (
+                text = (
                     f"{name} has pruned the blocks below {pruned_below}, and a new keeper needs"
                     f" every block from {chain.start_block} on"
                 )
                 grade = bad
-            found.append(grade(check, said, "run the daemon with prune=0"))
+            found.append(grade(check, text, "run the daemon with prune=0"))
         else:
             found.append(fine(check, f"{name}: {network.name}, block {state['blocks']}"))
     return found

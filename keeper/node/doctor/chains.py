@@ -1,8 +1,8 @@
-"""The chains: endpoints that answer and agree, contracts that are there, bond and gas.
+"""Check each chain's endpoints, contracts, bond and gas.
 
-every endpoint ─▶ Sample ─┬▶ reachable, right chain, quick?      judged alone
-└▶ same hash at a common height, lag?  judged together
-best endpoint  ─▶ code, bond, balances, nonces, breaker          what a node will meet
+every endpoint ─▶ Sample ─┬▶ reachable, right chain, fast?       graded individually
+                          └▶ same hash at a common height, lag?  graded together
+fastest endpoint ─▶ code, bond, balances, nonces, breaker
 """
 
 import math
@@ -39,18 +39,18 @@ from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
 
 ASK_S = 10.0
-"""How long one endpoint may take for one answer before it counts as silent."""
+"""Timeout for one response of an endpoint."""
 SLOW_S = 1.0
 """Two ticks: an endpoint this slow makes every observation late."""
 MOST_LAG = 5
-"""Blocks that endpoints of one chain may lie apart."""
+"""The maximum difference in height between the endpoints of one chain."""
 GAS = 500_000
-"""More than any transaction a keeper sends needs."""
+"""An upper bound for the gas of a keeper's transaction."""
 FEW = 20
-"""Transactions whose gas an account should hold."""
+"""An account should hold gas for this many transactions."""
 
-_ODD = (TypeError, ValueError, KeyError)
-"""What reading an answer of another shape raises."""
+_MALFORMED = (TypeError, ValueError, KeyError)
+"""The errors that parsing a malformed response can raise."""
 
 Ask = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 """(endpoint, method, params) → result, or RemoteFault."""
@@ -58,7 +58,7 @@ Ask = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What one endpoint said; `why` where it did not."""
+    """One endpoint's response. `why` holds the error if it did not respond."""
 
     url: str
     took_s: float = math.inf
@@ -69,7 +69,7 @@ class Sample:
 
 
 def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
-    """Judge the endpoints of one chain, each alone."""
+    """Grade each endpoint of one chain."""
     check, found = f"chain_{chain}", []
     for sample in samples:
         name = shown(sample.url)
@@ -79,32 +79,37 @@ def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
         elif sample.why:
             found.append(bad(check, f"{name} does not answer: {sample.why}", remedy))
         elif sample.took_s > SLOW_S:
-            said = f"{name} takes {sample.took_s:.1f} s for an answer"
-            found.append(odd(check, said, "use an endpoint nearer by"))
+            text = f"{name} takes {sample.took_s:.1f} s for an answer"
+            found.append(odd(check, text, "use a closer endpoint"))
         else:
-            said = f"{name}: block {sample.number}, {sample.took_s * 1000:.0f} ms"
-            found.append(fine(check, said))
+            text = f"{name}: block {sample.number}, {sample.took_s * 1000:.0f} ms"
+            found.append(fine(check, text))
     return found
 
 
 def agreement(chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sample]) -> Finding:
-    """Judge the endpoints of one chain against each other.
+    """Compare the endpoints of one chain with each other.
 
     Args:
         chain: its id.
         hashes: endpoint → hash of one block that all should have.
-        samples: of the endpoints that answered.
+        samples: of the endpoints that responded.
     """
     check = f"chain_{chain}_agreement"
     if len(hashes) < 2:
         return odd(
             check,
-            "one endpoint alone says what is final",
-            f"add two endpoints of others to [chains.{chain}], or a [light_client.{chain}]",
+            "finality depends on a single endpoint",
+            f"add two endpoints of other providers to [chains.{chain}], or a"
+            f" [light_client.{chain}]",
         )
     if len(set(hashes.values())) > 1:
         rows = "; ".join(f"{shown(url)}: {seen[:12]}…" for url, seen in hashes.items())
-        return bad(check, f"endpoints disagree on a block: {rows}", "find out which one lies")
+        return bad(
+            check,
+            f"endpoints disagree on a block: {rows}",
+            "find out which one is wrong, and remove it",
+        )
     lowest, highest = (f(samples, key=lambda one: one.number) for f in (min, max))
     lag = highest.number - lowest.number
     if lag > MOST_LAG:
@@ -113,60 +118,60 @@ def agreement(chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sampl
 
 
 def contracts(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
-    """Judge whether every contract of the descriptor has code."""
+    """Check that every contract in the descriptor has code."""
     absent = sorted(name for name, size in sizes.items() if size == 0)
     if absent:
         return bad(
             f"chain_{chain}_contracts",
             f"there is no code at {', '.join(absent)}",
-            "copy network.json again, or mend the endpoint: it may serve another network",
+            "copy network.json again, or fix the endpoint: it may serve another network",
         )
     return fine(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
 
 
 def breakers(chain: ChainId, levels: Mapping[Action, int], paused: bool) -> Finding:
-    """Judge what the chain's breaker holds back everywhere."""
+    """Report the chain-wide restrictions of the breaker."""
     held = [
         f"{action.name.lower()} {BreakerLevel(level).name.lower()}"
         for action, level in sorted(levels.items())
         if 0 < level <= BreakerLevel.CURSED
     ]
-    said = "; ".join((["paused by governance"] if paused else []) + held)
-    if said:
-        return odd(f"chain_{chain}_breaker", said, "see why: keeper breaker list HOME/tick")
+    text = "; ".join((["paused by governance"] if paused else []) + held)
+    if text:
+        return odd(f"chain_{chain}_breaker", text, "see why: keeper breaker list HOME/tick")
     return fine(f"chain_{chain}_breaker", "nothing is held back")
 
 
 def gas(chain: ChainId, lane: str, address: bytes, balance: int, price: int, live: bool) -> Finding:
-    """Judge whether an account can pay for its transactions."""
+    """Check that an account can pay for its transactions."""
     check, one = f"chain_{chain}_gas", max(1, price * GAS)
-    said = f"{lane} 0x{address.hex()} can pay for {balance // one} transactions"
+    text = f"{lane} 0x{address.hex()} can pay for {balance // one} transactions"
     remedy = f"send coins of chain {chain} to {to_checksum_address(address)}"
     if balance < one:
-        return (bad if live else odd)(check, said, remedy)
-    return odd(check, said, remedy) if balance < FEW * one else fine(check, said)
+        return (bad if live else odd)(check, text, remedy)
+    return odd(check, text, remedy) if balance < FEW * one else fine(check, text)
 
 
 def nonces(chain: ChainId, lane: str, mined: int, pending: int, running: bool) -> Finding | None:
-    """Judge whether transactions of an earlier life still wait; None where nothing is odd."""
+    """Report transactions of an earlier run that are still pending; None if there are none."""
     if pending <= mined or running:
         return None
     return odd(
         f"chain_{chain}_nonces",
         f"{pending - mined} transactions of {lane} wait to be mined",
-        "start the node: it goes on with them; keeper tx list shows them",
+        "start the node, which resumes them; keeper tx list shows them",
     )
 
 
-def bond(status: BondStatus, amount: int, least: int) -> Finding:
-    """Judge the keeper's bond on the hub."""
+def bond(status: BondStatus, amount: int, minimum: int) -> Finding:
+    """Check the keeper's bond on the hub."""
     match status:
-        case BondStatus.ACTIVE if amount >= least:
+        case BondStatus.ACTIVE if amount >= minimum:
             return fine("bond", f"{amount / 10**18:g} at stake")
         case BondStatus.ACTIVE:
             return odd(
                 "bond",
-                f"{amount / 10**18:g} at stake, below the minimum {least / 10**18:g}",
+                f"{amount / 10**18:g} at stake, below the minimum {minimum / 10**18:g}",
                 "keeper bond post",
             )
         case BondStatus.NONE:
@@ -176,7 +181,9 @@ def bond(status: BondStatus, amount: int, least: int) -> Finding:
         case BondStatus.JAILED:
             return odd("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
         case BondStatus.TOMBSTONED:
-            return bad("bond", "this keeper equivocated and is out for ever", "make a new home")
+            return bad(
+                "bond", "this keeper equivocated and is permanently banned", "make a new home"
+            )
 
 
 @dataclass(slots=True)
@@ -190,7 +197,7 @@ class ChainFindings:
 async def examine(
     settings: Config, spec: NetworkSpec, mine: Keys | None, running: bool, ask: Ask
 ) -> ChainFindings:
-    """Measure and judge every chain, all at once."""
+    """Check all chains concurrently."""
     seen = ChainFindings()
     parts: dict[ChainId, ChainFindings] = {}
 
@@ -215,7 +222,7 @@ async def _chain(
     ask: Ask,
 ) -> ChainFindings:
     if chain.ledger:
-        from keeper.node.doctor.bitcoin import daemons  # others need not load it
+        from keeper.node.doctor.bitcoin import daemons  # loaded only for UTXO chains
 
         return ChainFindings(await daemons(chain, settings.endpoints.get(chain.id, ()), ask))
     samples: dict[str, Sample] = {}
@@ -239,17 +246,17 @@ async def _chain(
 
     try:
         seen.found.append(agreement(chain.id, await _hashes(works, ask), works))
-        most = _oldest(spec)
+        max_age_s = _max_state_age(spec)
         client = settings.light_client.get(chain.id)
         before_gloas = client is not None and client.gloas_epoch < 0
-        seen.found += await _prospects(chain.id, works, most, before_gloas, ask)
+        seen.found += await _check_finality_and_forks(chain.id, works, max_age_s, before_gloas, ask)
         seen.found += await _history(chain, works, ask)
         lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings, chain.id)
         live = settings.node.mode == "live"
         seen.found += await _contents(spec, chain, mine, lanes, live, running, call)
-    except (FlowkeeperError, DecodingError, ArithmeticError, *_ODD) as error:
-        said = f"{shown(best)} answers oddly: {type(error).__name__} {error}"
-        seen.found.append(bad(f"chain_{chain.id}", said, "use another endpoint"))
+    except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
+        text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
+        seen.found.append(bad(f"chain_{chain.id}", text, "use another endpoint"))
     return seen
 
 
@@ -262,7 +269,7 @@ async def _sample(url: str, ask: Ask) -> Sample:
         return Sample(url, took, number, int(block["number"], 16), int(block["timestamp"], 16))
     except RemoteFault as fault:
         return Sample(url, why=str(fault))
-    except _ODD as error:
+    except _MALFORMED as error:
         return Sample(url, why=f"no answer of an EVM chain ({type(error).__name__})")
 
 
@@ -275,26 +282,26 @@ async def _hashes(works: Sequence[Sample], ask: Ask) -> dict[str, str]:
     return found
 
 
-def _oldest(spec: NetworkSpec) -> int:
-    """Return after how many seconds the network takes state as old; 0 where nobody says."""
+def _max_state_age(spec: NetworkSpec) -> int:
+    """Return the age in seconds at which the network treats state as stale; 0 if not set."""
     if not spec.parameters:
         return 0
     return Parameters.decode(spec.parameters).breakers.state_soft_age_s
 
 
 def finality(chain: ChainId, name: str, lag_s: int, oldest_s: int) -> Finding:
-    """Judge whether a chain's final blocks are young enough for its network."""
-    check, said = f"chain_{chain}_final", f"{name}: blocks are final after {lag_s} s"
+    """Check that a chain finalizes blocks fast enough for its network."""
+    check, text = f"chain_{chain}_final", f"{name}: blocks are final after {lag_s} s"
     if 0 < oldest_s < lag_s:
-        said += f", and the network takes state as old after {oldest_s} s"
+        text += f", and the network takes state as old after {oldest_s} s"
         return bad(
-            check, said, "the network's parameters do not fit this chain: tell its governors"
+            check, text, "the network's parameters do not fit this chain: tell its governors"
         )
-    return fine(check, said)
+    return fine(check, text)
 
 
 async def _history(chain: ChainSpec, works: Sequence[Sample], ask: Ask) -> list[Finding]:
-    """Judge whether the logs since the contracts' first block can be read."""
+    """Check that the logs since the contracts' first block can be read."""
     addresses = [to_checksum_address(at) for _, at in chain.contracts]
     first = hex(chain.start_block)
     query = {"address": addresses, "fromBlock": first, "toBlock": first}
@@ -303,26 +310,26 @@ async def _history(chain: ChainSpec, works: Sequence[Sample], ask: Ask) -> list[
         try:
             await ask(work.url, "eth_getLogs", (query,))
         except RemoteFault as fault:
-            said = (
+            text = (
                 f"{shown(work.url)} has block {work.number}, and no logs of block"
                 f" {chain.start_block}, where the contracts begin: {fault}"
             )
-            found.append(bad(f"chain_{chain.id}_history", said, "use one that keeps all logs"))
+            found.append(bad(f"chain_{chain.id}_history", text, "use one that keeps all logs"))
     return found
 
 
-async def _prospects(
+async def _check_finality_and_forks(
     chain: ChainId, works: Sequence[Sample], oldest_s: int, before_gloas: bool, ask: Ask
 ) -> list[Finding]:
-    """Judge what a node will meet: the next fork, blocks that become final, proofs of them."""
+    """Check the next fork, block finality, and state proofs of finalized blocks."""
     found = []
     for work in works:
         name = shown(work.url)
         found += await check_pinned_call(chain, work.url, ask)
         final = await ask(work.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
-            said = f"{name} knows no final block"
-            found.append(bad(f"chain_{chain}_final", said, "use another endpoint, or wait"))
+            text = f"{name} knows no final block"
+            found.append(bad(f"chain_{chain}_final", text, "use another endpoint, or wait"))
             continue
         lag = work.timestamp - int(final["timestamp"], 16)
         found.append(finality(chain, name, lag, oldest_s))
@@ -334,12 +341,12 @@ async def _prospects(
     try:
         config = await ask(works[0].url, "eth_config", ())
     except RemoteFault:
-        config = None  # older nodes do not tell (EIP-7910)
+        config = None  # older nodes lack eth_config (EIP-7910)
     return [*found, *forks(chain, head, config, before_gloas)]
 
 
 def unproven(chain: ChainId, name: str, why: str) -> Finding:
-    """Tell that an index cannot be checked against the state of final blocks."""
+    """Report that an endpoint has no state proofs, so an index cannot be verified against it."""
     return odd(
         f"chain_{chain}_proofs",
         f"{name} proves no state of final blocks: {why}",
@@ -348,28 +355,28 @@ def unproven(chain: ChainId, name: str, why: str) -> Finding:
 
 
 def forks(chain: ChainId, head: Any, config: Any, before_gloas: bool) -> Iterator[Finding]:
-    """Judge whether this release reads the chain's headers, and will go on to."""
+    """Check that this release can parse the chain's headers, now and after the next fork."""
     check, newer = f"chain_{chain}_fork", "install a newer release before"
     try:
         codec.header(chain, head)
     except ValueError as error:
-        said = f"its newest header is none that this release knows ({error})"
-        yield bad(check, said, "install a newer release")
+        text = f"this release cannot parse its latest header ({error})"
+        yield bad(check, text, "install a newer release")
         return
     following = config.get("next") if isinstance(config, dict) else None
     if not isinstance(following, dict):
         return
     day = datetime.fromtimestamp(int(following["activationTime"]), UTC).date()
     if codec.NEWEST_FIELD in head:
-        said = f"a fork follows on {day}, after {codec.NEWEST_FORK}, the last one known here"
-        yield odd(check, said, newer)
+        text = f"a fork follows on {day}, after {codec.NEWEST_FORK}, the last one known here"
+        yield odd(check, text, newer)
     elif before_gloas:
-        said = (
+        text = (
             f"a fork follows on {day}: if it is {codec.NEWEST_FORK}, the light client"
             " stops at that fork, because gloas_epoch is not set"
         )
         yield odd(
-            check, said, f"add the fork to forks and set gloas_epoch in [light_client.{chain}]"
+            check, text, f"add the fork to forks and set gloas_epoch in [light_client.{chain}]"
         )
     else:
         yield fine(check, f"a fork follows on {day}; headers are known up to {codec.NEWEST_FORK}")
@@ -443,6 +450,6 @@ async def _contents(
     bonds = chain.contract("Bonds")
     if chain.id == spec.hub and bonds is not None and sizes["Bonds"]:
         ((amount, _, _, _, status),) = await _read(call, bonds, "Bonds", "stake", mine.address)
-        least = (await _read(call, bonds, "Bonds", "parameters"))[0]
-        found.append(bond(BondStatus(status), amount, least))
+        minimum = (await _read(call, bonds, "Bonds", "parameters"))[0]
+        found.append(bond(BondStatus(status), amount, minimum))
     return found

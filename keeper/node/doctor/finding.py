@@ -1,4 +1,4 @@
-"""What a check says: a grade, the values, and what to do."""
+"""The result of a check: a grade, the measured values, and a remedy."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class Grade(StrEnum):
-    """How bad it is: a node with a `BAD` finding cannot do its work."""
+    """The severity of a finding. A node with a `BAD` finding cannot work."""
 
     FINE = "fine"
     ODD = "odd"
@@ -15,7 +15,7 @@ class Grade(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One check's result; whatever is not fine has a remedy."""
+    """One check's result. Every finding that is not fine has a remedy."""
 
     check: str
     grade: Grade
@@ -24,17 +24,17 @@ class Finding:
 
 
 def fine(check: str, says: str) -> Finding:
-    """Return a finding that needs nothing."""
+    """Return a passed check."""
     return Finding(check, Grade.FINE, says)
 
 
 def odd(check: str, says: str, remedy: str) -> Finding:
-    """Return a finding that a node can live with."""
+    """Return a warning, with which the node can still work."""
     return Finding(check, Grade.ODD, says, remedy)
 
 
 def bad(check: str, says: str, remedy: str) -> Finding:
-    """Return a finding that keeps a node from its work."""
+    """Return an error that prevents the node from working."""
     return Finding(check, Grade.BAD, says, remedy)
 
 

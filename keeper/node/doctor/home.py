@@ -1,4 +1,4 @@
-"""The home: configuration, descriptor, keys, database, policies, ports."""
+"""Check the home: configuration, descriptor, keys, database, policies and ports."""
 
 import errno
 import socket
@@ -23,7 +23,7 @@ DIAL_S = 3.0
 
 @dataclass(frozen=True, slots=True)
 class OpenedHome:
-    """What later checks need of a home; None where it could not be had."""
+    """The parts of a home that later checks need; None for those that could not be loaded."""
 
     settings: Config
     spec: NetworkSpec | None
@@ -31,7 +31,7 @@ class OpenedHome:
 
 
 def _failed(check: str, error: FlowkeeperError) -> Finding:
-    """Return an error as a finding: it knows what, where and what to do."""
+    """Convert an error into a finding with its location and remedy."""
     if isinstance(error, LocalError):
         where = f" at {error.where}" if error.where else ""
         return bad(check, f"{error.what}{where}", error.remedy or "see docs")
@@ -59,7 +59,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
     except LocalError as error:
         return None, _failed("network", error)
     except ValueError as error:
-        remedy = "copy network.json again from whoever deployed the contracts"
+        remedy = "copy network.json again from the network's deployer"
         return None, bad("network", str(error), remedy)
     missing = sorted(chain.id for chain in spec.chains if chain.id not in settings.endpoints)
     if missing:
@@ -75,7 +75,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
 def private(
     check: str, path: Path, mask: int = 0o077, wrong: Callable[[str, str, str], Finding] = bad
 ) -> Finding:
-    """Judge who may read a file or enter a directory."""
+    """Check the permissions of a file or directory."""
     try:
         mode = path.stat().st_mode
     except OSError as error:
@@ -89,7 +89,7 @@ def private(
 
 
 def permissions(settings: Config) -> list[Finding]:
-    """Judge who may read keys and password, and the settings: they may hold keys of providers."""
+    """Check the permissions of the keys, the password and the settings, which may hold API keys."""
     found = [private("key_folder", settings.keys, 0o022)]
     found.append(private("settings_file", settings.home / "keeper.toml", 0o007, odd))
     own = (settings.keys / OPERATOR, settings.keys / IDENTITY)
@@ -101,7 +101,7 @@ def permissions(settings: Config) -> list[Finding]:
 
 
 def opened(settings: Config) -> tuple[Keys | None, Finding]:
-    """Open the keys with the password, as the node will."""
+    """Decrypt the keys with the password, as the node will."""
     try:
         mine = keys.of(settings)
     except LocalError as error:
@@ -110,7 +110,7 @@ def opened(settings: Config) -> tuple[Keys | None, Finding]:
 
 
 def database(settings: Config) -> Finding:
-    """Judge the database, and whether a vote could be cast twice for want of one."""
+    """Check the database. A keeper that has voted and lost it could vote twice."""
     voted = sorted(settings.keys.glob("epoch-*.voted"))
     if not settings.store_file.exists():
         if voted:
@@ -133,7 +133,7 @@ def policies(settings: Config) -> Finding:
         try:
             spec_of(name)
         except LookupError as error:
-            remedy = "see `keeper policy list`, or mend [policies] in keeper.toml"
+            remedy = "see `keeper policy list`, or correct [policies] in keeper.toml"
             return bad("policies", f"{kind}: {error}", remedy)
     if not settings.policies:
         return fine("policies", "none")
@@ -160,7 +160,7 @@ def _bindable(host: str, port: int) -> OSError | None:
 
 
 def port(check: str, host: str, number: int, running: bool) -> Finding:
-    """Judge whether the node can listen there."""
+    """Check that the node can listen on a port."""
     error = _bindable(host, number)
     if error is None:
         return fine(check, f"{host}:{number} is free")
@@ -174,7 +174,7 @@ def port(check: str, host: str, number: int, running: bool) -> Finding:
 
 
 def ports(settings: Config, running: bool) -> list[Finding]:
-    """Judge the p2p and the http port."""
+    """Check the p2p and HTTP ports."""
     served = port("http_port", settings.http.host, settings.http.port, running)
     if settings.alone:
         return [served]
@@ -187,8 +187,8 @@ def ports(settings: Config, running: bool) -> list[Finding]:
         found.append(
             odd(
                 "p2p_port",
-                f"others are told to reach this node at {host}",
-                "set p2p.announce to the address or name by which they do",
+                f"this node announces the unspecified address {host}",
+                "set p2p.announce to its public address or DNS name",
             )
         )
     return found
@@ -199,19 +199,21 @@ def _dial(host: str, number: int) -> None:
 
 
 def bootstrap(settings: Config, dial: Callable[[str, int], None] = _dial) -> Finding:
-    """Judge whether one keeper to start from can be reached."""
+    """Check that at least one bootstrap peer is reachable."""
     if not settings.p2p.bootstrap:
         return odd(
-            "bootstrap", "no keeper to start from", "set p2p.bootstrap to a known keeper's address"
+            "bootstrap",
+            "no bootstrap peer is configured",
+            "set p2p.bootstrap to a known keeper's address",
         )
-    whys = []
+    errors = []
     for address in settings.p2p.bootstrap:
         try:
             dial(*endpoint(address))
         except LocalError as error:
-            whys.append(f"{address}: {error.what}")
+            errors.append(f"{address}: {error.what}")
         except OSError as error:
-            whys.append(f"{address}: {error}")
+            errors.append(f"{address}: {error}")
         else:
             return fine("bootstrap", f"{address} answers")
-    return odd("bootstrap", "; ".join(whys), "ask another operator for an address that answers")
+    return odd("bootstrap", "; ".join(errors), "ask another operator for an address that answers")

@@ -1,4 +1,4 @@
-"""The machine: hash backend, engines, disk, clock."""
+"""Check the machine: hash backend, margin engines, disk and clock."""
 
 import os
 import shutil
@@ -13,17 +13,17 @@ from keeper.node.doctor.finding import Finding, bad, fine, odd
 
 SYNCS = 21
 SLOW_SYNC_S, DEAD_SYNC_S = 0.02, 0.2
-"""A vote costs one sync: at 20 ms a view still ends in its tick, at 200 ms it does not."""
+"""A vote costs one fsync. At 20 ms a view still ends within its tick; at 200 ms it does not."""
 LEAST_FREE, FEW_FREE = 256 * 2**20, 2 * 2**30
-"""Bytes free: a day of journals; a month."""
+"""Free bytes for a day and for a month of journals."""
 AHEAD_S = 2
-"""A block from the future by more means that the clock here is behind."""
+"""A block timestamp further in the future means that the local clock is behind."""
 OLD_HEAD_S = 120
-"""When every chain's newest block looks older, either all stand still or the clock is ahead."""
+"""If every chain's latest block is older, either all chains have halted or the clock is ahead."""
 
 
 def keccak(backend: str = hashing.BACKEND) -> Finding:
-    """Judge the keccak that was chosen at import."""
+    """Check the keccak backend that was chosen at import."""
     if backend == "tiny-keccak":
         return fine("keccak", backend)
     return odd(
@@ -34,20 +34,20 @@ def keccak(backend: str = hashing.BACKEND) -> Finding:
 
 
 def engines(names: Sequence[str] | None = None) -> Finding:
-    """Judge which margin engines can run."""
+    """Check which margin engines are available."""
     names = batch.available() if names is None else names
-    said = ", ".join(names)
+    text = ", ".join(names)
     if batch.NUMBA in names:
-        return fine("engines", said)
+        return fine("engines", text)
     return odd(
         "engines",
-        f"{said}; books of many thousand accounts are slower than with numba",
+        f"{text}; books of many thousand accounts are slower than with numba",
         "pip install numba",
     )
 
 
 def sync_times(folder: Path) -> list[float]:
-    """Return how long writing and syncing one page takes there, seconds a time."""
+    """Return the seconds that each of several one-page writes with fsync takes in a folder."""
     path = folder / ".doctor"
     took = []
     try:
@@ -64,44 +64,48 @@ def sync_times(folder: Path) -> list[float]:
 
 
 def disk_sync(took: Sequence[float]) -> Finding:
-    """Judge the latency of a durable write."""
+    """Grade the latency of a durable write."""
     middle = statistics.median(took)
-    said = f"a durable write takes {middle * 1000:.1f} ms (worst {max(took) * 1000:.1f} ms)"
+    text = f"a durable write takes {middle * 1000:.1f} ms (worst {max(took) * 1000:.1f} ms)"
     remedy = "put the home on a local disk with a write cache that survives power loss"
     if middle > DEAD_SYNC_S:
-        return bad("disk_sync", f"{said}: votes would come too late", remedy)
+        return bad("disk_sync", f"{text}: votes would come too late", remedy)
     if middle > SLOW_SYNC_S:
-        return odd("disk_sync", said, remedy)
-    return fine("disk_sync", said)
+        return odd("disk_sync", text, remedy)
+    return fine("disk_sync", text)
 
 
 def disk_space(free: int) -> Finding:
-    """Judge the room on the home's disk."""
-    said = f"{free / 2**30:.1f} GiB free"
+    """Grade the free space on the home's disk."""
+    text = f"{free / 2**30:.1f} GiB free"
     if free < LEAST_FREE:
-        return bad("disk_space", said, "make room: a full disk stops the journal and the node")
+        return bad(
+            "disk_space", text, "free some space: a full disk stops the journal and the node"
+        )
     return (
-        odd("disk_space", said, "make room soon") if free < FEW_FREE else fine("disk_space", said)
+        odd("disk_space", text, "free some space soon")
+        if free < FEW_FREE
+        else fine("disk_space", text)
     )
 
 
 def clock(now: float, heads: Sequence[int]) -> Finding:
-    """Judge the clock by the newest blocks of all chains.
+    """Compare the local clock with the latest blocks of all chains.
 
     Args:
-        now: unix seconds here.
-        heads: timestamps of the newest block of each chain that answered.
+        now: the local time in unix seconds.
+        heads: the latest block timestamp of each chain that responded.
     """
     remedy = "let chrony or systemd-timesyncd keep the clock"
     if not heads:
-        return odd("clock", "no chain answered to compare it with", "mend the endpoints first")
+        return odd("clock", "no chain answered to compare it with", "fix the endpoints first")
     ahead = max(heads) - now
     if ahead > AHEAD_S:
         return bad("clock", f"a block is {ahead:.0f} s in the future: this clock is behind", remedy)
     if -ahead > OLD_HEAD_S:
         return odd(
             "clock",
-            f"the newest block of all chains is {-ahead:.0f} s old: they stand still, or this "
+            f"the newest block of all chains is {-ahead:.0f} s old: they have halted, or this "
             "clock is ahead",
             remedy,
         )
@@ -109,10 +113,10 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
 
 
 def examine(home: Path) -> list[Finding]:
-    """Measure and judge the machine."""
+    """Run all checks of the machine."""
     found = [keccak(), engines()]
     if not home.is_dir():
-        return found  # the configuration's check says what to do
+        return found  # the configuration check reports this
     try:
         found.append(disk_sync(sync_times(home)))
         found.append(disk_space(shutil.disk_usage(home).free))

@@ -1,4 +1,4 @@
-"""The service that keeps keys: whether it signs for each account, and how fast."""
+"""Check that the remote signer signs for each account, and how fast."""
 
 import trio
 
@@ -7,14 +7,14 @@ from keeper.settings.sections import SignerSection
 from keeper.transactions.web3signer import NotSigned, RemoteSigner
 
 SLOW_S = 1.0
-"""A liquidation that is signed later stands behind others."""
+"""A liquidation that takes longer to sign loses to competitors."""
 
 
 async def signs(section: SignerSection) -> list[Finding]:
-    """Let each account sign a text that is no transaction.
+    """Have each account sign a message that is not a transaction.
 
     Raises:
-        ConfigError: the service has an impossible address.
+        ConfigError: the signer's URL is invalid.
     """
     found = []
     for lane, address in section.accounts.items():
@@ -25,10 +25,10 @@ async def signs(section: SignerSection) -> list[Finding]:
             found.append(bad(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
             continue
         took = trio.current_time() - began
-        said = f"signs for 0x{address.hex()} in {took:.2f} s"
+        text = f"signs for 0x{address.hex()} in {took:.2f} s"
         if took > SLOW_S:
-            remedy = "bring it nearer; while it signs, others are served first"
-            found.append(odd(check, said, remedy))
+            remedy = "move the signer closer; its delay lets competitors win"
+            found.append(odd(check, text, remedy))
         else:
-            found.append(fine(check, said))
+            found.append(fine(check, text))
     return found

@@ -1,10 +1,10 @@
-"""Which troubles stand, which began, which are over; and the verdict that follows.
+"""Debounce alerts into raised and resolved events, and derive the overall status.
 
-    absent ── seen for its settle time ──▶ told ── away for its calm time ──▶ over
-                                            └── comes back ── calm time doubles ──┘
+    absent ── present for its settle time ──▶ raised ── absent for its calm time ──▶ resolved
+                                                └── returns: the calm time doubles ──┘
 
-What comes and goes is told once, not every time. The verdict worsens at once and improves after
-`CALM_S` of good news, so it does not flicker. Pure: time is an argument.
+A flapping alert is announced once. The status worsens immediately and improves only after `CALM_S`
+without the alert, so it does not flicker. Pure: time is an argument.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,27 +15,27 @@ from keeper.node.monitoring.alerts import WORST, Alert, Remedy, Urgency
 
 CALM_S = 15.0
 GRAVE = (Urgency.ACT, Urgency.SOON)
-"""What is held for a while: that a keeper starts is over when it is over."""
-MOST_STEPS = 3
-"""Of what to do: more would push everything else off a phone."""
+"""Urgencies that stay visible for `CALM_S`. Others, such as startup, clear immediately."""
+MAX_REMEDIES = 3
+"""The maximum number of remedies shown; more would not fit on a phone."""
 
 
 @dataclass(frozen=True, slots=True)
 class AlertRaised:
-    """A trouble has settled: somebody should know."""
+    """An alert has lasted for its settle time and should be announced."""
 
     trouble: Alert
 
 
 @dataclass(frozen=True, slots=True)
 class AlertResolved:
-    """It has passed."""
+    """An announced alert has ended."""
 
     trouble: Alert
 
 
 @dataclass(slots=True)
-class _Held:
+class _TrackedAlert:
     trouble: Alert
     first: float
     last: float
@@ -45,26 +45,26 @@ class _Held:
 
 
 class AlertTracker:
-    """Follows the troubles of one keeper.
+    """Tracks the alerts of one keeper.
 
     Args:
-        told: those that were told in an earlier life and not yet over.
-        now: this life's beginning.
+        told: the alerts that an earlier run announced and did not resolve.
+        now: the start time of this run.
     """
 
     def __init__(self, told: Iterable[Alert] = (), now: float = 0.0) -> None:
-        self._held = {trouble.key: _Held(trouble, now, now, told=True) for trouble in told}
+        self._held = {trouble.key: _TrackedAlert(trouble, now, now, told=True) for trouble in told}
 
     def step(
         self, now: float, troubles: Iterable[Alert]
     ) -> tuple[AlertRaised | AlertResolved, ...]:
-        """Take what is wrong now; return what changed."""
+        """Take the current alerts, and return those that were raised or resolved."""
         seen = {trouble.key: trouble for trouble in troubles}
         changes: list[AlertRaised | AlertResolved] = []
         for key, trouble in seen.items():
             held = self._held.get(key)
             if held is None:
-                held = self._held[key] = _Held(trouble, now, now)
+                held = self._held[key] = _TrackedAlert(trouble, now, now)
             elif held.away:
                 held.calm_s = min(held.calm_s * 2, trouble.means.quiet_s)
                 if not held.told:
@@ -80,11 +80,11 @@ class AlertTracker:
                 held.told = False
                 changes.append(AlertResolved(held.trouble))
             elif now - held.last >= held.trouble.means.quiet_s:
-                del self._held[key]  # long enough ago: the next one is a new one
+                del self._held[key]  # a later occurrence counts as a new alert
         return tuple(changes)
 
     def standing(self, now: float) -> list[Alert]:
-        """Return what stands, or has only just passed, the worst first."""
+        """Return the active and just-ended alerts, most urgent first."""
         recent = [
             alarm.trouble
             for alarm in self._held.values()
@@ -95,7 +95,7 @@ class AlertTracker:
 
 @dataclass(frozen=True, slots=True)
 class AlertVerdict:
-    """How things stand, why, and what to do."""
+    """The overall status, its cause, and the recommended actions."""
 
     state: Urgency
     title: str
@@ -104,12 +104,12 @@ class AlertVerdict:
 
 
 def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) -> AlertVerdict:
-    """Return the verdict.
+    """Return the overall status.
 
     Args:
-        standing: troubles, the worst first.
-        fine: the sentence to say when there are none.
-        advice: what one could do even then.
+        standing: the alerts, most urgent first.
+        fine: the sentence to show if there are none.
+        advice: a recommendation to show in that case.
     """
     grave = [trouble for trouble in standing if trouble.means.state is not Urgency.INFO]
     if not grave:
@@ -121,5 +121,5 @@ def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) ->
     if len(grave) > 1:
         why += f" {count(len(grave) - 1, 'more thing needs', 'more things need')} a look."
     steps = dict.fromkeys(step for trouble in grave for step in trouble.todo)
-    todo = tuple(steps)[:MOST_STEPS] or (Remedy("There is nothing to do: it passes by itself."),)
+    todo = tuple(steps)[:MAX_REMEDIES] or (Remedy("There is nothing to do: it passes by itself."),)
     return AlertVerdict(worst.means.state, worst.means.title, why, todo)

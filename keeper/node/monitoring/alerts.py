@@ -1,7 +1,8 @@
-"""Everything that can be wrong with a keeper, in one table: how bad, in which words.
+"""The table of all alert kinds, with their urgency and wording.
 
-A source names a kind, what it is about, why, and what to do; title and end stand here, so that the
-page, messages and commands say the same. A title has at most 26 characters: it fits a phone.
+A source supplies the kind, subject, cause and remedy. Titles and resolution messages are defined
+here, so that the dashboard, notifications and commands agree. A title should have at most 26
+characters, to fit on a phone.
 """
 
 import math
@@ -10,7 +11,7 @@ from enum import StrEnum
 
 
 class Urgency(StrEnum):
-    """How a thing stands; the order of `WORST` is that of urgency."""
+    """The severity of an alert or status. `WORST` lists them from most to least urgent."""
 
     FINE = "fine"
     INFO = "info"
@@ -24,15 +25,15 @@ WORST = (Urgency.ACT, Urgency.SOON, Urgency.UNKNOWN, Urgency.INFO, Urgency.FINE)
 
 @dataclass(frozen=True, slots=True)
 class AlertKind:
-    """One sort of trouble.
+    """One kind of alert.
 
     Args:
-        state: how urgent; INFO goes into the history only.
-        title: the first line while it is the only one.
-        over: what is said when it has passed.
-        quiet_s: the longest that a thing which comes and goes must stay away until it is over.
-        settle_s: how long it is seen before it is told: a shorter hiccup is not worth anybody's
-            time. Less where it has lasted already when it is first seen.
+        state: its urgency. INFO alerts appear only in the history.
+        title: the headline while it is the most urgent alert.
+        over: the message when it is resolved.
+        quiet_s: the longest time that a flapping alert must be absent before it is resolved.
+        settle_s: how long it must last before it is announced, to ignore brief faults. It is
+            shorter for conditions that have already lasted when they are first detected.
     """
 
     state: Urgency
@@ -107,7 +108,7 @@ KINDS = {
 
 @dataclass(frozen=True, slots=True)
 class Remedy:
-    """Something a person can do: a sentence, and a command or an address to copy."""
+    """An action for the operator: a sentence, and a command or an address to copy."""
 
     text: str
     command: str = ""
@@ -115,13 +116,13 @@ class Remedy:
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """One thing that is wrong now.
+    """One current problem.
 
     Args:
-        kind: of `KINDS`.
-        about: which chain, account or keeper; empty where there is only one.
+        kind: a key of `KINDS`.
+        about: the chain, account or keeper; empty if there is only one.
         why: a clause with the values: "chain 1 has made no block for 40 s".
-        todo: what a person can do; nothing where it passes by itself.
+        todo: the operator's remedies; empty if it resolves by itself.
     """
 
     kind: str
@@ -131,10 +132,10 @@ class Alert:
 
     @property
     def key(self) -> str:
-        """What makes it the same trouble a moment later, with other values."""
+        """The identity of the alert, which stays the same while its values change."""
         return f"{self.kind} {self.about}".strip()
 
     @property
     def means(self) -> AlertKind:
-        """Its row of the table."""
+        """Its entry in `KINDS`."""
         return KINDS[self.kind]

@@ -1,4 +1,4 @@
-"""Coins for gas: what every account that sends holds, and how many transactions that pays."""
+"""Monitor the gas balance of every sending account, and how many transactions it pays for."""
 
 import math
 from collections.abc import Callable, Mapping
@@ -25,12 +25,12 @@ _FEES_S = 4 * 3600
 """The tip is read this rarely. The base fee comes with every read."""
 ASK_S = 10.0
 GAS = 500_000
-"""More than any transaction a keeper sends needs."""
+"""An upper bound for the gas of a keeper's transaction."""
 FEW = 20
-"""Transactions whose gas an account should hold."""
+"""An account should hold gas for this many transactions."""
 GWEI = 10**9
 AHEAD_S = 5
-"""A block this far in the future means that the clock here is behind."""
+"""A block this far in the future means that the local clock is behind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,8 @@ class GasBalance:
 
     Args:
         address: 20 bytes.
-        wei: what it holds.
-        pays: transactions of `GAS` gas that this is enough for.
+        wei: its balance.
+        pays: the number of transactions of `GAS` gas that the balance pays for.
     """
 
     address: bytes
@@ -49,14 +49,13 @@ class GasBalance:
 
 
 class GasBalanceMonitor:
-    """Looks at the accounts that a keeper sends from, and at the clock.
+    """Polls the balances of a keeper's sending accounts, and checks the local clock.
 
     Args:
-        chains: where.
-        senders: the addresses that it sends from, by what they are for; none where it
-            sends nothing.
-        clock: unix seconds.
-        unsigned: accounts whose keys cannot be had now, and why.
+        chains: the chains to poll.
+        senders: the sending addresses by role; empty if the keeper sends nothing.
+        clock: returns unix seconds.
+        unsigned: returns the accounts that cannot sign now, with the reasons.
         every_s: the time between two reads.
     """
 
@@ -76,7 +75,7 @@ class GasBalanceMonitor:
         self._ahead: dict[ChainId, int] = {}
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Poll until cancelled."""
         async with trio.open_nursery() as nursery:
             for chain in self._chains.values():
                 nursery.start_soon(self._watch, chain)
@@ -114,23 +113,23 @@ class GasBalanceMonitor:
         }
 
     def troubles(self) -> list[Alert]:
-        """Return accounts that cannot sign, or pay, or not for long, and a clock that is behind."""
-        step = Remedy("See what its signer answers:", "keeper doctor")
+        """Return alerts for accounts that cannot sign or are low on gas, and for a slow clock."""
+        step = Remedy("Check the signer:", "keeper doctor")
         found = [
             Alert("signer", short(who), f"{short(who)} cannot send; {why}"[:300], (step,))
             for who, why in self._unsigned().items()
         ]
         for chain, accounts in self.held.items():
-            name, least = min(accounts.items(), key=lambda item: item[1].wei)
-            if least.pays >= FEW:
+            name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
+            if lowest.pays >= FEW:
                 continue
             where = chain_name(chain)
-            enough = count(least.pays, "transaction") if least.pays else "no transaction"
-            why = f"the {name} account has {gas(least.wei, chain)} on {where}, enough for {enough}"
-            step = Remedy(f"Send coins on {where} to", "0x" + least.address.hex())
-            found.append(Alert("little_gas" if least.pays else "gas", str(chain), why, (step,)))
+            enough = count(lowest.pays, "transaction") if lowest.pays else "no transaction"
+            why = f"the {name} account has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
+            step = Remedy(f"Send coins on {where} to", "0x" + lowest.address.hex())
+            found.append(Alert("little_gas" if lowest.pays else "gas", str(chain), why, (step,)))
         ahead = max(self._ahead.values(), default=0)
         if ahead > AHEAD_S:
-            step = Remedy("Let it be kept right:", "timedatectl set-ntp true")
+            step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
             found.append(Alert("clock", "", f"a new block is {ahead} s in its future", (step,)))
         return found

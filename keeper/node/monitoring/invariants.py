@@ -1,9 +1,9 @@
-"""Whether every unit is somewhere, once, in the newest snapshot: checked while the node runs.
+"""Check at runtime that the latest snapshot conserves every token.
 
-newest final snapshot ─▶ clearing sums ─┐
-balanceOf(vault) at the cut's blocks ───┴─▶ faults ─▶ gauges, one log line each
+latest finalized snapshot ─▶ clearing sums ─┐
+balanceOf(vault) at the cut's blocks ───────┴─▶ faults ─▶ gauges, one log line each
 
-More tokens than are counted are no fault: anybody may send some to a vault.
+A surplus is not a fault, because any account can send tokens to a vault.
 """
 
 from collections.abc import Mapping
@@ -26,14 +26,14 @@ from keeper.snapshot.derive import Snapshot
 log = structlog.get_logger(__name__)
 
 Held = dict[tuple[ChainId, bytes], int]
-"""(chain, token) → what the token contract says the chain's vaults hold."""
+"""(chain, token) → the token contract's total balance of the chain's vaults."""
 
 
 class Reads(Protocol):
     """A chain that answers calls at a block."""
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        """Return what a contract answers, or raise `RemoteFault`."""
+        """Return the result of a contract call, or raise `RemoteFault`."""
         ...
 
 
@@ -53,10 +53,10 @@ class Conservation:
         )
 
     async def check(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> tuple[str, ...]:
-        """Check one snapshot and return what does not add up, one sentence each.
+        """Check one snapshot and return one sentence per violated sum.
 
         Args:
-            snapshot: final.
+            snapshot: a finalized snapshot.
             tables: the records of each chain at its cut.
         """
         rules = snapshot.book.rules
@@ -73,7 +73,7 @@ class Conservation:
         return found
 
     async def _held(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> Held:
-        """Return what vaults hold at the cut; a token that cannot be read is counted and left."""
+        """Return the vaults' balances at the cut. An unreadable token is counted and skipped."""
         found: Held = {}
         for chain, ref in snapshot.cut.items():
             spec = self._network.chain(chain)

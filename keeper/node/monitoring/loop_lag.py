@@ -1,10 +1,10 @@
-"""How long each step of a task holds the event loop: measured, exported, and told when it lasts.
+"""Measure how long each task step blocks the event loop, and alert if it is blocked too much.
 
-    step of a task ─▶ longer than `LIMIT_S`? ─▶ by our own work, or by waiting for the machine?
-                                                  └▶ counted by task, the worst is logged
-    a minute of which too much was held ─▶ a trouble: the owner reads which of the two it is
+A step longer than `LIMIT_S` is attributed to the keeper's own work or to waiting for the machine.
+Such steps are counted per task, and the worst is logged. If too much of a minute was blocked, an
+alert names the cause.
 
-While one task works, no vote is read and no timer rings. Peers feel a held loop as a slow keeper.
+While one task runs, no vote is read and no timer fires, so peers see a slow keeper.
 """
 
 import time
@@ -20,58 +20,61 @@ from keeper.node.monitoring.alerts import Alert
 log = structlog.get_logger(__name__)
 
 LIMIT_S = 0.02
-"""A twenty-fifth of the fastest tick; a deadline that rings so late changes nothing."""
+"""1/25 of the fastest tick. A timer that fires this late has no effect on consensus."""
 EVERY_S = 60.0
-"""Between two warnings."""
+"""The time between two warnings."""
 READ_S = 1.0
-"""Between two looks at the processor time of a thread: that is a call into the system, and one in
-every turn of the loop was a third of what an idle keeper cost."""
+"""The time between two reads of the thread's CPU time. Each is a system call, and one per loop
+iteration took a third of an idle keeper's CPU.
+"""
 MOST_HELD = 0.5
-"""Part of a minute that may be held: a machine that is busy for a while is no trouble yet."""
+"""The share of a minute that may be blocked without an alert, to tolerate a briefly busy machine.
+"""
 WORK, MACHINE = "work", "machine"
 
 
 class LoopLagMonitor(trio.abc.Instrument):
-    """Watches the steps of all tasks; use it in a `with` block inside of the event loop."""
+    """Times the steps of all tasks. Use it in a `with` block inside the event loop."""
 
     def __init__(self, metrics: Metrics) -> None:
         self._began = self._batch = 0.0
         self._worked = self._read = self._busy = 0.0
-        """Processor time of this thread at the last look, when that was, and for how long the loop
-        has not waited since, the batch of steps that runs left out."""
+        """This thread's CPU time at the last read, the time of that read, and how long the loop has
+        been busy since then, excluding the current batch of steps.
+        """
         self._worst, self._by, self._times = 0.0, "", 0
         self._held = {WORK: 0.0, MACHINE: 0.0}
-        self._told = time.perf_counter()
+        self._reported_at = time.perf_counter()
         self.why = ""
-        """What held the loop for too much of the last minute, or nothing."""
+        """The cause if the loop was blocked for too much of the last minute; otherwise empty."""
         self._steps = metrics.histogram(
             "keeper_loop_held_seconds",
-            "Steps of a task that held the event loop for long, by own work or a busy machine.",
+            "Slow task steps that blocked the event loop, by task and cause.",
             (0.05, 0.1, 0.2, 0.5, 1.0, 5.0),
             ("task", "cause"),
         )
 
     def __enter__(self) -> None:
-        self.after_io_wait(0.0)  # the first step seen is the one that adds this
+        self.after_io_wait(0.0)  # the first observed step is the one that installs this
         trio.lowlevel.add_instrument(self)
 
     def __exit__(self, *_: object) -> None:
         trio.lowlevel.remove_instrument(self)
 
     def after_io_wait(self, timeout: float) -> None:
-        """Note when a batch of steps begins; each ends where the next one begins."""
+        """Record the start of a batch of steps. Each step ends when the next begins."""
         del timeout
-        self._busy += self._began - self._batch  # the batch before, which ended with its last step
+        self._busy += self._began - self._batch  # the previous batch, up to its last step
         self._began = self._batch = now = time.perf_counter()
         if now >= self._read + READ_S:
             self._worked, self._read, self._busy = time.thread_time(), now, 0.0
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        """Count a step that was long."""
+        """Count the step if it was slow."""
         began, now = self._began, time.perf_counter()
         self._began = now
         if now - began > LIMIT_S:
-            # whatever came before it took no more of the processor than its time
+            # The earlier steps used at most as much CPU time as wall time.
             worked = time.thread_time() - self._worked
             before = self._busy + began - self._batch
             cause = WORK if 2 * (worked - before) > now - began else MACHINE
@@ -84,12 +87,12 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._held[cause] += held
         if held > self._worst:
             self._worst, self._by = held, f"{name} ({cause})"
-        if now >= self._told + EVERY_S:
-            self._tell(now)
+        if now >= self._reported_at + EVERY_S:
+            self._report(now)
 
-    def _tell(self, now: float) -> None:
-        """Log the worst of the time since the last look, and judge the whole of it."""
-        passed, cause = now - self._told, max(self._held, key=self._held.__getitem__)
+    def _report(self, now: float) -> None:
+        """Log the slowest step since the last report, and evaluate the whole period."""
+        passed, cause = now - self._reported_at, max(self._held, key=self._held.__getitem__)
         if self._times:
             worst_ms = round(self._worst * 1000)
             log.warning("loop_held", times=self._times, worst_ms=worst_ms, task=self._by)
@@ -99,24 +102,24 @@ class LoopLagMonitor(trio.abc.Instrument):
         }
         share = sum(self._held.values()) / passed
         self.why = f"{why[cause]}: {share:.0%} of the last minute" if share > MOST_HELD else ""
-        self._worst, self._by, self._times, self._told = 0.0, "", 0, now
+        self._worst, self._by, self._times, self._reported_at = 0.0, "", 0, now
         self._held = dict.fromkeys(self._held, 0.0)
 
-    # what the owner is told
+    # dashboard source
 
     def look(self, now: float) -> None:
-        """Judge a minute in which nothing was held, too."""
+        """Evaluate the last minute even if no step was slow."""
         del now
-        if time.perf_counter() >= self._told + EVERY_S:
-            self._tell(time.perf_counter())
+        if time.perf_counter() >= self._reported_at + EVERY_S:
+            self._report(time.perf_counter())
 
     def troubles(self, now: float) -> Iterator[Alert]:
-        """Yield what keeps this keeper from answering in time."""
+        """Yield an alert if the event loop is blocked too much."""
         del now
         if self.why:
             yield Alert("slow", "", self.why)
 
     def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
-        """Return no part of the page."""
+        """Return no dashboard section."""
         del now
         return {}

@@ -1,4 +1,4 @@
-"""Everything that can be wrong with a node of a network, read from its running parts."""
+"""Derive a network node's alerts from its running components."""
 
 import re
 import shutil
@@ -25,14 +25,14 @@ from keeper.snapshot.rotation import of_book
 from keeper.snapshot.state import SnapshotState
 
 PHASES = {
-    "starting": "it reads what happened while it was away",
-    "outdated": "its release lacks the rules that the network decides by",
+    "starting": "it is catching up with the chains",
+    "outdated": "its release lacks the network's rule version",
     "waiting": "it waits until the network has enough keepers with a bond",
-    "ceremony": "it makes the first shared key together with the others",
-    "registering": "the shared key is made; it must still be registered on every chain",
+    "ceremony": "it is generating the first group key with the other members",
+    "registering": "the group key is generated; it must still be registered on every chain",
 }
 CATCH_UP_S = 20.0
-"""Who was away, or without enough others, catches up first: nothing else is wrong yet."""
+"""Grace period for catching up after a start, or after too few peers were reachable."""
 SEAL_GAP = 20
 """Views between the newest final and the newest sealed one; a healthy committee has one or two."""
 MISSED_BIDS = 5
@@ -42,13 +42,13 @@ FAULT_S = 60.0
 
 
 class NetworkFaults:
-    """Looks for what is wrong.
+    """Produces the alerts of a network node.
 
     Args:
-        parts: what the node has.
-        epochs: which epoch is at work.
-        status: what its chains say.
-        member: the name of a keeper by its address.
+        parts: the node's components.
+        epochs: provides the active epoch.
+        status: provides the chains' status.
+        member: returns a keeper's name for its address.
     """
 
     def __init__(
@@ -61,11 +61,11 @@ class NetworkFaults:
         self._parts, self._epochs, self._status, self._member = parts, epochs, status, member
         self._faults = (0, -FAULT_S)
         self._began = (0, 0.0)
-        self._alone_at = -CATCH_UP_S
-        """When others were too few last."""
+        self._no_quorum_at = -CATCH_UP_S
+        """The last time at which too few members were reachable."""
 
     def troubles(self, now: float) -> Iterator[Alert]:
-        """Yield everything that is wrong now."""
+        """Yield the current alerts."""
         yield from machine(self._parts.home)
         for chain in self._parts.watchers:
             trouble = self._status.trouble(chain)
@@ -78,7 +78,7 @@ class NetworkFaults:
         if lacking:
             yield Alert("outdated", "", lacking)
         yield from self._stolen()
-        yield from self._agreement(now)
+        yield from self._consensus(now)
         yield from self._failed_rules()
         yield from self._seat()
         yield from self._tripped()
@@ -95,7 +95,7 @@ class NetworkFaults:
             yield Alert("uncertified", "", why, (step,))
         faults = sum(work.trader.seat.host.faults.values())
         known, last = self._faults
-        self._faults = faults, now if faults > known else last  # each epoch counts from none
+        self._faults = faults, now if faults > known else last  # each epoch counts from zero
         if now - self._faults[1] < FAULT_S:
             step = Remedy("See what it does:", "keeper policy check")
             why = f"it failed {count(faults, 'time')} in this epoch"
@@ -126,20 +126,20 @@ class NetworkFaults:
             held = bonds(network.chain(network.hub), newest.table).get(self._parts.keys.address)
         match held.status if held else None:
             case BondStatus.TOMBSTONED:
-                why = "it signed two things that exclude each other; it is out for ever"
+                why = "it signed two conflicting votes and is permanently banned"
                 yield Alert(
                     "tombstoned", "", why, (Remedy("See what is left:", "keeper bond status"),)
                 )
             case BondStatus.LEAVING:
                 step = Remedy("See when the bond is free:", "keeper bond status")
-                yield Alert("leaving", "", "its bond is being taken out", (step,))
+                yield Alert("leaving", "", "its bond is unbonding", (step,))
             case _:
                 pass
         if (rest := self._status.rest()) is not None:
             step = Remedy("See what it did:", "keeper bond status")
             yield Alert("behind", "", rest.text, (step,))
 
-    def _agreement(self, now: float) -> Iterator[Alert]:
+    def _consensus(self, now: float) -> Iterator[Alert]:
         phase, work, committee = self._epochs.phase, self._epochs.work, self._epochs.committee
         if work is None or committee is None:
             waits = "; ".join(wait.text for wait in self._epochs.waits())
@@ -149,12 +149,12 @@ class NetworkFaults:
         others = [m for m in committee.members if m.address != self._parts.keys.address]
         linked = [m for m in others if (row := peers.get(m.peer_id)) and row.reachable]
         needed = committee.quorum - 1
-        who = Remedy("Who is missing, and why:", "keeper peers")
+        who = Remedy("See which peers are missing:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:
             why = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
             yield Alert("quorum", "", why, (who,))
-            self._alone_at = now
-        elif now - max(self._alone_at, self._since(committee.epoch, now)) < CATCH_UP_S:
+            self._no_quorum_at = now
+        elif now - max(self._no_quorum_at, self._since(committee.epoch, now)) < CATCH_UP_S:
             if work.state.final_at is None:
                 yield Alert("starting", "", "it waits for the first view of its committee")
         elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
@@ -162,7 +162,7 @@ class NetworkFaults:
             yield Alert("stuck", "", why, (Remedy("Why:", "keeper explain"), who))
         elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
             why = "no view was sealed " + _ago(now, work.state.sealed_at)
-            yield Alert("unsealed", "", f"{why}, so chains learn nothing", (who,))
+            yield Alert("unsealed", "", f"{why}, so no decision reaches the chains", (who,))
         elif work.state.sealed_at and work.state.view - work.state.sealed_view > SEAL_GAP:
             why = (
                 f"view {work.state.view:,} is final but the newest sealed view is"
@@ -175,7 +175,7 @@ class NetworkFaults:
                 yield Alert("member", name, f"{name} cannot be reached", (who,))
 
     def _since(self, epoch: int, now: float) -> float:
-        """Return when this epoch was first seen at work here."""
+        """Return the time at which this node first saw the epoch active."""
         if self._began[0] != epoch:
             self._began = (epoch, now)
         return self._began[1]
@@ -185,7 +185,7 @@ class NetworkFaults:
         return None if shown is None or shown.newest is None else shown.newest.book
 
     def board(self) -> Board:
-        """Return the breakers that have tripped, as the keepers agree."""
+        """Return the tripped breakers in the consensus state."""
         book = self._book()
         state = None if book is None else book.rules.get("breakers")
         return () if state is None else breakers.decode(state).board
@@ -195,15 +195,15 @@ class NetworkFaults:
         rotation = None if book is None else of_book(book)
         if rotation is not None and rotation.stolen:
             why = (
-                "somebody sealed with it what no keeper decided. The members' votes end its seals,"
-                " and another one is made; find out whether your home was copied"
+                "the key sealed a decision that no keeper made. The members' votes revoke it,"
+                " and a new key is generated; find out whether your home was copied"
             )
-            yield Alert("stolen", "", why, (Remedy("Who makes the next key:", "keeper status"),))
+            yield Alert("stolen", "", why, (Remedy("Follow the key generation:", "keeper status"),))
 
     def _tripped(self) -> Iterator[Alert]:
         for trip in self.board():
             step = Remedy(
-                "What it holds back, and until when:", f"keeper breaker explain {trip.rule}"
+                "See what it restricts, and for how long:", f"keeper breaker explain {trip.rule}"
             )
             about = f"{trip.rule.value} {scope_text(trip.scope)}"
             yield Alert("breaker", about, f"{scope_text(trip.scope)}: {ABOUT[trip.rule]}", (step,))
@@ -214,29 +214,29 @@ def _ago(now: float, at: float | None) -> str:
 
 
 def machine(home: Path) -> Iterator[Alert]:
-    """Yield what is wrong with the disk that a keeper lives on."""
+    """Yield alerts about the disk of the keeper's home."""
     try:
         free = shutil.disk_usage(home).free
     except OSError as error:
         yield Alert("unwritten", "", str(error))
         return
     if free < FEW_FREE:
-        why = f"{free // 2**20:,} MiB are free where the keeper lives"
-        step = Remedy("Make room on the disk of", str(home))
+        why = f"{free // 2**20:,} MiB are free on the disk of the keeper's home"
+        step = Remedy("Free some space on the disk of", str(home))
         yield Alert("disk" if free < LEAST_FREE else "little_disk", "", why, (step,))
 
 
 def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
-    """Yield the venues that a keeper cannot work on."""
+    """Yield an alert for each venue with an error."""
     for desk in desks:
         if trouble := desk["trouble"]:
-            step = Remedy("See what it answers:", "keeper status")
+            step = Remedy("See the venue's status:", "keeper status")
             why = f"{desk['venue']}: {trouble}"[:200]
             yield Alert("venue", str(desk["venue"]), why, (step,))
 
 
 def unread(chain: ChainId, trouble: str) -> Alert:
-    """Return that a chain cannot be followed; addresses in it are told without their keys."""
+    """Return the alert for an unreadable chain, with API keys removed from its URLs."""
     trouble = re.sub(r"\w+://\S+", lambda found: shown(found[0]), trouble)
-    step = Remedy("See what its endpoints say:", "keeper doctor")
+    step = Remedy("Check its endpoints:", "keeper doctor")
     return Alert("chain", str(chain), f"{chain_name(chain)}: {trouble}"[:200], (step,))

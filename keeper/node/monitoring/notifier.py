@@ -1,9 +1,9 @@
-"""Messages to people: what began and what is over, through whatever service they chose.
+"""Send notifications about raised and resolved alerts through Apprise.
 
-Began, Over ─▶ a queue a receiver ─▶ thread: apprise ─▶ Telegram, mail, webhooks, a hundred others
-                                       └─ fails ─▶ again, each time after twice as long
+alert change ─▶ one queue per receiver ─▶ thread: Apprise ─▶ Telegram, mail, webhooks and others
+                                                  └─ failure ─▶ retry with exponential backoff
 
-A receiver that fails neither holds up the others nor has them told again.
+A failing receiver does not delay the others or cause duplicates for them.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 QUEUE = 64
-"""Messages that wait for a service that does not answer: more would bury whoever reads them."""
+"""Messages queued for an unresponsive service. More would flood the reader when it recovers."""
 TRIES = 8
 FIRST_RETRY_S = 5.0
 """Doubled each time: the last try comes ten minutes after the first."""
@@ -33,18 +33,18 @@ LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
 
 
 def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
-    """Return title and body: what happened, and what a person must do.
+    """Return the title and body of a notification: what happened, and what to do.
 
     Args:
-        name: the keeper's, for whoever has several.
-        change: what began or is over.
+        name: the keeper's name, for operators who run several.
+        change: the raised or resolved alert.
     """
-    trouble = change.trouble
+    alert = change.trouble
     if isinstance(change, AlertResolved):
-        return f"{name}: {trouble.means.over}", "There is nothing to do."
-    steps = [f"{step.text} {step.command}".rstrip() for step in trouble.todo]
+        return f"{name}: {alert.means.over}", "There is nothing to do."
+    steps = [f"{step.text} {step.command}".rstrip() for step in alert.todo]
     todo = "\n".join(steps) or "There is nothing to do: it passes by itself."
-    return f"{name}: {trouble.means.title.removesuffix('.')}", f"{sentence(trouble.why)}\n{todo}"
+    return f"{name}: {alert.means.title.removesuffix('.')}", f"{sentence(alert.why)}\n{todo}"
 
 
 _Message = tuple[str, str, str]
@@ -52,19 +52,19 @@ _Message = tuple[str, str, str]
 
 
 class Notifier:
-    """Sends messages to each receiver in order; whoever asks never waits.
+    """Sends messages to each receiver in order, without blocking the caller.
 
     Args:
-        settings: who is told, and what is worth a message.
-        metrics: counts what was sent and what was lost.
+        settings: the receivers and the minimum urgency.
+        metrics: counts sent and lost messages.
     """
 
     def __init__(self, settings: Notify, metrics: Metrics) -> None:
-        self._least = Urgency(settings.least)
+        self._min_urgency = Urgency(settings.least)
         self._queues = {url: trio.open_memory_channel[_Message](QUEUE) for url in settings.urls}
         self._sent = metrics.counter(
             "keeper_messages_total",
-            "Messages to each receiver, by what became of them.",
+            "Notifications to each receiver, by outcome.",
             ("outcome",),
         )
 
@@ -76,7 +76,7 @@ class Notifier:
 
     def announce(self, title: str, body: str, urgency: Urgency, level: str = "") -> None:
         """Queue a message, unless it is less urgent than the receivers asked for."""
-        if WORST.index(urgency) > WORST.index(self._least):
+        if WORST.index(urgency) > WORST.index(self._min_urgency):
             return
         for into, _ in self._queues.values():
             try:
@@ -88,7 +88,7 @@ class Notifier:
         """Send until cancelled.
 
         Raises:
-            ConfigError: nothing can ever be sent to these addresses.
+            ConfigError: a receiver's URL is invalid.
         """
         if self._queues:
             await trio.to_thread.run_sync(receivers_of, tuple(self._queues))
@@ -114,10 +114,10 @@ class Notifier:
 
 
 def receivers_of(urls: Sequence[str]) -> "apprise.Apprise":
-    """Return the receivers of some addresses. Blocks: a hundred services are imported.
+    """Return the Apprise receivers for some URLs. This blocks while Apprise imports its plug-ins.
 
     Raises:
-        ConfigError: apprise is not installed, or does not know such an address.
+        ConfigError: Apprise is not installed, or does not support a URL.
     """
     try:
         import apprise
@@ -129,15 +129,15 @@ def receivers_of(urls: Sequence[str]) -> "apprise.Apprise":
     for url in urls:
         if not found.add(url):
             raise ConfigError(
-                f"{url.partition('://')[0]}://… is no address that messages can be sent to",
+                f"{url.partition('://')[0]}://… is not a supported notification URL",
                 where="[notify] of keeper.toml",
-                remedy="it takes the addresses of apprise, like tgram://TOKEN/CHAT",
+                remedy="use an Apprise URL, such as tgram://TOKEN/CHAT",
             )
     return found
 
 
 def send(urls: Sequence[str], title: str, body: str, level: str = "info") -> bool:
-    """Send one message to every receiver; return whether all took it. Blocks.
+    """Send one message to every receiver, and return whether all accepted it. This blocks.
 
     Raises:
         ConfigError: see `receivers_of`.

@@ -1,7 +1,7 @@
-"""What Prometheus and Grafana are given: alerts out of the table of troubles, and one dashboard.
+"""Generate the Prometheus alert rules and the Grafana dashboard.
 
-KINDS ─▶ keeper_trouble{kind, about} ─▶ rules(): an alert a kind, in the words of the page
-PANELS ─▶ dashboard(): one question a panel
+KINDS ─▶ keeper_trouble{kind, about} ─▶ rules(): one rule per alert kind, with its title
+PANELS ─▶ dashboard(): one query per panel
 """
 
 from typing import Any
@@ -13,7 +13,7 @@ DOWN_S = 15
 """A keeper that two scrapes in a row did not reach is down, not restarting."""
 
 PANELS = (
-    # title, unit of Grafana, width of 24, query, legend
+    # title, Grafana unit, width out of 24, query, legend
     ("What is wrong", "short", 24, "keeper_trouble", "{{instance}} {{kind}} {{about}}"),
     ("Views a minute", "short", 8, "rate(keeper_final_view[5m]) * 60", "{{instance}}"),
     ("Sealed behind final", "short", 8, "keeper_final_view - keeper_sealed_view", "{{instance}}"),
@@ -49,7 +49,7 @@ PANELS = (
 
 
 def rules() -> dict[str, Any]:
-    """Return the alert rules of Prometheus, as its YAML has them."""
+    """Return the Prometheus alert rules in the structure of its YAML file."""
     alerts = [
         {
             "alert": "KeeperDown",

@@ -1,8 +1,8 @@
-"""The risk of the newest snapshot, as metrics and as a file that `keeper risk` reads.
+"""Export the risk of the latest snapshot as metrics, and as a file for `keeper risk`.
 
-newest final snapshot ─ every `EVERY_S` ─┬▶ book, marks ─▶ report (in a thread) ─▶ gauges
-                                         │           └──▶ HOME/tick (replaced whole)
-                                         └▶ the clearing sum (invariants.py)
+latest finalized snapshot ─ every `EVERY_S` ─┬▶ positions, marks ─▶ report (in a thread) ─▶ gauges
+                                             │           └──▶ HOME/tick (replaced atomically)
+                                             └▶ the clearing sum (invariants.py)
 """
 
 from collections.abc import Callable, Mapping
@@ -28,15 +28,16 @@ from keeper.snapshot.derive import Snapshot
 log = structlog.get_logger(__name__)
 
 EVERY_S = 10.0
-"""A report of a million accounts takes under a second; this leaves the cores to the agreement."""
+"""A report on a million accounts takes under a second, so this leaves the CPU to consensus."""
 AGED_S = 10
-"""By how much the ages of chains' states must differ for a report on what is otherwise the same."""
+"""An otherwise unchanged snapshot is reported again once a chain's state age differs by this much.
+"""
 ENGINE = "numpy"
-"""Not numba: compiling it would cost a node seconds and tens of megabytes at its start."""
+"""Not numba, whose compilation would cost seconds and tens of megabytes at startup."""
 
 
 class RiskWork:
-    """Reports on whatever snapshot is newest."""
+    """Reports on the latest snapshot."""
 
     def __init__(self, parts: NodeComponents, newest: Callable[[], Snapshot | None]) -> None:
         self._parts, self._newest = parts, newest

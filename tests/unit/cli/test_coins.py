@@ -30,7 +30,7 @@ def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, 
     file.write_text(json.dumps(SPEC.to_json()))
     settings = type("Settings", (), {"network_file": file})
     monkeypatch.setattr(coins.config, "load", lambda home: settings)
-    monkeypatch.setattr(coins, "_say", lambda *asked: found.append(asked[3:6]))
+    monkeypatch.setattr(coins, "_request_on_hub", lambda *asked: found.append(asked[3:6]))
     return found
 
 
