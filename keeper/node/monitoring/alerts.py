@@ -1,7 +1,7 @@
 """The table of all alert kinds, with their urgency and wording.
 
 A source supplies the kind, subject, cause and remedy. Titles and resolution messages are defined
-here, so that the dashboard, notifications and commands agree. A title should have at most 26
+here, so that the dashboard, notifications and commands agree. A title has at most 26
 characters, to fit on a phone.
 """
 
@@ -64,7 +64,7 @@ KINDS = {
     ),
     "overdue": AlertKind(Urgency.ACT, "A rescue is overdue.", "The rescue has ended", settle_s=0.0),
     "delta": AlertKind(
-        Urgency.ACT, "A hedged pair has an open delta.", "The pair is matched again", settle_s=10.0
+        Urgency.ACT, "A pair has an open delta.", "The pair is matched again", settle_s=10.0
     ),
     "limit": AlertKind(Urgency.ACT, "A daily limit is used up.", "The daily limit has room again"),
     "unread": AlertKind(

@@ -52,4 +52,4 @@ def test_it_tells_what_the_node_says(node: dict[str, Any], verb: str, words: tup
 def test_a_node_without_the_policy_names_the_command(node: dict[str, Any]) -> None:
     node["hedging"] = None
     with pytest.raises(ConfigError, match="promote hedging"):
-        hedge.told(Path())
+        hedge.hedging_status(Path())
