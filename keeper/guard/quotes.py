@@ -21,6 +21,8 @@ from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
 ROUTE_IDLE_S, ROUTE_URGENT_S, ROUTE_RETRY_S = 1_800, 60, 10
 ROUTE_FAULTY_S = 900
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S, ORDER_RETRY_S = 3_600, 600, 60, 4
+PRICE_MOVE_PPM = 5_000
+"""A change of the health factor after which an unusable order is quoted again at once."""
 
 
 @dataclass(eq=False, slots=True)
@@ -126,6 +128,7 @@ class _Order:
     position: Position
     quote: UnwindQuote | None = None
     quoted_debt: int = 0
+    quoted_health: int = 0
     checked_at: float = NEVER
     used: bool = False
 
@@ -176,16 +179,20 @@ class OrderQuotes:
                 market.chain, order.signed, position, market.dex, self._sender
             )
             order.checked_at, order.quoted_debt = self._clock(), position.debt
+            order.quoted_health = position.health_ppm
 
     def _is_due(self, order: _Order) -> bool:
         position, age = order.position, self._clock() - order.checked_at
         if order.quote is None:
             return True
         rule, faulty = position.rule, bool(order.quote.reason)
+        # Pools move before oracles do, so a quote against the previous price looks too expensive.
+        if faulty and abs(position.health_ppm - order.quoted_health) > PRICE_MOVE_PPM:
+            return True
         if order.used or abs(position.debt - order.quoted_debt) * 20 > order.quoted_debt:
             return age >= ORDER_RETRY_S
         if position.health_ppm < rule.unwind_below_ppm and faulty:
-            return age >= 2 * ORDER_RETRY_S
+            return age >= ORDER_RETRY_S
         if position.health_ppm < rule.unwind_to_ppm:
             return age >= ORDER_NEAR_S
         return age >= (ORDER_FAULTY_S if faulty else ORDER_IDLE_S)

@@ -451,9 +451,13 @@ class Guard:
 def _needs_every_block(status: AccountStatus) -> bool:
     """Return whether a rescue is pending, or an unwind, with its thin margin, may soon be due."""
     planned = status.planned
-    return status.protection.state is ProtectionState.RESCUING or (
-        planned is not None
-        and status.protection.endangered
-        and planned.state.health_ppm < planned.state.rule.unwind_to_ppm
-        and any(one.method is RescueMethod.UNWIND and not one.unusable for one in planned.sources)
+    if status.protection.state is ProtectionState.RESCUING:
+        return True
+    if planned is None or not status.protection.endangered:
+        return False
+    health, rule = planned.state.health_ppm, planned.state.rule
+    return any(
+        health < (rule.unwind_below_ppm if source.unusable else rule.unwind_to_ppm)
+        for source in planned.sources
+        if source.method is RescueMethod.UNWIND
     )
