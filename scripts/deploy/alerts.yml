@@ -148,6 +148,90 @@
      }
     },
     {
+     "alert": "KeeperOverdue",
+     "expr": "keeper_trouble{kind=\"overdue\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A rescue is overdue.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperDelta",
+     "expr": "keeper_trouble{kind=\"delta\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A pair has an open delta.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperLimit",
+     "expr": "keeper_trouble{kind=\"limit\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A daily limit is used up.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperUnread",
+     "expr": "keeper_trouble{kind=\"unread\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "An account cannot be read.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperRescuing",
+     "expr": "keeper_trouble{kind=\"rescuing\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "A rescue is under way.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperUnprotected",
+     "expr": "keeper_trouble{kind=\"unprotected\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "An account is unprotected.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperDegraded",
+     "expr": "keeper_trouble{kind=\"degraded\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "warning"
+     },
+     "annotations": {
+      "summary": "Protection is reduced.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+     }
+    },
+    {
      "alert": "KeeperStuck",
      "expr": "keeper_trouble{kind=\"stuck\"} > 0",
      "for": "0s",

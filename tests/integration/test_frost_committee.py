@@ -146,6 +146,7 @@ def test_operators_make_one_key_and_never_another_over_it(homes: list[Path]) -> 
     assert renewed.group.verifying_key == lost.group.verifying_key
     names = sorted(path.name for path in (homes[0] / "keys").glob("*-1.*"))
     assert names == [
+        "addresses-1.txt",
         *("group-1.bin", "group-1.retired-1.bin", "recovery-1.bin", "recovery-1.retired-1.bin"),
         *("share-1.key", "share-1.retired-1.key"),
     ]

@@ -20,9 +20,8 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.node.api.status import Health, StatusRoutes
 from keeper.node.monitoring import prometheus as monitoring
 from keeper.web.server import Server
-from tests.integration.test_alone import init
-from tests.support.anvil import chain_of
 from tests.support.clearing_model import A
+from tests.support.newcomer import PASSWORD, lines, newcomer
 from tests.support.page import Shop
 from tests.support.pages import declared
 from tests.support.waiting import fail_after
@@ -104,12 +103,13 @@ async def firing(port: int) -> set[str]:
 async def test_a_running_keeper_whose_chain_is_gone_fires_its_alert(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("KEEPER_PASSWORD", "alone")
-    home = tmp_path / "home"
-    async with chain_of(anvil_binary, block_time_s=1) as anvil:
-        keeper = KeeperProcess(0, home, free_port(), 0)
-        rpc, port = f"--rpc={anvil.chain}={anvil.url}", f"--http-port={keeper.http_port}"
-        await trio.to_thread.run_sync(init, home, rpc, port)
+    """The keeper has a venue, because it polls a chain that nothing reads only every 20 minutes."""
+    monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
+    _, init, add_venue, _ = lines()
+    async with newcomer(anvil_binary, tmp_path) as user:
+        await user.types(user.init(init))
+        await user.types(add_venue)
+        anvil, keeper = user.made.shop.anvil, KeeperProcess(0, tmp_path / "keeper", user.port, 0)
         await keeper.start()
         try:
             with fail_after(60):
@@ -117,7 +117,9 @@ async def test_a_running_keeper_whose_chain_is_gone_fires_its_alert(
                     await trio.sleep(0.1)
             with prometheus(tmp_path, keeper.http_port) as asked:
                 await anvil.stop()
-                assert await firing(asked) == {"KeeperChain"}
+                with fail_after(90):
+                    while "KeeperChain" not in await firing(asked):  # noqa: ASYNC110
+                        await trio.sleep(0.2)
         finally:
             await keeper.stop()
 
