@@ -1,5 +1,5 @@
-"""The running keeper: puts all parts together, epoch by epoch.
+"""The running keeper: wires all components together and runs them epoch by epoch.
 
-A rule that other keepers must repeat to the bit is in keeper/snapshot; what is known of one venue
-or bridge stands with it.
+Deterministic rules that all keepers must reproduce belong in keeper/snapshot. Code for a specific
+venue or bridge belongs in its own package.
 """

@@ -82,7 +82,9 @@ def save(home: Path, target: Path) -> int:
     """
     config.load(home)
     if target.exists():
-        raise ConfigError("this file is there already", where=str(target), remedy="name another")
+        raise ConfigError(
+            "this file is there already", where=str(target), remedy="choose another name"
+        )
     target.touch(mode=0o600)
     try:
         with (

@@ -1,4 +1,4 @@
-"""The parts of a node that only a network with a ledger of coins needs; imported for such alone."""
+"""Node components for networks with a UTXO chain. Other networks do not import this module."""
 
 from collections.abc import Mapping, Sequence
 
@@ -16,10 +16,10 @@ from keeper.transactions.request import Mode
 def coin_chains(
     network: NetworkSpec, endpoints: Mapping[ChainId, Sequence[str]], store: Store, hub: Chain
 ) -> dict[ChainId, Chain]:
-    """Return the ledgers of coins of a network.
+    """Return the UTXO chains of a network.
 
     Raises:
-        ConfigError: this release does not know one, or it is described wrongly.
+        ConfigError: this release does not support one, or its description is invalid.
     """
     hub_spec = network.chain(network.hub)
     return {
@@ -30,7 +30,7 @@ def coin_chains(
 
 
 def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> Payer:
-    """Return what pays out of the vaults of coins, for committees that this keeper sat in."""
+    """Return the payment signer for the UTXO vaults of committees that this keeper was in."""
     chains = {
         chain: watcher.chain
         for chain, watcher in parts.watchers.items()

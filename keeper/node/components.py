@@ -1,4 +1,4 @@
-"""What a node has once it is started: the concrete parts that an epoch is composed of."""
+"""The long-lived components of a started node, from which each epoch's work is built."""
 
 import os
 from collections.abc import Callable, Mapping
@@ -23,23 +23,23 @@ from p2p.port import Network
 
 @dataclass(frozen=True, slots=True)
 class NodeComponents:
-    """The long-lived parts of one node.
+    """The long-lived components of one node.
 
     Args:
         home: the node's directory.
         network: the descriptor.
-        parameters: what governance set.
+        parameters: the governance parameters.
         keys: this keeper's own keys.
         store: the database.
-        archive: final snapshots.
-        metrics: the instruments.
+        archive: finalized snapshots.
+        metrics: the metrics registry.
         p2p: the peer-to-peer network.
         watchers: one per chain.
         executor: sends transactions.
-        on_evidence: what to do with a proven equivocation.
-        recorder: writes the record of the competition.
-        record: opens where an epoch's inputs are recorded for `keeper replay`; None for nowhere.
-        random_bytes: where nonces come from.
+        on_evidence: handles a proven equivocation.
+        recorder: writes the auction record.
+        record: opens an epoch's flight record for `keeper replay`; None disables recording.
+        random_bytes: the source of nonces.
     """
 
     home: Path
@@ -58,6 +58,6 @@ class NodeComponents:
     random_bytes: Callable[[int], bytes] = os.urandom
 
     def agree(self, snapshot: Snapshot) -> None:
-        """Tell the watchers what a final snapshot has taken in."""
+        """Pass the block numbers of a finalized snapshot's cut to the watchers."""
         for ref in snapshot.header.cut:
             self.watchers[ref.chain].agree(ref.number)

@@ -1,8 +1,8 @@
-"""Log lines on their way to stderr: a thread writes them, and what cannot be written is counted.
+"""Write log lines to stderr from a thread, and count the lines that cannot be written.
 
     line ─▶ queue ─▶ thread ─▶ stderr          full queue, full disk, no reader: dropped and counted
 
-A log that stands still must hold up no vote, and one that is gone must not end the keeper.
+A blocked log must not delay a vote, and a closed log must not stop the keeper.
 """
 
 import os
@@ -13,13 +13,13 @@ from types import TracebackType
 from keeper.common.metrics import Metrics
 
 QUEUE = 4096
-"""Lines that wait for a slow reader: minutes of a busy keeper, about a megabyte."""
+"""Lines queued for a slow reader: minutes of a busy keeper, about a megabyte."""
 END_S = 1.0
-"""How long the last lines may take."""
+"""The timeout for writing the last lines at shutdown."""
 
 
 class LogWriter:
-    """A file to write lines to that never blocks and never fails; use it in a `with` block."""
+    """A log file object that never blocks and never raises. Use it in a `with` block."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -40,11 +40,11 @@ class LogWriter:
         try:
             self._queue.put(None, timeout=END_S)
         except queue.Full:
-            return  # nobody reads: the thread ends with the process
+            return  # no reader: the thread ends with the process
         self._thread.join(END_S)
 
     def count_in(self, metrics: Metrics) -> None:
-        """Show the loss as a metric."""
+        """Export the number of lost lines as a metric."""
         lost = metrics.gauge("keeper_log_lost_lines", "Log lines that could not be written.")
         lost.set_function(lambda: self.lost)
 
@@ -60,13 +60,13 @@ class LogWriter:
         """Do nothing: the thread writes as soon as it can."""
 
     def _write_all(self) -> None:
-        told = 0
+        reported = 0
         while (text := self._queue.get()) is not None:
-            if self.lost > told:
-                text = f"{self.lost - told} log lines were lost here\n{text}"
+            if self.lost > reported:
+                text = f"{self.lost - reported} log lines were lost here\n{text}"
             try:
                 self._write_whole(text.encode(errors="backslashreplace"))
-                told = self.lost
+                reported = self.lost
             except OSError:
                 self.lost += 1
 

@@ -1,7 +1,7 @@
-"""The node: one nursery, every room composed, from a home directory to an epoch's work.
+"""The network node: builds all components from a home, and runs them in one nursery.
 
-start ─▶ chains answer, indexes begin ─▶ links ─▶ Epochs: the first key, then epoch after epoch
-                                                    seated: MemberWork     else: FollowerWork
+start ─▶ chains respond, indexes start ─▶ p2p ─▶ EpochManager: the first key, then each epoch
+                                                 member: MemberWork     otherwise: FollowerWork
 """
 
 from collections.abc import Callable, Iterable
@@ -62,7 +62,7 @@ log = structlog.get_logger(__name__)
 
 POLL_S = 0.5
 ADMIT_S = 1.0
-"""A keeper that is bonded is let in so soon; whoever dials tries again."""
+"""The delay until a newly bonded keeper is admitted. Its dials are retried meanwhile."""
 
 
 class Node:
@@ -76,14 +76,14 @@ class Node:
         work: Work = SAFE,
         record: Callable[[int], BinaryIO] | None = None,
     ) -> None:
-        """Compose the long-lived parts; nothing runs and nothing is sent yet.
+        """Build the long-lived components without starting them.
 
         Args:
             config: this node's settings.
             network: the descriptor.
-            keys: this keeper's opened keys.
-            work: how hard new key files are to open.
-            record: opens where an epoch's inputs are recorded, or None.
+            keys: this keeper's decrypted keys.
+            work: the key derivation cost for new key files.
+            record: opens an epoch's flight record, or None.
 
         Raises:
             LocalError: a setting, the store or an address cannot be used.
@@ -103,7 +103,7 @@ class Node:
         try:
             self._compose(work, record)
         except BaseException:
-            self.store.close()  # else the next life would find it held, for ever
+            self.store.close()  # otherwise a restart would find it locked
             raise
 
     def _compose(self, work: Work, record: Callable[[int], BinaryIO] | None) -> None:
@@ -128,9 +128,9 @@ class Node:
             if not chain.ledger
         }
         contracts = dict(self.chains)
-        """Chains that take calls and have gas."""
+        """The chains that have contracts and gas."""
         if network.has_coins:
-            from keeper.node.bitcoin import coin_chains  # others need not load it
+            from keeper.node.bitcoin import coin_chains  # loaded only for UTXO chains
 
             hub = self.chains[network.hub]
             self.chains |= coin_chains(network, config.endpoints, self.store, hub)
@@ -213,20 +213,20 @@ class Node:
         )
         self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
         self.margins = MarginsRoute(self.owners, lambda: self.epochs.shown)
-        diary = EventLog(self.store)
+        events = EventLog(self.store)
         notifier = Notifier(config.notify, self.metrics)
         guarded = GuardDashboard(
             self.guard,
-            diary,
+            events,
             lambda title, *rest: notifier.announce(f"{self.owner.name()}: {title}", *rest),
         )
         self.owner: NetworkDashboard = NetworkDashboard(
-            self.parts, self.epochs, seen, config, diary
+            self.parts, self.epochs, seen, config, events
         )
         self.overview = Overview(
             self.owner.name,
             keys.address,
-            diary,
+            events,
             (self.owner, guarded, self.held),
             (guarded, self.owner.accounts),
             lambda: guarded.stands() + self.owner.say(),
@@ -246,7 +246,7 @@ class Node:
         return None
 
     def _coin_price(self, chain: ChainId) -> int:
-        """Return the price of a chain's coin by whichever feed tells it, or 0."""
+        """Return the price of a chain's native token from any feed that has it, or 0."""
         market = self.config.coins.get(chain)
         seen = (price for watcher in self.watchers.values() for price in watcher.prices)
         return next((price.price_e8 for price in seen if price.market == market), 0)
@@ -257,14 +257,14 @@ class Node:
         log.warning("equivocation_proven", culprit=evidence.culprit, view=evidence.view)
 
     def routes(self) -> dict[str, Route]:
-        """Return what answers each path of this node's HTTP port."""
+        """Return the handler of each HTTP path."""
         return {
             **StatusRoutes.routes(self.status),
             **Overview.routes(self.overview),
             "/margins": self.margins.route,
         }
 
-    # life
+    # main loop
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled.
@@ -278,12 +278,12 @@ class Node:
         with closing(self.store), self.held:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
-                told = {
+                on_unreached = {
                     chain: one.tell_unreached
                     for chain, one in self.watchers.items()
                     if not one.spec.ledger
                 }
-                await reach(self.config.endpoints, told, nursery)
+                await reach(self.config.endpoints, on_unreached, nursery)
                 for client in self.light_clients.values():
                     nursery.start_soon(client.run, self.chains[client.chain].block)
                 for watcher in self.watchers.values():
@@ -297,7 +297,7 @@ class Node:
                 nursery.start_soon(self.guard.run)
                 nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
                 await self._until_indexed([self.network.hub])
-                self._admit_now()  # before the first frame: nobody is judged by an empty registry
+                self._admit_now()  # before the first frame, so that no peer meets an empty registry
                 await nursery.start(self.p2p.run)
                 task_status.started()
                 log.info("node_started", address=self.keys.address.hex(), http=server.port)
@@ -308,7 +308,7 @@ class Node:
                 await self.epochs.run()
 
     async def _admit(self) -> None:
-        """Keep admission in step with the registry: members, bonded keepers, nobody else."""
+        """Keep the admitted peers equal to the registry's members and bonded keepers."""
         while True:
             self._admit_now()
             await rest(ADMIT_S)

@@ -71,7 +71,7 @@ class StandaloneNode:
         try:
             self._compose(config, keys)
         except BaseException:
-            self.store.close()  # else the next life would find it held, for ever
+            self.store.close()  # otherwise a restart would find it locked
             raise
 
     def _compose(self, config: Config, keys: Keys) -> None:
@@ -199,13 +199,13 @@ class StandaloneNode:
                 await nursery.start(server.run)
                 nursery.start_soon(self._isolated, "gas monitor", self.owner.run)
                 nursery.start_soon(self._isolated, "dashboard", self.overview.run)
-                told = {chain: partial(self._unreached, chain) for chain in self.followed}
-                await reach(self.config.endpoints, told, nursery, failover=True)
+                on_unreached = {chain: partial(self._unreached, chain) for chain in self.followed}
+                await reach(self.config.endpoints, on_unreached, nursery, failover=True)
                 for client in self.light_clients.values():
                     follow = partial(client.run, self.chains[client.chain].block)
                     nursery.start_soon(self._isolated, "light client", follow)
-                for pulse in self.followed.values():
-                    nursery.start_soon(pulse.run)
+                for follower in self.followed.values():
+                    nursery.start_soon(follower.run)
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
                 task_status.started()
@@ -215,7 +215,7 @@ class StandaloneNode:
                 nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
 
     def health(self) -> Health:
-        """Return whether every chain is followed and every venue is at work, and what is not."""
+        """Return the readiness: every chain must be followed and every venue running."""
         chains = [
             ("chain", f"chain {chain}: {trouble}")
             for chain in self.chains
@@ -233,19 +233,19 @@ class StandaloneNode:
         return self.followed[chain].trouble or (client.trouble if client else "")
 
     def _unreached(self, chain: ChainId, why: str) -> None:
-        """Take note of why a chain cannot be followed yet; an empty text once it can."""
+        """Record why a chain cannot be followed yet; empty once it can."""
         self.followed[chain].unreached = why
 
     def _followed(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""
-        pulse, timestamp = self.followed[chain], self.chains[chain].latest.timestamp
+        follower, timestamp = self.followed[chain], self.chains[chain].latest.timestamp
         return {
-            "head": pulse.head,
-            "final": pulse.final.number if pulse.final else None,
+            "head": follower.head,
+            "final": follower.final.number if follower.final else None,
             "age_s": max(int(time.time()) - timestamp, 0) if timestamp else None,
             "trouble": self._trouble(chain),
-            "warnings": pulse.chain.endpoints.warnings(),
-            "calls_a_day": pulse.chain.calls_a_day,
+            "warnings": follower.chain.endpoints.warnings(),
+            "calls_a_day": follower.chain.calls_a_day,
         }
 
     def _status(self) -> dict[str, Any]:

@@ -1,11 +1,11 @@
-"""Before a node begins: do its chains answer, and are they the chains they should be?
+"""Check at startup that the endpoints respond and serve the configured chains.
 
-    every endpoint ─▶ eth_chainId ─┬▶ a quorum answers: begin; the rest joins when it can
-                                   ├▶ fewer: wait, and say so in /readyz
-                                   └▶ another chain: refuse, for only a person can mend that
+    every endpoint ─▶ eth_chainId ─┬▶ a quorum responds: start; the others join later
+                                   ├▶ fewer: wait, and report it in /readyz
+                                   └▶ another chain: fail, because the operator must fix it
 
-After a reboot keepers and chains come back in any order, so nobody gives up here, and a chain that
-is down holds up no other.
+After a reboot, keepers and chains start in any order. The check therefore never gives up, and a
+chain that is down does not delay the others.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -23,7 +23,7 @@ log = structlog.get_logger(__name__)
 
 PAUSE_S = 0.5
 PATIENCE_S = 3.0
-"""A start waits so long for all chains, to refuse a wrong endpoint before anything is done."""
+"""Startup waits this long for all chains, to reject a wrong endpoint before any work is done."""
 
 
 async def reach(
@@ -33,10 +33,10 @@ async def reach(
     *,
     failover: bool = False,
 ) -> None:
-    """Return when all these chains answer, or after a while; go on with the others behind it.
+    """Return when all chains respond or after a timeout, and keep trying the rest in the nursery.
 
     Raises:
-        ConfigError: an endpoint serves another chain; later, in the nursery.
+        ConfigError: an endpoint serves another chain. It may be raised later, in the nursery.
     """
     waiting, done = set(tell), trio.Event()
 
@@ -55,12 +55,12 @@ async def reach(
 async def until_reached(
     chain: ChainId, urls: Sequence[str], tell: Callable[[str], None], *, failover: bool = False
 ) -> None:
-    """Return once enough endpoints of a chain answer to agree on its blocks.
+    """Return once a quorum of a chain's endpoints responds.
 
     Args:
-        chain: the id they should have.
+        chain: the expected chain id.
         urls: the endpoints.
-        tell: hears what is waited for; an empty text at the end.
+        tell: receives the reason for waiting, and an empty text at the end.
         failover: one endpoint is enough.
 
     Raises:
@@ -77,10 +77,10 @@ async def until_reached(
             raise ConfigError(
                 f"the endpoint serves chain {found}, not {chain}",
                 where=rpc.name,
-                remedy="mend [chains] in keeper.toml",
+                remedy="correct [chains] in keeper.toml",
             )
 
-    endpoints, said = Endpoints([connect(url) for url in urls]), ""
+    endpoints, last_error = Endpoints([connect(url) for url in urls]), ""
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(endpoints.run)
@@ -90,12 +90,14 @@ async def until_reached(
                 silent = [
                     endpoint.last_error for endpoint in endpoints.health if endpoint not in heard
                 ]
-                if silent and said != silent[0]:
-                    said = silent[0]
-                    log.warning("endpoint_silent", chain=chain, answer=len(answers), error=said)
+                if silent and last_error != silent[0]:
+                    last_error = silent[0]
+                    log.warning(
+                        "endpoint_silent", chain=chain, answer=len(answers), error=last_error
+                    )
                 if len(answers) >= (1 if failover else endpoints.quorum):
                     break
-                tell(f"{len(answers)} of {len(urls)} endpoints answer: {said}")
+                tell(f"{len(answers)} of {len(urls)} endpoints answer: {last_error}")
                 await trio.sleep(PAUSE_S)
             nursery.cancel_scope.cancel()
     finally:

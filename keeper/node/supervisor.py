@@ -1,11 +1,11 @@
-"""One keeper, one life: its home is locked while it lives, and it waits where it cannot write.
+"""Lock a keeper's home while it runs, and restart the node after a storage outage.
 
-    lock the home ─▶ Node ─▶ run ─▶ no room, or an editor writes to the database
-                      ▲                     └─▶ wait; /readyz and a message say why ─┐
-                      └──────────── it can be written again ◄────────────────────────┘
+    lock the home ─▶ Node ─▶ run ─▶ disk full, or another program writes to the database
+                       ▲                     └─▶ wait; /readyz and a notification give the cause ─┐
+                       └──────────── the database is writable again ◄─────────────────────────────┘
 
-Two processes of one home would vote twice with one key, which costs the bond. The lock is the
-kernel's, so it holds between containers that share a volume too, and ends with the process.
+Two processes in one home would vote twice with one key, which forfeits the bond. The kernel holds
+the lock, so it also works between containers that share a volume, and it ends with the process.
 """
 
 import fcntl
@@ -31,7 +31,7 @@ log = structlog.get_logger(__name__)
 
 
 class SupervisedNode(Protocol):
-    """A keeper of a network, or one alone."""
+    """A network node or a standalone node."""
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -39,16 +39,16 @@ class SupervisedNode(Protocol):
 
 LOCK_FILE = "keeper.lock"
 ROOM = 1 << 20
-"""Bytes that must fit before a node goes on: some minutes of its votes."""
+"""Free bytes needed before a node restarts: a few minutes of its votes."""
 LOOK_S = 2.0
 
 
 @contextmanager
 def locked(home: Path) -> Iterator[None]:
-    """Keep every other process from living in this home.
+    """Lock a home against other keeper processes.
 
     Raises:
-        ConfigError: one does already.
+        ConfigError: another process holds the lock.
     """
     path = home / LOCK_FILE
     file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -63,7 +63,7 @@ def locked(home: Path) -> Iterator[None]:
                 remedy="let that one run, or stop it first: two with one key lose their bond; "
                 "a second keeper needs a home of its own, made by `keeper init`",
             ) from error
-        with suppress(OSError):  # a full disk: the lock is held all the same, and the node waits
+        with suppress(OSError):  # on a full disk the lock still holds, and the node waits
             os.ftruncate(file, 0)
             os.write(file, f"{os.getpid()}\n".encode())
         yield
@@ -72,15 +72,15 @@ def locked(home: Path) -> Iterator[None]:
 
 
 async def live(config: Config, make: Callable[[], SupervisedNode], name: str) -> None:
-    """Run a node until cancelled; where its database cannot be written, wait and begin anew.
+    """Run a node until cancelled. If its database cannot be written, wait and restart it.
 
     Args:
-        config: the home, where /readyz is served meanwhile, and who is told.
-        make: composes the node; its state is on disk.
-        name: the keeper's, in messages while no node runs.
+        config: provides the home, the port for /readyz, and the notification receivers.
+        make: builds the node, whose state is on disk.
+        name: the keeper's name in messages while no node runs.
 
     Raises:
-        LocalError: the node cannot do its work and a person must act.
+        LocalError: the node cannot work until the operator acts.
     """
     while True:
         found: StoreBlockedError | None = None
@@ -120,7 +120,7 @@ async def _until_writable(config: Config, why: StoreBlockedError, owner: Storage
 
 
 def _writable(file: Path, owner: StorageOutage) -> bool:
-    """Return whether there is room beside the database, and nobody else writes to it."""
+    """Return whether the disk has space and no other program writes to the database."""
     try:
         with tempfile.TemporaryFile(dir=file.parent) as trial:
             trial.write(bytes(ROOM))

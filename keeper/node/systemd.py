@@ -10,7 +10,7 @@ from keeper.common.errors import ConfigError
 from keeper.settings.config import CREDENTIAL
 
 FILES = 65_536
-"""Open files: a link a peer, a connection an endpoint and browser, and the database."""
+"""The open file limit: one per peer, endpoint and browser connection, plus the database."""
 TEMPLATE = """\
 [Unit]
 Description=Flowkeeper keeper in {home}
@@ -65,12 +65,12 @@ def render(home: Path, user: str, password: Path | None = None) -> str:
     """Return the unit of a home.
 
     Args:
-        home: absolute.
-        user: who owns the home, and runs the keeper.
-        password: a file that only root can read; systemd hands its content to this keeper alone.
+        home: an absolute path.
+        user: the owner of the home, who runs the keeper.
+        password: a root-only file, which systemd passes to this keeper as a credential.
 
     Raises:
-        ConfigError: a path has a character that a unit would read as something else.
+        ConfigError: a path has a character with a special meaning in unit files.
     """
     for path in (home, password, Path(sys.executable)):
         if path is not None and any(

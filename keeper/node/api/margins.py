@@ -1,7 +1,7 @@
-"""`/margins`: every margin of the newest sealed view, with the keys of the owners.
+"""`/margins`: all margins of the latest sealed view, with the owners' public keys.
 
-Whoever asks for one account names it; whoever takes all of them tells nothing. The answer is made
-once a view, and only when somebody asks.
+A client that requests all accounts does not reveal which one is its own. The response is built on
+demand, once per view.
 """
 
 from collections.abc import Callable
@@ -13,11 +13,11 @@ from keeper.web.server import Response
 
 
 class MarginsRoute:
-    """The route.
+    """The `/margins` route.
 
     Args:
-        owners: whose keys are known.
-        shown: the certified snapshots; None while there is no committee.
+        owners: the known public keys.
+        shown: returns the certified snapshots; None while there is no committee.
     """
 
     def __init__(self, owners: OwnerKeyStore, shown: Callable[[], SnapshotRoutes | None]) -> None:
@@ -25,7 +25,7 @@ class MarginsRoute:
         self._made: tuple[object, Response] | None = None
 
     def route(self, _: str) -> Response:
-        """Return the answer."""
+        """Return the response."""
         shown = self._shown()
         sealed = None if shown is None else shown.sealed
         if self._made is None or self._made[0] is not sealed:

@@ -1,4 +1,4 @@
-"""What a keeper in a network says of itself: its epoch, its chains, its peers, and its health."""
+"""The status of a network keeper: its epoch, chains, peers and health."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -23,16 +23,16 @@ from p2p.transport.host import Libp2pNetwork
 
 
 class NetworkStatus:
-    """Looks at the parts of a running node.
+    """Reads the status from the components of a running node.
 
     Args:
-        parts: what the node has.
-        p2p: the host that links it with others.
-        epochs: which epoch is at work, and how.
-        light_clients: what proves the finality of a chain, where it is proven.
-        desks: what the keeper's own funds are doing.
-        equivocations: how many were proven here.
-        reachability: the result of the latest dial-back.
+        parts: the node's components.
+        p2p: the libp2p host.
+        epochs: provides the active epoch and this keeper's role in it.
+        light_clients: the light client of each chain that has one.
+        desks: returns the status of the venue liquidators.
+        equivocations: returns the number of equivocations that this node has proven.
+        reachability: returns the result of the latest dial-back.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class NetworkStatus:
         self._light_clients, self.desks, self._proven = light_clients, desks, equivocations
 
     def health(self) -> status.Health:
-        """Return whether this node does its work, and why not."""
+        """Return whether this node is ready, with the reasons if it is not."""
         linked = sum(row.reachable and row.role.value == "committee" for row in self._p2p.peers())
         work = self._epochs.work
         needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
@@ -76,7 +76,7 @@ class NetworkStatus:
         return replace(health, notes=(*(note for note in notes.items() if note[1]), *waits))
 
     def rest(self) -> Cooldown | None:
-        """Return what holds this keeper back from competing now, or None."""
+        """Return this keeper's current auction cooldown, or None."""
         newest = None if self._epochs.shown is None else self._epochs.shown.newest
         if newest is None:
             return None
@@ -85,7 +85,7 @@ class NetworkStatus:
         )
 
     def trouble(self, chain: ChainId) -> str:
-        """Return what is wrong with a chain: its endpoints, or the proof of its finality."""
+        """Return the error of a chain's endpoints or light client; empty if there is none."""
         client = self._light_clients.get(chain)
         return self._parts.watchers[chain].trouble or (client.trouble if client else "")
 

@@ -1,10 +1,9 @@
 """The public key of each account owner, which ring signatures of solvency proofs need.
 
-    AccountOwner(account, owner) ─▶ its transaction ─▶ who signed it ─▶ hashes to the owner? ─▶ kept
+    AccountOwner(account, owner) ─▶ its transaction ─▶ recover the signer ─▶ is the owner? ─▶ store
 
-Each account is looked up once in its life. Nobody is believed: a key counts only if the account's
-id is made of its address. An account whose first deposit somebody else sent, or that belongs to a
-contract, has no key here.
+Each account is looked up once. A key is accepted only if the account id derives from its address.
+An account has no key here if it belongs to a contract, or if another sender made its first deposit.
 """
 
 from collections.abc import Mapping
@@ -25,18 +24,18 @@ from keeper.settings.network import NetworkSpec
 log = structlog.get_logger(__name__)
 
 LOOK_S = 10.0
-"""Between two looks; one costs a request a chain, and only where blocks are new."""
+"""The poll interval. A poll costs one request for each chain that has new blocks."""
 BATCH = 20
-"""Transactions asked for at once: what providers take over any transport."""
+"""Transactions per batch request; providers accept this many on every transport."""
 
 
 class OwnerKeyStore:
-    """The keys of accounts' owners, on disk.
+    """Stores the public keys of account owners.
 
     Args:
         network: the descriptor.
         store: the node's database.
-        chains, watchers: one of each a chain.
+        chains, watchers: one of each per chain.
     """
 
     def __init__(
@@ -103,7 +102,7 @@ class OwnerKeyStore:
         self.owners |= found
 
     def _owner(self, row: Log, key: bytes) -> SheetOwner | None:
-        """Return the owner that a log names, if this is its key."""
+        """Return the owner in a log, if the key belongs to it."""
         account, owner = row.topics[1], address_in(row.topics[2])
         index = index_of(self._network.id, owner, account) if address_of(key) == owner else None
         return None if index is None else SheetOwner(key, index)

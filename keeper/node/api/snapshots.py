@@ -1,4 +1,4 @@
-"""The newest snapshots of a node, as it shows them: the final one, and the sealed one to prove."""
+"""Serve a node's latest finalized snapshot, and proofs from its latest sealed one."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,13 +11,13 @@ from keeper.snapshot.derive import Setting, Snapshot, watched
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
 
 WAITING = 8
-"""Final snapshots kept until their seal comes: a seal is late by a view or two."""
+"""Finalized snapshots kept until they are sealed, which takes a view or two."""
 OWNER_ACCOUNTS = 32
 """An account's id is a hash of its owner and a number, so only the first numbers are searched."""
 
 
 class SnapshotRoutes:
-    """Answers questions about accounts from the newest sealed snapshot."""
+    """Answers account queries from the latest sealed snapshot."""
 
     def __init__(self, setting: Setting, archive: Archive, group_key: int) -> None:
         self._setting, self._archive, self._group_key = setting, archive, group_key
@@ -39,7 +39,7 @@ class SnapshotRoutes:
             self.sealed = snapshot
 
     def account(self, account: bytes) -> dict[str, Any] | None:
-        """Return what the newest sealed snapshot says of an account."""
+        """Return an account's state in the latest sealed snapshot."""
         return None if self.sealed is None else account_of(self.sealed, account)
 
     def accounts_of(self, owner: bytes) -> list[dict[str, Any]] | None:
@@ -83,7 +83,7 @@ class SnapshotRoutes:
         return Sheet(fact, rows, known, ())
 
     def proof_at(self, at_ms: int) -> list[str]:
-        """Return the proof file of the view that was the newest at a time; none if unsealed."""
+        """Return the proof file of the latest view at a time; empty if that view is not sealed."""
         archived = self._archive.at(at_ms)
         if (
             archived is None

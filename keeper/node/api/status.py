@@ -1,13 +1,14 @@
-"""What a keeper answers over HTTP, whatever it is made of.
+"""The HTTP routes that every keeper serves.
 
-/livez     the loop turns
-/readyz    200 when this keeper does its work, else 503 with machine-readable reasons
-/metrics   for Prometheus
-/status    everything `keeper status` shows
-/account   what the newest sealed snapshot says of an account     /proof   its proof files
+/livez     the event loop is running
+/readyz    200 if the keeper is ready, otherwise 503 with machine-readable reasons
+/metrics   Prometheus metrics
+/status    everything that `keeper status` shows
+/account   an account's state in the latest sealed snapshot
+/proof     its proof files
 
-It is handed what it shows, and knows neither a committee nor a network: a keeper without either
-hands it less.
+The data is injected, so this module does not depend on a committee or a network. A standalone
+keeper supplies less of it.
 """
 
 import json
@@ -25,26 +26,26 @@ from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.web.server import Response, Route
 
 STALE_VIEWS_S = 10.0
-"""Without a final or a sealed view for so long, a member is not ready: many view timeouts."""
+"""A member is not ready after this long without a finalized or sealed view: many view timeouts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """Why a node is not ready; empty means ready. `notes` is what an owner should know besides."""
+    """The reasons why a node is not ready; empty if it is. `notes` are additional information."""
 
     reasons: tuple[tuple[str, str], ...]
     notes: tuple[tuple[str, str], ...] = ()
 
     @property
     def ready(self) -> bool:
-        """Return whether nothing stands in the way."""
+        """Whether the node is ready."""
         return not self.reasons
 
     def response(self) -> Response:
-        """Return the answer of /readyz."""
+        """Return the response of /readyz."""
 
-        def rows(told: tuple[tuple[str, str], ...]) -> list[dict[str, str]]:
-            return [{"code": code, "text": text} for code, text in told]
+        def rows(pairs: tuple[tuple[str, str], ...]) -> list[dict[str, str]]:
+            return [{"code": code, "text": text} for code, text in pairs]
 
         body = {"ready": self.ready, "reasons": rows(self.reasons), "notes": rows(self.notes)}
         return Response(json.dumps(body).encode(), 200 if self.ready else 503)
@@ -54,11 +55,11 @@ class StatusRoutes:
     """The routes of one keeper.
 
     Args:
-        mode: what it may do with its keys.
-        metrics: its instruments.
-        health: whether it does its work.
-        parts: what each of its parts adds to /status; a later one wins over an earlier one.
-        shown: the certified snapshots it has; None where there is no committee.
+        mode: off, shadow, dry or live.
+        metrics: the metrics registry.
+        health: returns the readiness.
+        parts: return each component's fields of /status; later ones override earlier ones.
+        shown: returns the certified snapshots; None if there is no committee.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class StatusRoutes:
         self.health = health
 
     def routes(self) -> dict[str, Route]:
-        """Return what answers each path."""
+        """Return the handler of each path."""
         return {
             "/livez": lambda _: Response(b'{"live": true}'),
             "/readyz": lambda _: self.health().response(),
@@ -103,7 +104,7 @@ class StatusRoutes:
         return value
 
     def _account(self, query: str) -> Response:
-        """Answer /account?id=0x…: what the newest sealed snapshot says of it."""
+        """Serve /account?id=0x…: the account's state in the latest sealed snapshot."""
         account, shown = account_id(query), self._shown()
         value = None if shown is None or account is None else shown.account(account)
         if value is None:
@@ -123,7 +124,7 @@ class StatusRoutes:
         return json_response(found)
 
     def _proof(self, query: str) -> Response:
-        """Answer /proof?id=0x…: proof files of an account; ?at=: of what was decided at a time."""
+        """Serve /proof?id=0x… with an account's proofs, or ?at= with the decisions at a time."""
         account, shown, proofs = account_id(query), self._shown(), list[str]()
         at = parse_qs(query).get("at", [""])[0]
         if shown is not None and at.isascii() and at.isdigit() and len(at) < 16:
@@ -134,7 +135,7 @@ class StatusRoutes:
 
 
 def account_id(query: str) -> bytes | None:
-    """Return the account of a query `id=0x…`, or None when it is none."""
+    """Return the account of a query `id=0x…`, or None if it is malformed."""
     found = parse_qs(query).get("id", [""])[0].removeprefix("0x")
     try:
         raw = bytes.fromhex(found)
@@ -153,17 +154,17 @@ def judge(
     peers_needed: int,
     held_back: str = "",
 ) -> Health:
-    """Return what stands in the way of this node's work.
+    """Return the readiness of a network node.
 
     Args:
         phase: "starting", "ceremony", "waiting", "outdated", "member" or "follower".
-        chains: what is wrong with each chain's watcher; empty text means nothing.
+        chains: the error of each chain's watcher; empty if there is none.
         now: this node's clock.
-        final_at: when the newest final view came, None before the first.
-        sealed_at: when the newest seal came, None before the first.
+        final_at: when the latest view was finalized; None before the first.
+        sealed_at: when the latest seal arrived; None before the first.
         peers_connected: links to other members.
-        peers_needed: how many of them make a quorum with us.
-        held_back: why this keeper cannot, or must not, take part now; or nothing.
+        peers_needed: the number of other members needed for a quorum.
+        held_back: why this keeper cannot or must not take part now; empty if it can.
     """
     reasons = [
         ("chain", f"chain {chain}: {trouble}") for chain, trouble in chains.items() if trouble
@@ -187,7 +188,7 @@ def judge(
 
 
 def json_response(value: Any) -> Response:
-    """Return a value as JSON; bytes are 0x text."""
+    """Return a JSON response, with bytes as 0x-prefixed hex."""
 
     def plain(item: object) -> object:
         if isinstance(item, bytes):
@@ -198,5 +199,5 @@ def json_response(value: Any) -> Response:
 
 
 def now() -> float:
-    """Return the clock that ages are measured by."""
+    """Return the monotonic time used to measure ages."""
     return trio.current_time()

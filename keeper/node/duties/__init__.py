@@ -1,4 +1,4 @@
-"""What a node sends for everybody: sealed decisions, awards, reports, bridge messages.
+"""Transactions that a node sends for the network: decisions, awards, reports, bridge messages.
 
-What it does on its own account is in keeper/policy_runtime.
+Work on the keeper's own account is in keeper/policy_runtime.
 """

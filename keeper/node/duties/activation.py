@@ -1,13 +1,12 @@
-"""Ends the timelock of a change of committee: on every chain, one member after the other.
+"""Activate the next committee on every chain after its timelock, with members taking turns.
 
-    ChangeProposed at a final block ─▶ ready on every chain? ─▶ whose turn? ─▶ Committee.activate
-                                                                  ▲                     │
-                                            next member ─ TURN_S ─┴──── not installed ◄─┘
+    ChangeProposed at a final block ─▶ ready on every chain? ─▶ our turn? ─▶ Committee.activate
+                                                                   ▲                     │
+                                             next member ─ TURN_S ─┴──── not installed ◄─┘
 
-Anyone may call it: the old committee's sealed word and the time are the permission. Members begin
-only when every chain can follow at once. The old key ends on a chain soon after the change, and the
-next one works only when all have changed: a chain that stands still must not take the seals of the
-others away.
+The call is permissionless: the old committee's seal and the elapsed timelock authorize it. Members
+start only when every chain is ready. The old key expires on a chain soon after the change, and the
+new key works only once all chains have changed, so a halted chain could otherwise block the others.
 """
 
 import time
@@ -35,12 +34,12 @@ log = structlog.get_logger(__name__)
 
 
 def may_begin(network: NetworkSpec, seen: Mapping[ChainId, Indexed | None], epoch: int) -> bool:
-    """Return whether a change is ready on every chain, or has begun: then the others must follow.
+    """Return whether a change is ready on every chain, or is already installed on one.
 
     Args:
         network: the descriptor.
-        seen: newest final block of each chain.
-        epoch: the next one.
+        seen: the latest finalized block of each chain.
+        epoch: the next epoch.
     """
     ready = []
     for spec in network.chains:
@@ -74,14 +73,14 @@ class Activator:
         self._me, self._size, self._clock = me, size, clock
         self._rotation: Rotation | None = None
         self._turns = {spec.id: RoundRobin[int](size) for spec in network.chains}
-        """For each chain, by the time at which its change is ready."""
+        """The turns on each chain, keyed by the time at which its change is ready."""
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take note of whom the agreed state has called."""
+        """Read the next committee from a finalized snapshot."""
         self._rotation = of_book(snapshot.book)
 
     async def run(self) -> None:
-        """Activate what is ready until cancelled."""
+        """Activate ready changes until cancelled."""
         while True:
             rotation = self._rotation
             if rotation is not None and rotation.group_key and self._may_begin(rotation):

@@ -24,12 +24,12 @@ from p2p.consensus.wal import VoteLog
 
 
 def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
-    """Return whether no seal is enough for a decision."""
+    """Return whether a decision needs finality votes instead of a seal."""
     return network.generation == SECONDS and decision.kind in BY_VOTES
 
 
 def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
-    """Return the call that brings a decision with the word of a view."""
+    """Return the call that submits a decision with a view's seal or votes."""
     certified = view.certify(decision.leaf)
     if view.votes is not None and needs_votes(network, decision):
         return bring_by_votes(decision, view.votes, certified.proof)
@@ -37,12 +37,12 @@ def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
 
 
 def named(task: bytes, view: SealedView) -> bytes:
-    """Return a task's name: shown with votes it is another call, and so another task."""
+    """Return a task's id. A submission with votes is a different call, so it gets another id."""
     return task if view.votes is None else task + b"votes"
 
 
 class Authorizations:
-    """Finds the word that stands for a decision, and prepares its chain for it."""
+    """Finds the seal or votes that authorize a decision, and prepares its chain for them."""
 
     def __init__(
         self,
@@ -61,30 +61,32 @@ class Authorizations:
         return self._sealed.view(number)
 
     def deciding(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
-        """Return a view that decided a leaf, with a word that this chain takes; or None."""
+        """Return a view that decided a leaf, with a proof that this chain accepts; or None."""
         view = self._sealed.deciding(leaf, from_view)
-        shut = self._shut(chain)
-        if not shut or (view is not None and view.archived.header.epoch not in shut):
+        revoked_epochs = self._shut(chain)
+        if not revoked_epochs or (
+            view is not None and view.archived.header.epoch not in revoked_epochs
+        ):
             return view
         return self.voted(leaf, from_view)
 
     def of(self, decision: Decision) -> SealedView | None:
-        """Return what is to be shown with a decision, or None while it is not here."""
+        """Return the view that authorizes a decision, or None while it is not available."""
         if needs_votes(self._network, decision):
             return self.voted(decision.leaf)
         return self.deciding(decision.chain, decision.leaf)
 
     async def prepare(self, decision: Decision, view: SealedView, deadline: int) -> None:
-        """Have a decision's chain keep the root of a view whose seal it does not take.
+        """Store a view's root by votes on a chain that does not accept the view's seal.
 
-        Another member may have been faster: then this is refused, and costs nothing.
+        If another member was faster, the simulation fails and nothing is paid.
         """
         chain = decision.chain
         snapshots = self._network.chain(chain).contract("Snapshots")
         if view.votes is None or snapshots is None or needs_votes(self._network, decision):
             return
         data = encode_call("Snapshots", "ensure_votes", *view.votes)
-        place = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # another decision's differs
+        place = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # differs per decision
         key = keccak(b"root" + place + view.archived.root)
         intent = SETTLE.intent(key, Call(chain, snapshots, data), deadline, "keep a root by votes")
         await self._executor.submit(intent, settled=False)

@@ -1,12 +1,12 @@
-"""Runs the awards that name this keeper: one transaction a task, in its rank's window.
+"""Execute the awards that rank this keeper: one transaction per task, in its rank's window.
 
-    open award, my rank i ─▶ sealed? ─▶ head ≥ start of my window ─▶ intent (key = task, rank)
+    open award, own rank i ─▶ sealed? ─▶ head ≥ start of own window ─▶ intent (key = task, rank)
 
     rank 0   [start, start + exclusive)
-    rank i   from start + exclusive + (i − 1) · step to the last time, if nobody has executed it
+    rank i   from start + exclusive + (i − 1) · step to the award's end, if still unexecuted
 
-The call names this keeper's own purse account, and the contract binds the permission to the
-sender: nobody can take the calldata and use it.
+The call names this keeper's own margin account, and the contract checks the sender, so another
+account cannot reuse the calldata.
 """
 
 import math
@@ -31,18 +31,18 @@ from keeper.transactions.request import TaskOutcome
 log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25
-"""How soon a new head is seen while an award waits for its window."""
+"""The poll interval for new heads while an award waits for its window."""
 
 
 def window_start(award: OpenAward, rank: int) -> int:
-    """Return from when on a rank may execute, by its chain's clock."""
+    """Return the start of a rank's window, on its chain's clock."""
     if rank == 0:
         return award.start
     return award.start + award.exclusive + (rank - 1) * award.step
 
 
 def window_end(award: OpenAward, rank: int) -> int:
-    """Return until when it is worth trying as this rank."""
+    """Return the end of a rank's window."""
     if rank == 0:
         return award.start + award.exclusive - 1
     return award.last
@@ -61,10 +61,10 @@ class AwardRunner:
         metrics: Metrics,
         told: Callable[[OpenAward, int, TaskOutcome], Awaitable[None]],
     ) -> None:
-        self._warrants, self._executor = warrants, executor
+        self._authorizations, self._executor = warrants, executor
         self._watchers, self._address = watchers, address
         self._clock = network.clock
-        self._purse, self._told = network.account(address), told
+        self._account, self._on_outcome = network.account(address), told
         self._open: dict[bytes, tuple[OpenAward, int]] = {}
         self._tried: set[bytes] = set()
         self._wake = trio.Event()
@@ -83,11 +83,11 @@ class AwardRunner:
         self.poke()
 
     def poke(self) -> None:
-        """Look again now: a seal or a block has come."""
+        """Check again now, because a seal or a block has arrived."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Execute what is due until cancelled."""
+        """Execute due awards until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()
@@ -106,7 +106,7 @@ class AwardRunner:
         return self._view(award) is not None
 
     def _view(self, award: OpenAward) -> SealedView | None:
-        return self._warrants.deciding(award.task.target.chain, award.leaf, award.task.view)
+        return self._authorizations.deciding(award.task.target.chain, award.leaf, award.task.view)
 
     async def _execute(self, award: OpenAward, rank: int) -> None:
         view = self._view(award)
@@ -114,7 +114,7 @@ class AwardRunner:
             return
         certified = view.certify(award.leaf)
         call = execute(
-            certified.decision, certified.seal, certified.proof, award.task.size, self._purse
+            certified.decision, certified.seal, certified.proof, award.task.size, self._account
         )
         intent = EXECUTE.intent(
             named(award.task.id + bytes([rank]), view),
@@ -123,12 +123,12 @@ class AwardRunner:
             f"execute award of rank {rank}",
         )
         try:
-            await self._warrants.prepare(certified.decision, view, intent.deadline)
+            await self._authorizations.prepare(certified.decision, view, intent.deadline)
             outcome = await self._executor.submit(intent)
         except RemoteFault as fault:
             log.warning("award_failed", rank=rank, error=str(fault))
             self._tried.discard(award.task.id)
             return
         self._ended.labels(str(rank), outcome.status.value).inc()
-        await self._told(award, rank, outcome)
+        await self._on_outcome(award, rank, outcome)
         log.info("award_run", rank=rank, status=outcome.status.value, detail=outcome.detail)

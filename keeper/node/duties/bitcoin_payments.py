@@ -1,10 +1,10 @@
-"""Signs and sends the payments of coins that the agreed state holds.
+"""Sign and broadcast the UTXO payments in the consensus state.
 
-    final snapshot ─▶ payments ─▶ lock, on disk ─▶ wanted: members sign together ─▶ every daemon
-                                                   whose turn? one leads, the next one after TURN_S
+    finalized snapshot ─▶ payments ─▶ durable lock ─▶ threshold signing ─▶ every daemon
+                                                      one member leads; the next after TURN_S
 
-Each member derives a payment's bytes from its own final snapshot, and signs nothing else. Coins
-under the key of the committee before are signed by those of its members that still sit here.
+Each member derives a payment's bytes from its own finalized snapshot, and signs nothing else.
+Outputs under the previous committee's key are signed by its members that are still seated.
 """
 
 import math
@@ -36,18 +36,18 @@ from p2p.types import Committee
 log = structlog.get_logger(__name__)
 
 INBOX = 512
-"""Frames waiting: a few payments' worth at 31 members; a lost one is asked for again."""
+"""Queued frames: a few payments' worth with 31 members. A lost frame is requested again."""
 AGAIN_S = 30.0
-"""Between two looks at a payment that was sent: a daemon may have forgotten it."""
+"""The interval for checking a broadcast payment, which a daemon may have dropped."""
 
 
 Seat = tuple[Committee, KeyShare]
-"""A committee, and this member's part of its key."""
+"""A committee, and this member's share of its key."""
 
 
 @dataclass(slots=True)
 class _Ring:
-    """A committee whose coins are signed here."""
+    """A committee for whose outputs this member signs."""
 
     committee: Committee
     signer: BatchSigner
@@ -60,12 +60,12 @@ class _Ring:
 
 @dataclass(slots=True)
 class _Open:
-    """A payment that is not buried yet.
+    """A payment that does not have enough confirmations yet.
 
     Args:
-        chain, payment: which.
-        spends: its transactions by id, each needing the one before.
-        done: transactions that are signed here.
+        chain, payment: identify it.
+        spends: its transactions by id; each depends on the previous one.
+        done: the transactions that are fully signed.
     """
 
     chain: ChainId
@@ -76,16 +76,16 @@ class _Open:
 
 
 class Payer:
-    """Pays out of the vaults of coins, as a member.
+    """Signs and sends a member's payments from the UTXO vaults.
 
     Args:
         network: the descriptor.
-        chains: the ledgers of coins.
-        lock: what was signed for.
+        chains: the UTXO chains.
+        lock: the durable record of outputs that this member signed for.
         p2p: carries frames.
-        seats: committees that this keeper sits or sat in, the present one first.
-        random_bytes: where nonces come from.
-        sends: whether it gives transactions to daemons.
+        seats: this keeper's committees, the current one first.
+        random_bytes: the source of nonces.
+        sends: whether to broadcast transactions.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class Payer:
         self._sends = sends
         self._open: dict[bytes, _Open] = {}
         self._refused: dict[CoinPayment, float] = {}
-        """Payments that the lock forbids, and when to ask it again."""
+        """Payments that the lock refused, with the time of the next attempt."""
         self._put, self._take = trio.open_memory_channel[tuple[bytes, bytes] | None](INBOX)
 
     # inputs
@@ -123,7 +123,7 @@ class Payer:
         found = dict[bytes, _Open]()
         for chain, payments in known.items():
             if chain not in tables:
-                return  # taken from a peer: the next one is derived here
+                return  # a peer supplied this state; the next one is derived locally
             new = []
             for payment in payments:
                 held = self._open.get(payment.leaf)
@@ -146,7 +146,7 @@ class Payer:
         self._poke()
 
     def _unspent(self, tables: Mapping[ChainId, Table]) -> frozenset[bytes]:
-        """Return every coin of all ledgers: the one lock forgets what it is not shown."""
+        """Return the unspent outputs of all chains, because the shared lock releases all others."""
         read = self._chains.keys() & tables.keys()
         return frozenset(
             coin for chain in read for coin in _unspent(self._network, chain, tables[chain])
@@ -167,7 +167,7 @@ class Payer:
     def _allow(
         self, chain: ChainId, payments: Sequence[CoinPayment], unspent: frozenset[bytes]
     ) -> Iterator[_Open]:
-        """Lock the coins of payments; yield those whose transactions may be signed."""
+        """Lock the inputs of payments, and yield the payments that may be signed."""
         claims = [
             Claim(
                 payment.leaf,
@@ -188,7 +188,7 @@ class Payer:
                 self._refused[payment] = now + AGAIN_S
 
     def _want(self, payment: CoinPayment, made: Sequence[Spend]) -> None:
-        """Let transactions be signed here, and promise nonces to whoever leads first."""
+        """Allow signing these transactions, and send nonce commitments to the first leader."""
         for spend in made:
             ring = self._ring(spend)
             if ring is not None:
@@ -200,7 +200,7 @@ class Payer:
         key = spend.spent[0][0].committee
         return next((ring for ring in self._rings if ring.key == key), None)
 
-    # life
+    # main loop
 
     async def run(self) -> None:
         """Sign and send until cancelled."""
@@ -256,14 +256,14 @@ class Payer:
     # turns
 
     async def _lead_due(self) -> None:
-        """Lead the payments whose turn it is, and send what is signed."""
+        """Lead signing for the payments whose turn has come, and broadcast the signed ones."""
         while True:
             for held in list(self._open.values()):
                 await self._look(held)
             await trio.sleep(1.0)
 
     async def _look(self, held: _Open) -> None:
-        """Bring one payment's transactions, each once the one before is with the daemons."""
+        """Advance one payment's transactions, each after the daemons have the previous one."""
         now, chain = _now(), self._chains[held.chain]
         if now < held.looks or not (held.done or any(self._is_due(held, n) for n in held.spends)):
             return
@@ -277,7 +277,7 @@ class Payer:
         held.looks = now + AGAIN_S
 
     async def _bring(self, held: _Open, name: bytes) -> bool:
-        """Send a transaction that is signed, else have it signed; return whether it was sent."""
+        """Broadcast a signed transaction, or start signing it. Return whether it was sent."""
         if name in held.done:
             if self._sends:
                 await self._chains[held.chain].submit(held.done[name])
@@ -299,7 +299,7 @@ class Payer:
 
 
 def _first(payment: CoinPayment) -> int:
-    """Return a number that says whose turn is the first."""
+    """Return the number that selects the first leader."""
     return int.from_bytes(payment.leaf[:4], "big")
 
 
@@ -310,7 +310,7 @@ def _job(spend: Spend) -> SigningJob:
 
 
 def _unspent(network: NetworkSpec, chain: ChainId, table: Table) -> frozenset[bytes]:
-    """Return every coin of a vault at the cut."""
+    """Return every unspent output of a vault at the cut."""
     vault = network.chain(chain).contract("Vault")
     assert vault is not None, f"chain {chain} has no vault"
     rows = table.records(vault, COINS)

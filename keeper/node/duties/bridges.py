@@ -1,8 +1,8 @@
-"""The courier in a node: where the operator configured bridges that its key signs for.
+"""Run the relayer for the configured bridges for which this keeper is a signer.
 
-[bridges.*] ─▶ origins ─▶ Courier ─┬─ frames ─▶ gossip topic of messages ─▶ the other keepers
-                                   ├─ deliveries ─▶ executor, settlement lane
-                                   └─ latencies ─▶ Traffic
+[bridges.*] ─▶ origins ─▶ BridgeRelayer ─┬─ frames ─▶ messages gossip topic ─▶ other keepers
+                                         ├─ deliveries ─▶ executor, settlement account
+                                         └─ latencies ─▶ LaneTraffic
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 
 class DeliverySender:
-    """Sends deliveries through the executor, each try as an intent of its own."""
+    """Sends deliveries through the executor, with a separate intent for each attempt."""
 
     def __init__(self, parts: NodeComponents) -> None:
         self._executor: Executor = parts.executor
@@ -54,13 +54,13 @@ class DeliverySender:
 
 
 class BridgeRelayers:
-    """What a member runs for bridges: a courier of those that it signs for."""
+    """A member's relayer for the bridges that it signs for."""
 
     def __init__(self, parts: NodeComponents, config: Config) -> None:
-        """Compose the courier.
+        """Build the relayer.
 
         Raises:
-            ConfigError: a section cannot be used.
+            ConfigError: a bridge section is invalid.
         """
         where = str(config.home / "keeper.toml")
         bridges = bridges_of(config.bridges, parts.network.id, where)
@@ -79,10 +79,12 @@ class BridgeRelayers:
         )
 
     def take(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take a frame of the topic of messages."""
+        """Handle a frame of the messages topic."""
         del peer
         reason = self._courier.take(frame)
-        if reason is Reason.BAD_SIGNATURE:  # a signer of somebody else's, perhaps
+        if (
+            reason is Reason.BAD_SIGNATURE
+        ):  # possibly a signer that only other keepers have configured
             return Ignore(reason)
         return ACCEPT if reason is None else verdict_of(reason)
 
@@ -92,7 +94,7 @@ class BridgeRelayers:
 
 
 def _known(chains: Sequence[ChainId], parts: NodeComponents, where: str) -> None:
-    """Refuse a bridge to where the network is not.
+    """Refuse a bridge to a chain outside the network.
 
     Raises:
         ConfigError: a chain is not the network's.

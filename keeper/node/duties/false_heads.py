@@ -25,11 +25,11 @@ from p2p.types import SignedObservation
 log = structlog.get_logger(__name__)
 
 QUEUE = 64
-"""Reports waiting: one a member, and there are 31."""
+"""Queued reports: one per member, of at most 31."""
 
 
 class HeadWatch:
-    """Compares what members signed with our own chains, as member `me`."""
+    """Compares the heads that members signed with this node's chains, as member `me`."""
 
     def __init__(
         self,

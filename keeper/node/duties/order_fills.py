@@ -1,12 +1,12 @@
-"""Fills traders' orders at the reference venues, for the fee that each pays.
+"""Fill traders' orders at the reference venues, for each order's fill fee.
 
-    Ordered, Filled up to the head ─▶ what waits ─▶ would its fee come, if filled now?
-                                                      │ yes: whose turn? ─▶ Perps.fill
-                                                      └ no: its price is yet to come, look again
+    Ordered, Filled up to the head ─▶ pending orders ─▶ would a fill pay its fee now?
+                                                          │ yes: our turn? ─▶ Perps.fill
+                                                          └ no: no price yet, check again
 
-An order has one price, which nobody knew when it was asked for, and anyone may fill it. Members do
-so at once: an order that cannot be carried out must end before its price becomes a gift. What pays
-less than the whole fee, as closing a few dollars does, is left to whom it belongs.
+An order has one price, which was unknown when it was placed, and any account may fill it. Members
+fill promptly, because an order that cannot execute must end before its stale price becomes a free
+option. An order that pays less than the full fee, such as a tiny close, is left to its owner.
 """
 
 import time
@@ -36,27 +36,28 @@ from keeper.transactions.profiles import TRADE
 log = structlog.get_logger(__name__)
 
 LOOK_S = 2.0
-"""Between two looks at a venue's new blocks."""
+"""The poll interval for a venue's new blocks."""
 IDLE_LOOK_S, ACTIVE_S = 16.0, 600.0
-"""The same when no order has waited for `ACTIVE_S`: 5,400 calls a day instead of 43,200. The first
-order after a pause is filled up to this much later, at the same price."""
+"""The poll interval after `ACTIVE_S` without orders: 5,400 calls a day instead of 43,200. The first
+order after a pause is filled up to this much later, at the same price.
+"""
 READ_AGAIN_S = 600.0
-"""After so long orders are read from final blocks again: a reorg may have taken some away."""
+"""The interval for rereading orders from finalized blocks, since a reorg may have removed some."""
 AT_ONCE = 64
-"""Orders looked at in one go, those first that were not looked at for longest."""
+"""Orders simulated per batch, least recently checked first."""
 
 Order = tuple[bytes, int]
-"""Account, and the number of its oldest order that waits."""
+"""An account, and the number of its oldest pending order."""
 
 
 def waiting(found: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
-    """Return the accounts of which an order is not over."""
+    """Return the accounts that have a pending order."""
     return {account: line for account, line in found.items() if line[0] < line[1]}
 
 
 @dataclass(slots=True)
 class _Venue:
-    """What waits at one venue, as far as its chain's blocks are read here."""
+    """The pending orders of one venue, up to the last block read."""
 
     spec: ChainSpec
     watcher: Watcher
@@ -66,14 +67,14 @@ class _Venue:
     until: int = 0
     """Newest block read."""
     again: float = 0.0
-    """When all is read anew."""
+    """The time of the next full reread."""
     lines: dict[bytes, tuple[int, int]] = field(default_factory=dict)
-    """Account → (orders that are over, orders), where one waits."""
+    """Account → (completed orders, placed orders), for accounts with a pending order."""
     looked: dict[Order, tuple[float, bool]] = field(default_factory=dict)
-    """When an order was looked at last, and whether it could be filled then."""
+    """Order → (time of its last check, whether it could be filled)."""
 
     async def read(self, now: float) -> bool:
-        """Take the events up to the head; return whether there was a new one."""
+        """Read the events up to the head. Return whether a new block left orders pending."""
         head, newest = self.watcher.head, self.watcher.index.newest
         if head is None or newest is None:
             return False
@@ -101,9 +102,12 @@ class _Venue:
         return bool(oldest)
 
     async def judge(self, purse: bytes, now: float) -> None:
-        """Ask the venue which orders would pay now."""
+        """Simulate fills to find the orders that would pay their fee now."""
         chosen = sorted(self.looked, key=lambda one: (self.looked[one][0], one))[:AT_ONCE]
-        calls = [Call(self.address, encode_call("Perps", "fill", who, purse)) for who, _ in chosen]
+        calls = [
+            Call(self.address, encode_call("Perps", "fill", account, purse))
+            for account, _ in chosen
+        ]
         head = await self.watcher.chain.head()
         answers = await self.watcher.chain.calls(calls, head.ref)
         for one, answer in zip(chosen, answers, strict=True):
@@ -127,9 +131,9 @@ class TradeFiller:
         clock: Callable[[], float] = time.monotonic,
         earned: Callable[..., None] = lambda **_: None,
     ) -> None:
-        """Compose; `earned(key=, uusd=)` books the fee of a fill that was mined."""
+        """`earned(key=, uusd=)` records the fee of a mined fill."""
         self._earned = earned
-        self._executor, self._purse, self._clock = executor, purse, clock
+        self._executor, self._fee_account, self._clock = executor, purse, clock
         self._me, self._size = me, size
         self._venues = [
             _Venue(spec, watchers[spec.id], address, RoundRobin(size))
@@ -143,7 +147,7 @@ class TradeFiller:
         )
 
     async def run(self) -> None:
-        """Fill what is due until cancelled."""
+        """Fill due orders until cancelled."""
         async with trio.open_nursery() as nursery:
             for venue in self._venues:
                 nursery.start_soon(self._follow, venue, nursery)
@@ -159,11 +163,11 @@ class TradeFiller:
             await rest(LOOK_S if self._clock() - active_at < ACTIVE_S else IDLE_LOOK_S)
 
     async def look(self, venue: _Venue, nursery: trio.Nursery) -> None:
-        """Begin to fill the orders whose price is there and whose turn is this member's."""
+        """Start filling the orders that have a price and for which it is this member's turn."""
         now = self._clock()
         if not await venue.read(now):
             return
-        await venue.judge(self._purse, now)
+        await venue.judge(self._fee_account, now)
         for order, (_, pays) in venue.looked.items():
             busy = (venue.spec.id, order) in self._busy
             if pays and not busy and now >= venue.turns.at(order, self._turn(order)):
@@ -178,9 +182,9 @@ class TradeFiller:
     async def _fill(self, venue: _Venue, order: Order) -> None:
         account, number = order
         deadline = venue.watcher.time + TRADE.life_s
-        place = venue.spec.id.to_bytes(8, "big") + venue.address  # one address on many chains
+        place = venue.spec.id.to_bytes(8, "big") + venue.address  # chains may share an address
         key = keccak(b"trade" + place + account + bytes(f"{number} {deadline}", "ascii"))
-        data = encode_call("Perps", "fill", account, self._purse)
+        data = encode_call("Perps", "fill", account, self._fee_account)
         call = Sending(venue.spec.id, venue.address, data)
         intent = TRADE.intent(key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}")
         try:

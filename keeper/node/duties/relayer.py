@@ -1,16 +1,16 @@
-"""Brings sealed decisions to their chains.
+"""Relay sealed decisions to their chains.
 
-    final + sealed ─▶ outstanding decisions ─▶ whose turn? ─▶ intent (key = leaf) ─▶ executor
-                                 ▲                                                     │
-                                 └── still outstanding after a while: the next one ◄───┘
+    final + sealed ─▶ outstanding decisions ─▶ our turn? ─▶ intent (key = leaf) ─▶ executor
+                            ▲                                                     │
+                            └── still outstanding after TURN_S: next member ◄─────┘
 
-Anyone may bring a decision, so the members take turns: the leaf says who is first, and after every
-`TURN_S` without effect the next one brings it too. A second copy costs nothing: it is simulated
-first and refused. A header goes to every chain once in a while, so that a contract or a light
-reader always finds a recent one.
+Relaying is permissionless, so members take turns. The leaf selects the first member, and after
+every `TURN_S` without effect the next one relays it too. A duplicate costs nothing, because its
+simulation fails. A header is posted to every chain periodically, so that light clients and
+third-party contracts always find a recent one.
 
-After a shock hundreds of decisions are outstanding at once. So a sealed view is read once for all
-that it decided, what is not sealed costs one look, and few are tried at a time.
+After a price shock, hundreds of decisions are outstanding at once. Each sealed view is therefore
+read once for all its decisions, an unsealed decision costs one lookup, and concurrency is limited.
 """
 
 import math
@@ -42,11 +42,11 @@ from keeper.transactions.request import Intent, TaskOutcome
 log = structlog.get_logger(__name__)
 
 HEADER_S = 6 * 3600.0
-"""How often a header is posted to each chain, for light readers: none of our contracts needs it."""
+"""The interval for posting a header to each chain. Only external readers need these headers."""
 AT_ONCE = 32
-"""Decisions simulated, signed and sent at one time: a chain takes about as many in a block."""
+"""Decisions simulated, signed and sent concurrently: about as many as fit into a block."""
 LOOKED_AT = 64
-"""Decisions looked at before other work has its turn: a look is one query by key."""
+"""Decisions checked before yielding to other tasks. Each check is one query by key."""
 CARRIED = frozenset(
     {
         *("Credit", "Release", "Transfer", "Penalty", "Attestation", "BreakerChange"),
@@ -54,7 +54,7 @@ CARRIED = frozenset(
         *("CommitteeChange", "Revocation"),
     }
 )
-"""Awards are run by their winners (keeper/node/duties/awards.py)."""
+"""The relayed kinds. Awards are executed by their winners (keeper/node/duties/awards.py)."""
 
 
 @dataclass(slots=True)
@@ -88,7 +88,7 @@ class HeaderLog:
 
 
 class DecisionRelayer:
-    """Brings decisions of one epoch, as member `me` of `size`."""
+    """Relays the decisions of one epoch, as member `me` of `size`."""
 
     def __init__(
         self,
@@ -102,26 +102,26 @@ class DecisionRelayer:
         headers: HeaderLog | None = None,
     ) -> None:
         self._network, self._executor = network, executor
-        self._warrants = warrants
+        self._authorizations = warrants
         self._me, self._size, self._clock = me, size, clock
         self._items: dict[bytes, _Item] = {}
         self._turns = RoundRobin[bytes](size)
         self._slots = trio.CapacityLimiter(AT_ONCE)
         self._wake = trio.Event()
         self._mine = 0
-        """The newest sealed view whose header is this member's to post."""
+        """The latest sealed view whose header this member should post."""
         self._headers = headers
         ages = headers.ages() if headers else {}
         self._posted = {chain: clock() - age for chain, age in ages.items()}
         self._brought = metrics.counter(
-            "keeper_decisions_brought_total", "Decisions brought to a chain.", ("kind", "status")
+            "keeper_decisions_brought_total", "Decisions relayed to a chain.", ("kind", "status")
         )
         self._waiting = metrics.gauge(
             "keeper_decisions_outstanding", "Decisions sealed and not yet seen on their chain."
         )
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take note of what is outstanding after a final view."""
+        """Update the outstanding decisions from a finalized view."""
         current = {
             d.leaf: d
             for d in snapshot.book.outstanding
@@ -135,13 +135,13 @@ class DecisionRelayer:
         self._wake.set()
 
     def on_seal(self, view: int) -> None:
-        """Take note of a view that is sealed and archived here."""
+        """Record that a view is sealed and archived."""
         if view % self._size == self._me:
             self._mine = max(self._mine, view)
         self._wake.set()
 
     async def run(self) -> None:
-        """Bring what is due until cancelled."""
+        """Relay due decisions until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()
@@ -151,14 +151,14 @@ class DecisionRelayer:
                     await self._wake.wait()
 
     async def _bring_due(self, nursery: trio.Nursery) -> None:
-        """Begin with every decision whose turn it is, as soon as there is room for it."""
+        """Start relaying each decision whose turn has come, as soon as a slot is free."""
         due = [item for item in self._items.values() if self._due(item)]
         for number, item in enumerate(due, 1):
             leaf = item.decision.leaf
-            view = self._warrants.of(item.decision)
+            view = self._authorizations.of(item.decision)
             if view is not None:
                 await self._slots.acquire_on_behalf_of(leaf)
-                if leaf not in self._items:  # done by another while there was no room
+                if leaf not in self._items:  # another member relayed it during the wait
                     self._slots.release_on_behalf_of(leaf)
                     continue
                 item.busy = True
@@ -179,12 +179,12 @@ class DecisionRelayer:
             try:
                 intent, outcome = await self._submit(item.decision, view)
                 if NEEDS_VOTES in outcome.detail:
-                    voted = self._warrants.voted(item.decision.leaf)
+                    voted = self._authorizations.voted(item.decision.leaf)
                     if voted is not None:
                         intent, outcome = await self._submit(item.decision, voted)
             finally:
                 self._slots.release_on_behalf_of(item.decision.leaf)
-            if outcome.transaction:  # mined: it may wait for finality beside many others
+            if outcome.transaction:  # mined: wait for finality without holding a slot
                 outcome = await self._executor.submit(intent)
             self._brought.labels(item.decision.kind, outcome.status.value).inc()
             log.debug("brought", kind=item.decision.kind, status=outcome.status.value)
@@ -195,12 +195,12 @@ class DecisionRelayer:
 
     async def _submit(self, decision: Decision, view: SealedView) -> tuple[Intent, TaskOutcome]:
         intent = self._bringing(decision, view)
-        await self._warrants.prepare(decision, view, intent.deadline)
+        await self._authorizations.prepare(decision, view, intent.deadline)
         return intent, await self._executor.submit(intent, settled=False)
 
     def _bringing(self, decision: Decision, view: SealedView) -> Intent:
         call = call_of(self._network, decision, view)
-        # sealed again later, it is another task
+        # A decision that is sealed again in a later view is a new task.
         key = keccak(named(decision.leaf + view.archived.root, view))
         deadline = decision.expiry or _deadline(self._network, view)
         return SETTLE.intent(key, call, deadline, f"bring {decision.kind}")
@@ -219,7 +219,7 @@ class DecisionRelayer:
     async def _post_header(self, chain: ChainId, number: int) -> None:
         snapshots, view = (
             self._network.chain(chain).contract("Snapshots"),
-            self._warrants.view(number),
+            self._authorizations.view(number),
         )
         if snapshots is None or view is None:
             return
@@ -242,9 +242,10 @@ class DecisionRelayer:
 
 
 def _deadline(network: NetworkSpec, view: SealedView) -> int:
-    """Return the last second for what does not expire: fixed by its view, so a retry is the same.
+    """Return the deadline of a decision without expiry. It is the same in every retry.
 
-    Counted from the agreed present, not from the cut: a final block may be half an hour old.
+    It counts from the view's time, not from the cut, because a finalized block may be 30 minutes
+    old.
     """
     present_ms = network.genesis_time_ms + view.archived.header.tick * network.tick_ms
     return present_ms // 1000 + SETTLE.life_s

@@ -1,9 +1,9 @@
-"""Brings proven equivocation to the Bonds contract: who lies loses the bond.
+"""Submit proof of equivocation to the Bonds contract, which slashes the member's bond.
 
     Evidence (two signed votes) ─▶ hub, slash_conflict ─▶ tombstoned
 
-Every honest keeper sees the pair; each submits it, and the first one is paid the reporter's reward.
-The same evidence is one intent, so a restart does not send it twice.
+Every honest keeper sees the pair and submits it, and the first receives the reporter's reward. The
+same evidence maps to one intent, so a restart does not send it twice.
 """
 
 import structlog
@@ -22,7 +22,7 @@ from p2p.consensus.voting import Evidence, slash_arguments
 log = structlog.get_logger(__name__)
 
 QUEUE = 64
-"""Pairs waiting: one per member and view kept; more say nothing new about the same culprit."""
+"""Queued pairs: one per member and retained view. More pairs about one member add nothing."""
 
 
 class Slasher:
@@ -32,10 +32,10 @@ class Slasher:
         self._network, self._executor, self._hub = network, executor, hub
         self._put, self._take = trio.open_memory_channel[Evidence](QUEUE)
         self._culprits: set[tuple[bytes, int]] = set()
-        """Who was reported: a committee's config, and the seat there; of the newest committee."""
+        """The reported members of the latest committee, as (config hash, seat)."""
 
     def offer(self, evidence: Evidence) -> None:
-        """Queue a checked pair; one per culprit is enough to take its bond."""
+        """Queue a verified pair. One per member is enough to slash its bond."""
         culprit = evidence.config, evidence.culprit
         if culprit in self._culprits:
             return

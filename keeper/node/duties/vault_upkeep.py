@@ -1,11 +1,11 @@
-"""What anybody may do for the accounts of a vault, and members do: in turns, a few at a time.
+"""Permissionless vault maintenance, which members do in turns and a few calls at a time.
 
-    Queued(leaf), its delay is over, the agreed state made it ─▶ Vault.finish
-    Successor(heir, ready), `ready` has passed ─▶ balances ────▶ Vault.move
-                                                    └ a payment is on its way, or asked for: later
+    Queued(leaf), delay elapsed, decided by consensus ──────▶ Vault.finish
+    Successor(vault, ready), `ready` has passed ─▶ balances ─▶ Vault.move
+                                                     └ a payment is pending or requested: later
 
-A balance that is worth less than a transfer stays for its owner, or for whoever runs `keeper vault
-move`: else anybody could have members pay for a thousand accounts of a cent.
+A balance worth less than a transfer is left to its owner or to `keeper vault move`. Otherwise an
+attacker could make members pay gas for a thousand accounts of one cent.
 """
 
 import time
@@ -41,18 +41,19 @@ from keeper.transactions.profiles import TEND
 log = structlog.get_logger(__name__)
 
 AT_ONCE = 16
-"""Calls of one member under way at one time: other errands of its account go on."""
+"""One member's concurrent calls, limited so that its other transactions are not starved."""
 LOOK_S = 1.0
 LATER = 7
-"""Turns that a balance waits longer while somebody is to be paid from it: half a minute, in which a
-sealed decision arrives. Then it moves, and what was on its way is decided anew."""
+"""Extra turns for a balance with a pending payment: half a minute, enough for a sealed decision to
+arrive. Then the balance moves, and the payment is decided again.
+"""
 DOUBLINGS = 6
-"""What is refused again and again, by a breaker or a token, is tried every quarter of an hour."""
+"""A call that a breaker or a token keeps rejecting is retried every 15 minutes."""
 
 
 @dataclass(frozen=True, slots=True)
 class UpkeepCall:
-    """One call for somebody else's sake."""
+    """One maintenance call."""
 
     chain: ChainId
     vault: bytes
@@ -61,7 +62,7 @@ class UpkeepCall:
 
 
 class VaultUpkeep:
-    """Does these jobs as member `me` of `size`."""
+    """Sends the maintenance calls as member `me` of `size`."""
 
     def __init__(
         self,
@@ -81,18 +82,18 @@ class VaultUpkeep:
         self._snapshot: Snapshot | None = None
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take note of prices, and of what is on its way."""
+        """Store the latest prices and outstanding decisions."""
         self._snapshot = snapshot
 
     async def run(self) -> None:
-        """Do what is due until cancelled."""
+        """Send due calls until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 self.look(nursery)
                 await rest(LOOK_S)
 
     def look(self, nursery: trio.Nursery) -> None:
-        """Begin with the jobs whose turn it is."""
+        """Start the calls for which it is this member's turn."""
         snapshot, now = self._snapshot, self._clock()
         if snapshot is None:
             return
@@ -107,7 +108,7 @@ class VaultUpkeep:
                 nursery.start_soon(self._do, job)
 
     def _found(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
-        """Yield the jobs there are, and whether each had better wait."""
+        """Yield the needed calls, each with whether it should be delayed."""
         ours = made_here(snapshot.book.rules)
         for spec in self._network.chains:
             newest = self._watchers[spec.id].index.newest
@@ -124,7 +125,7 @@ class VaultUpkeep:
     def _left(
         self, snapshot: Snapshot, spec: ChainSpec, records: Table
     ) -> Iterator[tuple[UpkeepCall, bool]]:
-        """Yield what is to be moved out of a vault."""
+        """Yield the balances to move out of a replaced vault."""
         paying = {
             decision.fields[0]
             for decision in snapshot.book.outstanding

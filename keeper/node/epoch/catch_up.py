@@ -1,10 +1,10 @@
-"""Finds out whether the network went on to another epoch without this keeper.
+"""Detect that the network has moved to a later epoch without this keeper.
 
-    a later epoch is registered than the one at work? ─▶ ask one keeper after the other
-        Sync(our epoch, our view)  ─▶ history of it ─▶ followed to its last view
-        Sync(later epoch, 0)       ─▶ a proven history ─▶ left behind: go there, with its state
+    a later epoch is registered than the active one? ─▶ ask each peer in turn
+        Sync(our epoch, our view)  ─▶ its history ─▶ follow it to the epoch's last view
+        Sync(later epoch, 0)       ─▶ a verified history ─▶ left behind: switch, fetch its state
 
-While both have nothing, the epoch has not ended: this keeper's own vote may be what it waits for.
+If neither returns anything, the epoch has not ended, and it may need this keeper's vote.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,17 +20,17 @@ from p2p.types import Committee, History, Sync
 from p2p.wire import decode, encode
 
 CHASE_S = 3.0
-"""How often to look: a hand-over that goes well is over before."""
+"""The poll interval. A normal handover finishes sooner."""
 ANSWER_S = 3.0
-"""How long one keeper may take to answer."""
+"""The timeout for one peer's response."""
 
 
 VAIN_ROUNDS = 2
-"""Rounds without a step forward before the epoch at work is left as it is."""
+"""Rounds without progress before the active epoch is abandoned."""
 
 
 class EpochCatchUp:
-    """Looks beyond the epoch at work."""
+    """Watches for epochs after the active one."""
 
     def __init__(
         self,
@@ -40,36 +40,36 @@ class EpochCatchUp:
         view: Callable[[], int],
         follow: Callable[[History], Awaitable[None]],
     ) -> None:
-        """Compose; nothing runs yet.
+        """Store the dependencies.
 
         Args:
-            committee: of the epoch at work.
-            network: asks peers.
-            newest: the newest registered committee.
-            view: the newest final view here.
-            follow: takes a history of the epoch at work, which it checks itself.
+            committee: of the active epoch.
+            network: queries peers.
+            newest: returns the latest registered committee.
+            view: returns this node's latest finalized view.
+            follow: verifies and applies a history of the active epoch.
         """
         self._committee, self._network, self._newest = committee, network, newest
         self._view, self._follow = view, follow
 
     async def run(self) -> None:
-        """Return once a later epoch is proven to be at work and nobody helps us end this one."""
-        vain = 0
-        while vain < VAIN_ROUNDS:
+        """Return once a later epoch is proven active and no peer helps to finish this one."""
+        idle_rounds = 0
+        while idle_rounds < VAIN_ROUNDS:
             await trio.sleep(CHASE_S)
             later = self._newest()
             if later is not None and later.epoch > self._committee.epoch:
                 before = self._view()
                 proven = await self._round(later)
-                vain = vain + 1 if proven and self._view() == before else 0
+                idle_rounds = idle_rounds + 1 if proven and self._view() == before else 0
 
     async def end(self, scope: trio.CancelScope) -> None:
-        """End the work of an epoch that is left behind."""
+        """Cancel the work of an epoch once it is left behind."""
         await self.run()
         scope.cancel()
 
     async def _round(self, later: Committee) -> bool:
-        """Ask everybody once; return whether the later epoch is proven to be at work."""
+        """Query every peer once; return whether the later epoch is proven active."""
         proven = False
         for row in self._network.peers():
             if not row.connected:
@@ -83,7 +83,7 @@ class EpochCatchUp:
         return proven
 
     async def _ask(self, peer: bytes, question: Sync) -> History | None:
-        """Return a peer's answer, not yet checked; None where it has none."""
+        """Return a peer's unverified history, or None if it has none."""
         try:
             with trio.fail_after(ANSWER_S):
                 raw = await self._network.request(peer, StreamProtocol.SYNC, encode(question))

@@ -1,10 +1,10 @@
-"""A key ceremony over the links: the machine of one committee, and where its result is kept.
+"""Run a committee's distributed key generation over the network, and store its result.
 
     members (bonded, with peers) ─▶ Terms ─▶ Ceremony ─ frames of channel CEREMONY ─▶ KeyShare
-                                                                   └▶ recovery record, public
+                                                                         └▶ recovery record, public
 
-A member that is done goes on answering those that are not, beside the work of its epoch. One that
-missed the end takes the record from any member: with its own identity key the record is its share.
+A member that has finished keeps answering the others while its epoch runs. A member that missed the
+end fetches the record from any member, and decrypts its share from it with its identity key.
 """
 
 import math
@@ -40,18 +40,18 @@ from p2p.types import Committee, Member
 log = structlog.get_logger(__name__)
 
 FRAMES = 256
-"""Ceremony frames waiting: four rounds of 31 members, and repeats."""
+"""Queued ceremony frames: four rounds of 31 members, plus retransmissions."""
 RECORD_S = 5.0
-"""How long one peer may take to hand over a ceremony's record."""
+"""The timeout for fetching a ceremony's record from one peer."""
 
 RETRY_S = 2.0
-"""Pause between two ceremonies, and between two rounds of asking for a finished one's record."""
+"""The pause between two ceremonies, and between two rounds of requests for a record."""
 
 Made = tuple[KeyShare, Recovery]
 
 
 class CeremonyFailed(LocalError):
-    """A ceremony ended without a key; `culprits` are the peers to blame."""
+    """A ceremony ended without a key. `culprits` are the peers at fault."""
 
     def __init__(self, faults: tuple[tuple[bytes, str], ...], epoch: int) -> None:
         blamed = ", ".join(f"{peer_id_text(peer)} ({fault})" for peer, fault in faults)
@@ -64,7 +64,7 @@ class CeremonyFailed(LocalError):
 
 
 def terms_of(committee: Committee) -> CeremonyTerms:
-    """Return what every member of a committee signs before a secret is made."""
+    """Return the terms that every member signs before any secret is generated."""
     peers = tuple(member.peer_id for member in committee.members)
     return CeremonyTerms(
         TR, committee.quorum, peers, committee.network, committee.epoch, committee.config
@@ -89,26 +89,24 @@ class KeyCeremony:
     def take(self, peer: bytes, frame: bytes) -> Verdict:
         """Take one frame of the ceremony's channel."""
         if peer not in self._peers:
-            return Ignore(
-                Reason.NOT_A_MEMBER
-            )  # called to another, of which it has not heard the end
+            return Ignore(Reason.NOT_A_MEMBER)  # the peer may still be in an earlier ceremony
         try:
             message = CeremonyMessage.decode(frame)
             self._put.send_nowait((self._peers.index(peer), message))
         except (RemoteFault, ValueError):
             return Reject(Reason.MALFORMED)
         except trio.WouldBlock:
-            return ACCEPT  # it is repeated every second
+            return ACCEPT  # frames are retransmitted every second
         return ACCEPT
 
     def missing(self) -> tuple[bytes, ...]:
-        """Return the peers that are waited for."""
+        """Return the peers that the ceremony is waiting for."""
         if self.made is not None:
             return ()
         return tuple(self._peers[member] for member in self._machine.missing)
 
     async def run(self) -> None:
-        """Take part until the key is there and everybody has it.
+        """Take part until the key is generated and every member has its share.
 
         Raises:
             CeremonyFailed: it ended without a key.
@@ -153,16 +151,16 @@ async def make_key(
     began: Callable[[KeyCeremony], None],
     failed: Callable[[CeremonyFailed], None] = lambda _: None,
 ) -> Made:
-    """Run ceremonies until one ends well, or somebody hands over the record of one that did.
+    """Run ceremonies until one succeeds, or until a peer supplies the record of one that did.
 
     Args:
         spec: the network's descriptor.
-        committee: whose key it is.
-        keys: this member's.
-        network: links the members.
-        nursery: where a ceremony that is done goes on answering those who are not.
-        began: told of every ceremony, to hand it frames.
-        failed: told who kept a ceremony from its end.
+        committee: the committee that needs a key.
+        keys: this member's keys.
+        network: connects the members.
+        nursery: runs a finished ceremony while it still answers other members.
+        began: receives each new ceremony, to route frames to it.
+        failed: receives each failure with the members at fault.
     """
     made: list[Made] = []
 
@@ -197,13 +195,13 @@ async def make_key(
 
 
 def ceremony_frame(item: Inbound) -> bytes | None:
-    """Return the ceremony's frame inside an inbound one, or None when it is for somebody else."""
+    """Return the ceremony frame in an inbound message, or None if it is for another channel."""
     if item.protocol != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((Channel.CEREMONY,)):
         return None
     return item.frame[1:]
 
 
-# what is kept, and what others may ask for
+# storing and serving shares and records
 
 
 def held_share(folder: Path, committee: Committee, password: str) -> KeyShare | None:
@@ -219,17 +217,18 @@ def held_share(folder: Path, committee: Committee, password: str) -> KeyShare | 
 
 
 def _is_of(files: Files, committee: Committee) -> bool:
-    """Return whether a kept share is of this committee; one without a record is believed."""
+    """Return whether a stored share belongs to this committee. One without a record is accepted."""
     if not files.record.exists():
         return True
     return Recovery.decode(files.record.read_bytes()).terms.config == committee.config
 
 
 def keep_share(folder: Path, epoch: int, made: Made, password: str, work: Work = SAFE) -> None:
-    """Write the share sealed, and the public record that restores it with the identity key.
+    """Write the encrypted share, and the public record that restores it with the identity key.
 
-    A share of a committee that was called for this epoch and never installed is retired, and so is
-    what is left where a share was lost.
+    Existing files of this epoch are retired: those of a committee that was never installed, or
+    those
+    that remain after a share was lost.
 
     Raises:
         KeyFileError: a file cannot be written.
@@ -247,10 +246,10 @@ def keep_share(folder: Path, epoch: int, made: Made, password: str, work: Work =
 
 
 def record_of(folder: Path, question: bytes) -> bytes:
-    """Return the recovery record a peer asks for by epoch (4 bytes), or nothing.
+    """Return the recovery record of the requested epoch (4 bytes), or empty bytes.
 
     Raises:
-        RemoteFault: the question is not an epoch.
+        RemoteFault: the request is malformed.
     """
     if len(question) != 4:
         raise RemoteFault("peer", Reason.MALFORMED, "not an epoch")
@@ -259,9 +258,9 @@ def record_of(folder: Path, question: bytes) -> bytes:
 
 
 async def recovered(committee: Committee, keys: Keys, network: Network) -> Made | None:
-    """Ask the other members for the record of their ceremony; return this keeper's share of it.
+    """Fetch the ceremony's record from the other members, and return this keeper's share of it.
 
-    It is of the newest one: the key may have been dealt anew since it was made.
+    The record is that of the latest ceremony, because the key may have been reshared.
     """
     for member in committee.members:
         if member.peer_id == keys.peer_id:
@@ -269,7 +268,7 @@ async def recovered(committee: Committee, keys: Keys, network: Network) -> Made 
         record = await _ask_record(member.peer_id, committee.epoch, network)
         if record is None or replace(record.terms, old=None, dealers=()) != terms_of(committee):
             continue
-        with suppress(ValueError):  # what is not signed by all members does not open
+        with suppress(ValueError):  # a record opens only if all members signed it
             return record.open(Secret(keys.identity)), record
     return None
 
@@ -277,10 +276,10 @@ async def recovered(committee: Committee, keys: Keys, network: Network) -> Made 
 async def told(
     spec: NetworkSpec, epoch: Epoch, peers: Iterable[bytes], network: Network
 ) -> Committee | None:
-    """Ask peers who sits in a registered committee, or return None.
+    """Ask peers for the members of a registered committee; None if no peer knows them.
 
-    A member may have registered another peer id since. The record of their ceremony has those of
-    that day, and the registered config proves them, whoever tells it.
+    A member may have registered another peer id since. The ceremony's record has the original ids,
+    and the registered config hash verifies them, so the responding peer need not be trusted.
     """
     for peer in peers:
         record = await _ask_record(peer, epoch.number, network)
@@ -299,4 +298,4 @@ async def _ask_record(peer: bytes, epoch: int, network: Network) -> Recovery | N
             raw = await network.request(peer, StreamProtocol.RECOVERY, epoch.to_bytes(4, "big"))
         return Recovery.decode(raw)
     except (trio.TooSlowError, RemoteFault, ValueError):
-        return None  # the next may have it
+        return None  # another peer may have it

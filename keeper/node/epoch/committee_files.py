@@ -1,11 +1,11 @@
-"""The files of a committee's key: cards, the plan that all operators agree on, shares, records.
+"""The files of a committee's key: cards, the ceremony plan, shares and records.
 
-    Card   one operator's address and peer, signed by both of its keys, so nobody can be misbound
+    Card   one operator's address and peer id, signed by both keys to bind them together
     Plan   all cards in member order, network, epoch, parameters ──▶ config, `p2p.types.Committee`
-    Files  keys/share-E.key sealed, recovery-E.bin and group-E.bin public; never overwritten:
-           a reshare retires them under another name
+    Files  keys/share-E.key is encrypted; recovery-E.bin and group-E.bin are public. They are never
+           overwritten: a reshare renames them.
 
-A plan carries no secret; operators compare its config hash by voice or mail.
+A plan contains no secret. Operators compare its config hash out of band.
 """
 
 import json
@@ -35,10 +35,10 @@ _DOMAIN = b"flowkeeper/committee/card/1"
 
 
 def digest_of(text: str, where: str) -> bytes:
-    """Return the 32 bytes of 0x text.
+    """Parse 0x-prefixed hex into 32 bytes.
 
     Raises:
-        ConfigError: it is no 32-byte hex.
+        ConfigError: it is not 32 bytes of hex.
     """
     try:
         return read_bytes(text, 32)
@@ -48,7 +48,7 @@ def digest_of(text: str, where: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """One operator's word on where and who it is."""
+    """One operator's signed identity and network address."""
 
     network: bytes
     address: bytes
@@ -137,7 +137,7 @@ def _preimage(network: bytes, address: bytes, peer: bytes, listen: str) -> bytes
 
 @dataclass(frozen=True, slots=True)
 class CeremonyPlan:
-    """Who will hold the key of an epoch."""
+    """The members that will hold the key of an epoch."""
 
     network: bytes
     epoch: int
@@ -158,7 +158,7 @@ class CeremonyPlan:
 
     @property
     def committee(self) -> Committee:
-        """The committee as the agreement knows it."""
+        """The committee as consensus uses it."""
         members = tuple(Member(card.address, card.peer_id) for card in self.cards)
         return Committee(self.network, self.epoch, members, self.parameters)
 
@@ -168,7 +168,7 @@ class CeremonyPlan:
         return self.committee.config
 
     def terms(self, old: GroupKey | None = None, dealers: tuple[int, ...] = ()) -> CeremonyTerms:
-        """Return what the ceremony is about: a new key, or `old` dealt anew by some members."""
+        """Return the ceremony's terms: a new key, or a reshare of `old` by the dealers."""
         hosts = tuple(card.peer_id for card in self.cards)
         place = (self.network, self.epoch, self.config)
         try:
@@ -184,11 +184,11 @@ class CeremonyPlan:
         raise ConfigError(
             "this home is not in the committee file",
             where=to_checksum_address(keys.address),
-            remedy="give your card to whoever creates the file: keeper committee join",
+            remedy="give your card to the operator who creates the file: keeper committee join",
         )
 
     def name_of(self, member: int) -> str:
-        """Return how a member is spoken of."""
+        """Return a member's name for messages."""
         card = self.cards[member]
         peer = identity.peer_id_text(card.peer_id)
         return f"member {member} ({to_checksum_address(card.address)}, {peer})"
@@ -233,14 +233,14 @@ def _json(path: Path) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """What a home keeps of one epoch's key."""
+    """The files of one epoch's key in a home."""
 
     folder: Path
     epoch: int
 
     @property
     def share(self) -> Path:
-        """The sealed share."""
+        """The encrypted share."""
         return self.folder / f"share-{self.epoch}.key"
 
     @property
@@ -250,7 +250,7 @@ class Files:
 
     @property
     def group(self) -> Path:
-        """The public group key: what a member that lost its share asks another for."""
+        """The public group key, which a member that lost its share needs for a reshare."""
         return self.folder / f"group-{self.epoch}.bin"
 
     @property
@@ -260,7 +260,7 @@ class Files:
 
     @property
     def paths(self) -> tuple[Path, Path, Path]:
-        """All three."""
+        """The share, the record and the group key."""
         return self.share, self.record, self.group
 
     @classmethod
@@ -271,7 +271,7 @@ class Files:
             yield cls(folder, epoch)
 
     def check_free(self) -> None:
-        """Refuse to run a ceremony whose result could not be kept. Raises KeyFileError."""
+        """Refuse a ceremony whose result would overwrite files. Raises KeyFileError."""
         for path in self.paths:
             if path.exists():
                 raise KeyFileError(
@@ -283,7 +283,7 @@ class Files:
     def save(
         self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.Work
     ) -> None:
-        """Write the share sealed, then the public files. Raises KeyFileError."""
+        """Write the encrypted share, then the public files. Raises KeyFileError."""
         keyfile.save_key_share(self.share, share, password, os.urandom, work)
         keyfile.write_new(self.record, recovery.encode())
         keyfile.write_new(self.group, share.group.encode())
@@ -301,7 +301,7 @@ class Files:
                 keyfile.write_new(path, raw)
 
     def _has(self, share: KeyShare, password: bytes) -> bool:
-        with suppress(KeyFileError):  # none, or a damaged one
+        with suppress(KeyFileError):  # missing or damaged
             held = keyfile.load_key_share(self.share, password)
             return held.signing_share == share.signing_share
         return False
@@ -309,28 +309,27 @@ class Files:
     def replace(
         self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.Work
     ) -> tuple[Path, ...]:
-        """Write new files aside, retire the old ones, then put the new in place.
+        """Write the new files to a staging folder, retire the old ones, and move the new ones in.
 
         Returns:
-            The retired files: worthless for signing once all members have resharded, and for the
-            operator to delete.
+            The retired files, for the operator to delete once all members have reshared.
 
         Raises:
             KeyFileError: a file cannot be written.
         """
         fresh = Files(self.folder / "fresh", self.epoch)
         fresh.folder.mkdir(mode=0o700, exist_ok=True)
-        retired = self._retire(fresh.paths)  # of one that was interrupted
+        retired = self._retire(fresh.paths)  # left by an interrupted attempt
         fresh.save(share, recovery, password, work)
         retired += self._retire(self.paths)
         for new, path in zip(fresh.paths, self.paths, strict=True):
             new.rename(path)
-        with suppress(OSError):  # something else may lie there
+        with suppress(OSError):  # the folder may hold other files
             fresh.folder.rmdir()
         return retired
 
     def _retire(self, paths: Iterable[Path]) -> tuple[Path, ...]:
-        """Give files that are there another name in this folder, and return it."""
+        """Rename the existing files into this folder, and return their new paths."""
         return tuple(
             [path.rename(_free_name(self.folder / path.name)) for path in paths if path.exists()]
         )

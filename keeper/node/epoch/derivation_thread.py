@@ -1,11 +1,10 @@
-"""Derivations that take long, made beside the event loop: votes, links and timers go on meanwhile.
+"""Derive large snapshots in a worker thread so that consensus is not blocked.
 
-application ── ask ─▶ made? ─ yes ─▶ the result, once
-                        └ no ─▶ None; a thread makes it, the newest question first ─▶ `done`
-                                                                       └▶ it is asked again
+application ── ask ─▶ ready? ─ yes ─▶ the result, once
+                        └ no ─▶ None; the thread derives it ─▶ `done` ─▶ the application asks again
 
-What was asked first is of a view that may have failed since: behind it, no later view would be
-derived in its time.
+The newest request runs first. An older one may belong to a view that has already failed, and would
+make every later view miss its deadline.
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,24 +15,24 @@ from keeper.snapshot.application import Derived
 from keeper.snapshot.derive import Lacking
 
 HELD = 8
-"""Results, and questions, that wait: a view has one, and its rivals another."""
+"""The limit of stored results and of queued requests: one per view, plus competing proposals."""
 
 
 class DerivationThread:
     """Implements `keeper.snapshot.application.DerivationWorker`.
 
-    Derivations share what they keep of their parents, so only one is made at a time.
+    Derivations share cached data of their parents, so only one runs at a time.
     """
 
     def __init__(self) -> None:
         self._asked: dict[bytes, Callable[[], Derived]] = {}
         self._made: dict[bytes, Derived | Exception] = {}
         self._at = b""
-        """The question that is worked on."""
+        """The key of the running derivation."""
         self._wake = trio.Event()
 
     def ask(self, key: bytes, work: Callable[[], Derived]) -> Derived | None:
-        """Return what was made under a key, or None: it will be, unless newer ones push it out."""
+        """Return the result for a key, or queue it and return None. Newer requests may evict it."""
         made = self._made.pop(key, None)
         if isinstance(made, Exception):
             raise made
@@ -58,11 +57,11 @@ class DerivationThread:
                 self._at = key
                 try:
                     made = await trio.to_thread.run_sync(work)
-                except Exception as error:  # noqa: BLE001 - of a peer's payload: whoever asks judges it
+                except Exception as error:  # noqa: BLE001 - from a peer's payload: the caller handles it
                     made = error
                 self._at = b""
                 if isinstance(made, Lacking) and made.blocks:
-                    continue  # a block that is indexed brings the question again
+                    continue  # the request is repeated when the block is indexed
                 self._made[key] = made
                 if len(self._made) > HELD:
                     del self._made[next(iter(self._made))]

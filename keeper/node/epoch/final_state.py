@@ -1,11 +1,11 @@
-"""From final blocks to snapshots: derive them, or take the state from a peer and check it.
+"""Turn finalized blocks into snapshots: derive them, or fetch the state from a peer and verify it.
 
     Finalized ─▶ adopted already? ─▶ snapshot ─▶ archive ─▶ on_final
-                   │ no: my chains lag, or I was away
-                   └─▶ missing ─▶ again at every new block ─▶ still missing: ask peers for the book
+                     │ no: this node's chains lag, or it was offline
+                     └─▶ missing ─▶ retry at every new block ─▶ still missing: fetch from peers
 
-A final block carries its header, and the header names the book's hash, so the book may come from
-anybody. Members and followers share this.
+A finalized block's header commits to the hash of the state (`book`), so any peer may supply the
+state. Members and followers both use this module.
 """
 
 import time
@@ -31,31 +31,34 @@ from p2p.port import Network, StreamProtocol
 log = structlog.get_logger(__name__)
 
 PATIENCE_S = 2.0
-"""How long one peer may take to hand over a book; also how long a lost block waits for one."""
+"""The timeout for fetching a state from one peer, and the wait before a missing one is fetched."""
 MAX_BACKOFF = 8
 """Largest factor on these timeouts. It doubles after every round without a book: with a fixed
 timeout a busy peer would encode answer after answer, and each would arrive too late."""
 DIGEST = 32
 PART = 1 << 20
-"""Bytes of a book in one answer: as many as a peer takes. Its registry has every account that there
-ever was, so it outgrows one answer: with 14,000 of them."""
+"""The maximum bytes of a state in one response. The state's registry lists every account that ever
+existed, so it exceeds one response at 14,000 accounts.
+"""
 MOST_PARTS = 64
-"""Of one book: 900,000 accounts. Whoever lies makes us hold so much until it is hashed."""
+"""The parts of one state: 900,000 accounts. This bounds the memory that a Byzantine peer can use.
+"""
 PARTS_S = 8.0
-"""How long one peer may take for all parts."""
+"""The timeout for all parts from one peer."""
 FETCHED_AT_ONCE = 4
-"""Missing states asked for in one round, newest first: one is enough to go on from."""
+"""Missing states requested per round, newest first. One is enough to continue."""
 LOST_KEPT = 256
-"""Final blocks that wait for their state: minutes. A state that a peer gives is of a newer one, and
-after a start the log has all that came since the last state: 20,000 blocks of 50 kB at most."""
+"""Finalized blocks kept while their state is missing: minutes' worth. Peers supply only recent
+states, and after a start the log replays up to 20,000 blocks of 50 kB.
+"""
 EARLY_SEALS = 64
-"""Seals kept that came before their view was final here."""
+"""Seals kept that arrived before this node finalized their view."""
 
 SealNumbers = tuple[int, int, int]
 
 
 class ViewGauges:
-    """How far a keeper is, with a seat and without one."""
+    """The progress gauges of a member or a follower."""
 
     def __init__(self, metrics: Metrics) -> None:
         self.final = metrics.gauge("keeper_final_view", "Newest final view.")
@@ -63,7 +66,7 @@ class ViewGauges:
 
 
 def begin_of(archive: Archive, epoch: int) -> Start:
-    """Return where an epoch begins as far as the archive knows: after the last view before it."""
+    """Return an epoch's start in the archive: after the previous epoch's last view."""
     held = archive.state()
     if held is None or not is_closed(epoch - 1, held[1].book):
         return Start()
@@ -71,10 +74,11 @@ def begin_of(archive: Archive, epoch: int) -> Start:
 
 
 class FinalState:
-    """The final snapshots of one epoch, in order.
+    """The finalized snapshots of one epoch, in order.
 
-    Invariants: `view` never falls; every snapshot told was derived here or checked against the
-    header of a final block; nothing is told after the epoch's last snapshot.
+    Invariants: `view` never decreases; every emitted snapshot was derived locally or verified
+    against
+    the header of a finalized block; nothing is emitted after the epoch's last snapshot.
     """
 
     def __init__(
@@ -86,24 +90,24 @@ class FinalState:
         on_final: Callable[[Snapshot], None],
         on_seal: Callable[[int], None],
     ) -> None:
-        """Compose; nothing runs yet.
+        """Store the dependencies and register the state protocols.
 
         Args:
             application: derives and holds states.
-            archive: where final views and seals are kept.
-            network: asks peers.
-            sources: peers to ask for a book, best first.
-            on_final: gets every final snapshot once, in order.
-            on_seal: gets the view of every seal once its snapshot is archived.
+            archive: stores finalized views and seals.
+            network: queries peers.
+            sources: returns the peers to ask for a state, best first.
+            on_final: receives every finalized snapshot once, in order.
+            on_seal: receives the view of every seal once its snapshot is archived.
         """
         self.application, self._archive, self._network = application, archive, network
         self._sources, self._on_final, self._on_seal = sources, on_final, on_seal
         self._lost: dict[int, Finalized] = {}
         self._early: dict[int, SealNumbers] = {}
         self.missing: dict[int, str] = {}
-        """Views whose state nobody who was asked could give, and what they answered."""
+        """Views whose state no queried peer supplied, with a description of their responses."""
         self._vain: frozenset[bytes] = frozenset()
-        """Peers whose parts were no book the last time: they are asked after all others."""
+        """Peers whose last multi-part response was invalid. They are asked last."""
         self._backoff = 1
         self.view = 0
         self.last: Snapshot | None = None
@@ -114,14 +118,14 @@ class FinalState:
         self.sealed_at: float | None = None
         self.restored = trio.Event()
         self.sealed = trio.Event()
-        """Set, and made anew, at every seal."""
+        """Set and replaced at every seal."""
         network.serve(StreamProtocol.STATE, self._answer)
         network.serve(StreamProtocol.STATE_PARTS, self._answer_part)
 
     def resume(self, epoch: int) -> None:
-        """Go on from the archived book of the newest final view, where there is one.
+        """Resume from the archived state of the latest finalized view, if there is one.
 
-        An epoch that has no view yet begins after the last one of the epoch before.
+        An epoch without a view starts after the last view of the previous epoch.
         """
         held = self._archive.state()
         if held is not None:
@@ -157,14 +161,14 @@ class FinalState:
             self._finish(block.digest, snapshot)
 
     def retry(self) -> None:
-        """Try the lost blocks again: a block was indexed."""
+        """Retry the blocks with a missing state, after a chain block was indexed."""
         for view in sorted(self._lost):
             block = self._lost.get(view)
             if block is not None:
                 self.take(block)
 
     def take_seal(self, view: int, numbers: SealNumbers) -> None:
-        """Take a checked seal of a view that is final, here or soon."""
+        """Take a verified seal of a view that this node has finalized or soon will."""
         self.seals += 1
         self.sealed_view = max(self.sealed_view, view)
         self.sealed_at = trio.current_time()
@@ -204,10 +208,11 @@ class FinalState:
     # state from a peer
 
     async def run(self) -> None:
-        """Fetch the states that waiting does not bring: of final blocks, and of possible parents.
+        """Fetch states that stay missing: those of finalized blocks and of possible parents.
 
-        After a restart of many, a notarized block may be one that nobody here can derive again,
-        and the next one must follow it.
+        After many nodes restart, a notarized block may no longer be derivable here, although the
+        next
+        block must extend it.
         """
         waited: frozenset[bytes] = frozenset()
         while True:
@@ -215,23 +220,23 @@ class FinalState:
             self.retry()
             missing = self.application.missing
             views = {digest: missing[digest].header.view for digest in waited & missing.keys()}
-            told: dict[int, str] = {}
+            reasons: dict[int, str] = {}
             for digest in sorted(views, key=lambda digest: -views[digest])[:FETCHED_AT_ONCE]:
                 answers = await self._fetch(digest, views[digest])
                 if not answers:
                     break
-                told[views[digest]] = answers
-            self.missing = told
-            self._backoff = min(2 * self._backoff, MAX_BACKOFF) if told else 1
+                reasons[views[digest]] = answers
+            self.missing = reasons
+            self._backoff = min(2 * self._backoff, MAX_BACKOFF) if reasons else 1
             waited = frozenset(self.application.missing)
 
     @property
     def trouble(self) -> str:
-        """What keeps this keeper from going on, and which peers were asked for it; or nothing."""
+        """The missing states that block this keeper, with the peers asked; or empty."""
         return "; ".join(self.missing[view] for view in sorted(self.missing))
 
     async def _fetch(self, digest: bytes, view: int) -> str:
-        """Ask one peer after the other for the state after a block; return why none came."""
+        """Ask each peer for the state after a block; return the reason if none has it."""
         without, silent = [], []
         for peer in sorted(self._sources(), key=self._vain.__contains__):
             try:
@@ -246,10 +251,10 @@ class FinalState:
             if digest not in self.application.missing:  # or it was derived meanwhile
                 return ""
             without.append(peer_id_text(peer))
-        return _nobody(view, without, silent)
+        return _missing_text(view, without, silent)
 
     async def _book(self, peer: bytes, digest: bytes, view: int) -> bytes:
-        """Return the book after a block as a peer has it; one that no answer holds, in parts."""
+        """Fetch the state after a block from a peer, in parts if it exceeds one response."""
         try:
             with trio.fail_after(self._backoff * PATIENCE_S):
                 return await self._network.request(
@@ -258,7 +263,7 @@ class FinalState:
         except RemoteFault as fault:
             if fault.reason is not Reason.REFUSED:
                 raise
-        self._vain |= {peer}  # until all parts are here, and are the book
+        self._vain |= {peer}  # until all parts have arrived and are verified
         raw = bytearray()
         with trio.fail_after(self._backoff * PARTS_S):
             for part in range(MOST_PARTS):
@@ -282,7 +287,7 @@ class FinalState:
         self.restored = trio.Event()
 
     def _answer(self, peer: bytes, frame: bytes) -> bytes:
-        """Return the book after a view, or nothing where it is not held."""
+        """Return the state after a view, or empty bytes if this node does not have it."""
         if len(frame) != 8:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a view")
         view = int.from_bytes(frame, "big")
@@ -292,7 +297,7 @@ class FinalState:
         return b""
 
     def _answer_part(self, peer: bytes, frame: bytes) -> bytes:
-        """Return a part of the book after a block; it is short, or empty, where the book ends."""
+        """Return one part of the state after a block. The last part is short or empty."""
         if len(frame) != DIGEST + 4:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a part")
         snapshot = self.application.states.get(frame[:DIGEST])
@@ -300,13 +305,13 @@ class FinalState:
         return b"" if snapshot is None else snapshot.book.encode()[first : first + PART]
 
 
-def _nobody(view: int, without: Sequence[str], silent: Sequence[str]) -> str:
-    told = [f"the state after view {view} is missing here"]
+def _missing_text(view: int, without: Sequence[str], silent: Sequence[str]) -> str:
+    reasons = [f"the state after view {view} is missing here"]
     if without:
-        told.append(f"{', '.join(without)} cannot give it either")
+        reasons.append(f"{', '.join(without)} cannot give it either")
     if silent:
-        told.append(f"{', '.join(silent)} did not answer")
-    return "; ".join(told)
+        reasons.append(f"{', '.join(silent)} did not answer")
+    return "; ".join(reasons)
 
 
 def _now_ms() -> int:

@@ -1,4 +1,4 @@
-"""A keeper without a seat: it follows certified views, serves proofs, and bids if it is bonded.
+"""A keeper outside the committee: it follows certified views, serves proofs, and bids if bonded.
 
     certificates, histories ─▶ p2p.sync.Follower ─ Finalized ─▶ FinalState ─▶ archive, auction
     seals topic ─▶ BIP340 under the registered group key ─▶ archive, execution of awards
@@ -120,7 +120,7 @@ class FollowerWork:
         return [member.peer_id for member in self.committee.members]
 
     async def run(self) -> bool:
-        """Follow until the epoch is over; return False if it went on without this keeper."""
+        """Follow until the epoch ends; return False if the network moved on without this keeper."""
         self.state.resume(self._epoch.number)
         follower = Follower(
             self.committee,
@@ -143,7 +143,7 @@ class FollowerWork:
         return self.state.last is not None
 
     async def _follow(self, history: History) -> None:
-        """Leave a history of this epoch to the follower, which asks for the same."""
+        """Ignore a history of this epoch, because the follower requests the same one."""
 
     def _on_final(self, snapshot: Snapshot) -> None:
         self.parts.agree(snapshot)
@@ -156,9 +156,9 @@ class FollowerWork:
             self.routing.on_final(snapshot)
 
     def _take_link(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take a frame of the consensus road: a ceremony's, if this keeper is called."""
+        """Handle a consensus protocol frame. Only ceremony frames concern a future member."""
         if frame[:1] != bytes((Channel.CEREMONY,)):
-            return ACCEPT  # for members; we are linked because we may be one soon
+            return ACCEPT  # meant for members; this keeper is linked as a candidate
         return self._calling.take(peer, frame[1:])
 
     async def _retry_indexed(self, watcher: Watcher) -> None:

@@ -1,10 +1,10 @@
-"""From one epoch to the next: which is due, and what this keeper does in it.
+"""Move from epoch to epoch: find the current one, and run this keeper's role in it.
 
 nothing registered ─▶ candidates ─▶ ceremony ─▶ wait for the registration
-archive: newest snapshot ─┬─ none, or left behind ─▶ the newest registered epoch
-                          ├─ of epoch e            ─▶ e goes on
-                          └─ the last one of e     ─▶ e + 1 begins from it
-seated: MemberWork        not seated: FollowerWork        both end with the epoch
+archive: latest snapshot ─┬─ none, or left behind ─▶ the latest registered epoch
+                          ├─ of epoch e            ─▶ e continues
+                          └─ the last one of e     ─▶ e + 1 starts from it
+member: MemberWork        otherwise: FollowerWork        both end with the epoch
 """
 
 from contextlib import suppress
@@ -55,19 +55,19 @@ log = structlog.get_logger(__name__)
 
 POLL_S = 0.5
 RECORD_TRIES = 20
-"""Rounds of asking for the record of a ceremony: links need a few seconds to stand."""
+"""Rounds of requests for a ceremony's record. Links take a few seconds to connect."""
 
 
 class EpochManager:
-    """Runs whatever epoch is due."""
+    """Runs the current epoch."""
 
     def __init__(self, parts: NodeComponents, config: Config, sealing: Work) -> None:
-        """Compose; nothing runs yet.
+        """Store the dependencies.
 
         Args:
-            parts: what the node has.
-            config: where shares are kept, and the password.
-            sealing: how hard new key files are to open.
+            parts: the node's components.
+            config: provides the key folder and the password.
+            sealing: the key derivation cost for new key files.
         """
         self.parts, self._config, self._sealing = parts, config, sealing
         self.registry = Registry(parts.network, parts.watchers, parts.store)
@@ -78,7 +78,7 @@ class EpochManager:
         self.generated: dict[str, object] | None = None
         self._first: KeyCeremony | None = None
         self._left = 0
-        """Newest epoch that went on without this keeper."""
+        """The latest epoch that the network finished without this keeper."""
 
     @property
     def _keys(self) -> Keys:
@@ -86,7 +86,7 @@ class EpochManager:
 
     @property
     def shown(self) -> SnapshotRoutes | None:
-        """The snapshots that this keeper can show, or None while no epoch is at work."""
+        """The snapshots that this keeper can serve, or None while no epoch is active."""
         return None if self.work is None else self.work.shown
 
     def missing(self) -> list[str]:
@@ -111,9 +111,9 @@ class EpochManager:
         return seat.all(self.calling.missing(), links)
 
     def member_peers(self) -> frozenset[bytes]:
-        """Return whom to link with as a member: of the epoch at work, the newest, and the called.
+        """Return the peers to treat as members: of the active, the latest and the next committee.
 
-        A jailed or leaving member keeps its seat, and its links, until the epoch ends.
+        A jailed or leaving member keeps its seat and its links until the epoch ends.
         """
         newest = self.registry.newest()
         if newest is None:
@@ -138,7 +138,7 @@ class EpochManager:
                 elif self.registry.newest() is None:
                     await self._first_key()
                 else:
-                    self.phase = "waiting"  # for our own index to show what the archive knows
+                    self.phase = "waiting"  # for the local index to catch up with the archive
                     await trio.sleep(POLL_S)
 
     def _due(self) -> Epoch | None:
@@ -239,10 +239,10 @@ class EpochManager:
         )
 
     async def _share_of(self, committee: Committee, epoch: Epoch) -> KeyShare:
-        """Return this member's share: kept here, or restored from another member's record.
+        """Return this member's share from disk, or restore it from another member's record.
 
         Raises:
-            ConfigError: it is lost.
+            ConfigError: the share is lost.
         """
         share = await self._held(committee)
         for _ in range(RECORD_TRIES if share is None else 0):
@@ -256,12 +256,12 @@ class EpochManager:
             raise ConfigError(
                 f"this keeper has no key share for epoch {epoch.number}",
                 where=str(self._config.keys),
-                remedy="restore it from a backup, or deal the key anew: keeper committee reshare",
+                remedy="restore it from a backup, or reshare the key: keeper committee reshare",
             )
         return share
 
     async def _earlier(self, number: int) -> tuple[tuple[Committee, KeyShare], ...]:
-        """Return the committee before with this keeper's share, where coins lie under its key."""
+        """Return the previous committee and this keeper's share, if UTXOs may be under its key."""
         epoch = self.registry.epoch(number - 1) if self.parts.network.has_coins else None
         committee = None if epoch is None else self.registry.committee(epoch)
         share = None if committee is None else await self._held(committee)
@@ -270,7 +270,7 @@ class EpochManager:
     # one epoch
 
     async def _told(self, epoch: Epoch) -> Committee | None:
-        """Return a committee of which a member names another peer now, as others remember it."""
+        """Fetch a committee from peers, because a member has changed its peer id since."""
         for _ in range(RECORD_TRIES):
             peers = sorted(self.registry.bonded_peers())
             committee = await told(self.parts.network, epoch, peers, self.parts.p2p)
@@ -287,7 +287,7 @@ class EpochManager:
                 "the registered committee has another config than this node computes",
                 where="network.json",
                 remedy="this node's descriptor or parameters differ from the network's: "
-                "copy network.json again from whoever deployed the contracts",
+                "copy network.json again from the network's deployer",
             )
         self.committee = committee
         if rule_set_of(self.parts.network, committee) not in RULE_SETS:

@@ -1,4 +1,4 @@
-"""A member's work in one epoch: the session, and what follows from its final views."""
+"""A member's work in one epoch: the consensus session, and the duties of its finalized views."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -65,11 +65,11 @@ log = structlog.get_logger(__name__)
 def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
     """Return the decision rules in order: breakers, clearing, competition, settlement, rotation.
 
-    A network with a ledger of coins has one more, which sees what all others decide.
+    A network with a UTXO chain has one more, which sees the decisions of all others.
     """
     if network is None or not network.has_coins:
         return _RULES
-    from keeper.snapshot.settlement.bitcoin import CoinRule  # others need not load it
+    from keeper.snapshot.settlement.bitcoin import CoinRule  # loaded only for UTXO chains
 
     return (*_RULES, CoinRule())
 
@@ -104,21 +104,21 @@ class MemberWork:
         calling: NextCommitteeKeygen,
         earlier: Sequence[tuple[Committee, KeyShare]] = (),
     ) -> None:
-        """Compose the epoch's work.
+        """Build the epoch's components.
 
         Args:
-            parts: what the node has.
+            parts: the node's components.
             config: its settings.
             committee: the members.
-            share: this member's part of their key.
-            registry: which committees there are.
-            calling: makes the next one's key.
-            earlier: committees whose coins this keeper still helps to move.
+            share: this member's share of the group key.
+            registry: the registered committees.
+            calling: generates the next committee's key.
+            earlier: previous committees whose UTXOs this keeper still signs for.
         """
         self.parts, self._calling = parts, calling
         self.payer: Payer | None = None
         if parts.network.has_coins:
-            from keeper.node.bitcoin import payer_of  # others need not load it
+            from keeper.node.bitcoin import payer_of  # loaded only for UTXO chains
 
             self.payer = payer_of(parts, ((committee, share), *earlier))
         self._apart = system_accounts(parts.network)
@@ -169,12 +169,12 @@ class MemberWork:
         traffic = self.couriers.traffic
         self.routing = routing_of(parts, config, setting, self.trader.costs, promised, traffic)
         share_funds(self.filler, self.routing)
-        warrants = Authorizations(
+        authorizations = Authorizations(
             parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
         )
         self.carrier = DecisionRelayer(
             parts.network,
-            warrants,
+            authorizations,
             parts.executor,
             self.session.me,
             committee.size,
@@ -205,7 +205,7 @@ class MemberWork:
         self.fees = FeeDistributor(setting, parts.watchers, parts.executor, self.session.me)
         self.runner = AwardRunner(
             parts.network,
-            warrants,
+            authorizations,
             parts.executor,
             parts.watchers,
             parts.keys.address,
@@ -218,7 +218,7 @@ class MemberWork:
         self.risk = RiskWork(parts, lambda: self.shown.newest)
 
     async def run(self) -> bool:
-        """Work until the epoch is over; return False if it went on without this keeper."""
+        """Run until the epoch ends; return False if the network moved on without this keeper."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.trader.run)
             if self.own is not None:
@@ -276,10 +276,10 @@ class MemberWork:
         self.runner.on_state(state)
 
     def _unsettled(self, snapshot: Snapshot) -> int:
-        """Return how many accounts have a result at a venue that is worth moving and has not."""
-        least = self.parts.parameters.clearing.transfer_minimum
+        """Count the unsettled venue results that reach the transfer minimum."""
+        minimum = self.parts.parameters.clearing.transfer_minimum
         return sum(
-            leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= least
+            leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= minimum
             for account, legs in snapshot.legs.items()
             if account not in self._apart
             for leg in legs

@@ -1,11 +1,10 @@
-"""This keeper's part in making the key of the next committee.
+"""This keeper's part in generating the next committee's key.
 
-    final snapshot ─▶ called? ─▶ ceremony over the links ──┬─▶ share kept ─▶ named in observations
-                                 record of one that is done ┘
-                       not seated there ─▶ nothing to do
+    finalized snapshot ─▶ selected? ─▶ ceremony ───────────┬─▶ store the share ─▶ announce the key
+                                       or a peer's record ─┘                      in observations
 
-Members of the old epoch and followers alike are called; the agreed state says when it is over.
-A release without the rules of the next epoch takes no part, and its keeper gets no seat there.
+Both current members and followers can be selected, and the consensus state decides when the
+ceremony ends. A release that lacks the next epoch's rules does not take part and gets no seat.
 """
 
 from collections.abc import Callable
@@ -38,26 +37,26 @@ log = structlog.get_logger(__name__)
 
 
 class NextCommitteeKeygen:
-    """Follows who is called, and takes part when this keeper is.
+    """Tracks the next committee, and runs the ceremony if this keeper is in it.
 
-    Invariants: a share is on disk before its key is named to anybody.
+    Invariant: a share is on disk before its key is announced.
     """
 
     def __init__(
         self, parts: NodeComponents, folder: Path, password: Callable[[], str], work: Work
     ) -> None:
-        """Compose; nothing runs yet.
+        """Store the dependencies.
 
         Args:
-            parts: what the node has.
-            folder: where shares are kept.
-            password: opens them.
-            work: how hard new key files are to open.
+            parts: the node's components.
+            folder: stores the shares.
+            password: returns their password.
+            work: the key derivation cost for new key files.
         """
         self._parts, self._folder, self._password, self._work = parts, folder, password, work
         self.called: Committee | None = None
         self._starts = False
-        """The bonds have settled: the ceremony is on."""
+        """Whether the bonds have settled, so that the ceremony runs."""
         self._ceremony: KeyCeremony | None = None
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
@@ -65,7 +64,7 @@ class NextCommitteeKeygen:
         parts.p2p.serve(StreamProtocol.RECOVERY, lambda _, question: record_of(folder, question))
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take note of who is called after a final view."""
+        """Read the next committee from a finalized snapshot."""
         state, called, starts = of_book(snapshot.book), None, False
         if state is not None and state.called:
             called = state.next_committee(self._parts.network)
@@ -74,7 +73,7 @@ class NextCommitteeKeygen:
         if (called, starts) != (self.called, self._starts):
             if called != self.called:
                 self._key, self._culprits = 0, frozenset()
-                if called is not None:  # one of them may name another peer before it is seated
+                if called is not None:  # a member may change its peer id before it is seated
                     Journal(self._parts.store).remember(called)
             self.called, self._starts = called, starts
             self._changed.set()
@@ -82,7 +81,7 @@ class NextCommitteeKeygen:
 
     @property
     def peers(self) -> frozenset[bytes]:
-        """Return the peers of those who are called, to be linked with."""
+        """The peer ids of the next committee, to connect to."""
         members = self.called.members if self.called else ()
         return frozenset(member.peer_id for member in members)
 
@@ -95,7 +94,7 @@ class NextCommitteeKeygen:
         return self._ceremony.missing() if self._ceremony else ()
 
     def named(self) -> NextKey | None:
-        """Return what this keeper's observations say of the ceremony."""
+        """Return the ceremony's status for this keeper's observations."""
         if self.called is None or not self._starts or not self._is_called(self.called):
             return None
         if self._key:
@@ -105,12 +104,12 @@ class NextCommitteeKeygen:
         return NextKey(self.called.config, 0, tuple(sorted(absent)))
 
     def _is_called(self, committee: Committee) -> bool:
-        """Return whether this keeper has a seat that it can take: its bond names this very node."""
+        """Return whether this keeper is selected, with this node's peer id."""
         keys = self._parts.keys
         return Member(keys.address, keys.peer_id) in committee.members
 
     def status(self) -> dict[str, object] | None:
-        """Return who is called and how far this keeper is, or None while nobody is."""
+        """Return the next committee and the ceremony's progress, or None if none is selected."""
         if self.called is None:
             return None
         return {
@@ -122,7 +121,7 @@ class NextCommitteeKeygen:
         }
 
     async def run(self) -> None:
-        """Take part in every ceremony this keeper is called to, until cancelled."""
+        """Take part in every ceremony for which this keeper is selected, until cancelled."""
         while True:
             changed, called = self._changed, self.called
             if called is None or not self._starts or not self._is_called(called):

@@ -1,8 +1,8 @@
-"""Once a tick: what the watchers saw becomes one signed observation.
+"""Sign one observation of the watched chains per tick.
 
-a third of a tick before ─▶ prices, until it starts ───┐
-indexes ─▶ recent final blocks ────────────────────────┼─▶ body ─▶ signature ─▶ gossip
-bids heard since, the next committee's key ────────────┘             └──▶ own agreement
+prices, read in the last third of the previous tick ───┐
+indexes ─▶ recent finalized blocks ────────────────────┼─▶ body ─▶ signature ─▶ gossip
+new bids, the next committee's key ────────────────────┘             └──▶ local consensus
 """
 
 import time
@@ -28,7 +28,7 @@ from p2p.types import Committee, SignedObservation
 from p2p.wire import MAX_BODY
 
 Seen = Callable[[int], tuple[Sequence[SeenCommitment], Sequence[bytes]]]
-"""Returns bid commitments and hashes of reveals heard, at most so many each."""
+"""Returns the received bid commitments and reveal hashes, each up to a given number."""
 
 
 class ChainObserver:
@@ -46,7 +46,7 @@ class ChainObserver:
         newer: int = 0,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """Compose; `newer` is the set of rules that this release has, and the committee not yet."""
+        """`newer` is a supported rule version that the committee does not use yet."""
         self._network, self._committee, self._signer = network, committee, signer
         self._watchers, self._seen, self._named, self._emit = watchers, seen, named, emit
         self._newer, self._clock = newer, clock
@@ -63,11 +63,11 @@ class ChainObserver:
             await trio.sleep(max(0.0, start - self._clock()))
             self._emit(self.observe(tick, prices))
 
-    async def _prices(self, patience_s: float) -> tuple[SeenPrice, ...]:
-        """Return the newest price per market; a chain that is late counts by what it said last."""
+    async def _prices(self, timeout_s: float) -> tuple[SeenPrice, ...]:
+        """Return the latest price per market. A slow chain contributes its previous prices."""
         late = [watcher for watcher in self._watchers.values() if not watcher.is_priced]
         if late:
-            with trio.move_on_after(patience_s):
+            with trio.move_on_after(timeout_s):
                 async with trio.open_nursery() as nursery:
                     for watcher in late:
                         nursery.start_soon(watcher.refresh)
@@ -89,8 +89,8 @@ class ChainObserver:
             next_key=self._named(),
             rule_set=self._newer,
         )
-        room = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES
-        commitments, reveals = self._seen(max(0, min(room, MAX_SEEN)))
+        capacity = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES
+        commitments, reveals = self._seen(max(0, min(capacity, MAX_SEEN)))
         body = replace(
             body, commitments=tuple(sorted(commitments)), reveals=tuple(sorted(set(reveals)))
         )

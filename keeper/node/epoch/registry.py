@@ -1,4 +1,4 @@
-"""Which committees there are, as this node's own index of the chains has them; its only judge.
+"""The registered committees, according to this node's own chain index and no other source.
 
 Committee records of every chain ─▶ epochs ─┐
 Bonds records of the hub ─▶ peers ──────────┴─▶ Committee, if its config is the registered one
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class Registry:
-    """Reads the newest final blocks: again only when a record is new, however often it is asked."""
+    """Reads the latest finalized tables, and caches its results until a record changes."""
 
     def __init__(
         self, network: NetworkSpec, watchers: Mapping[ChainId, Watcher], store: Store

@@ -1,4 +1,4 @@
-"""Whether this release has the rules of its network, now and after the date that was announced."""
+"""Check that this release supports the network's active and announced rule versions."""
 
 from datetime import UTC, datetime
 
@@ -11,7 +11,7 @@ REMEDY = "install a newer release"
 
 
 def outdated(network: NetworkSpec, epochs: EpochManager) -> str:
-    """Return which rules in force this release lacks, so that it cannot work; or nothing."""
+    """Return a message if this release lacks the active rule version; otherwise empty."""
     if epochs.phase != "outdated" or epochs.committee is None:
         return ""
     rule_set = rule_set_of(network, epochs.committee)
@@ -19,7 +19,7 @@ def outdated(network: NetworkSpec, epochs: EpochManager) -> str:
 
 
 def ending(network: NetworkSpec, epochs: EpochManager) -> str:
-    """Return which announced rules this release lacks, and from when it has no seat; or nothing."""
+    """Return a message with the date if this release lacks an announced version, or ""."""
     newest = None if epochs.shown is None else epochs.shown.newest
     if newest is None or epochs.committee is None:
         return ""

@@ -1,8 +1,8 @@
-"""One epoch of one member: agreement, seals and observations, composed.
+"""One member's session in one epoch: consensus, sealing and observations.
 
-watchers ─▶ observer ─▶ AgreementService ─ Finalized ─▶ FinalState ─▶ carrier, bidder, status
-                               │                             ▲  └─ the last one: close, seal, end
-                               └── root of a final view ─▶ SealService ─ seal
+watchers ─▶ observer ─▶ ConsensusService ─ Finalized ─▶ FinalState ─▶ relayer, bidder, status
+                              │                             ▲  └─ the last one: close, seal, end
+                              └── root of a final view ─▶ SealService ─ seal
 """
 
 import time
@@ -53,25 +53,26 @@ from p2p.types import Committee, History, SignedObservation
 log = structlog.get_logger(__name__)
 
 BOUND_S = 0.15
-"""D at first: a message arrives within it between two continents, with time to be read. Slower
-networks and busy machines are learned."""
+"""The initial message delay bound Δ: one intercontinental hop plus processing. It adapts to slower
+networks and busy machines.
+"""
 HEARTBEAT_S = 1.5
-"""A member that has nothing to say says so as often …"""
+"""The heartbeat interval of an idle member."""
 SKIP_S = 3.5
-"""… and counts as silent when one heartbeat was lost, and the next one is half a second late."""
+"""A member counts as inactive once one heartbeat is lost and the next is half a second late."""
 BOOKS_S = 1.0
-"""How often the journal is written, if there is something to write."""
+"""The interval for flushing the journal."""
 HEADS_S = 5.0
-"""How often the heads in heartbeats are renewed: no member acts on them."""
+"""The interval for refreshing the heads in heartbeats, which are informational only."""
 LINGER_S = 5.0
 """How long a closed epoch waits for the seal of its last view: ROAST needs a second at most."""
 OWN_OBSERVATIONS = 8
-"""Own observations waiting for a busy agreement: four seconds of half-second ticks."""
+"""Own observations queued while consensus is busy: four seconds of half-second ticks."""
 
 
 @dataclass(frozen=True, slots=True)
 class IndexTables:
-    """The watchers' indexes as the application asks for them."""
+    """Adapts the watchers' indexes to the interface that the application needs."""
 
     watchers: Mapping[ChainId, Watcher]
 
@@ -102,15 +103,15 @@ def setting_of(
 
 @dataclass(frozen=True, slots=True)
 class Listeners:
-    """Whom a session tells, and asks.
+    """The callbacks of a session.
 
     Args:
-        seen: what the bidder heard, for observations.
-        on_final: gets the snapshot of every final view, in order.
-        on_seal: gets the view of every seal.
-        named: what observations say of the next committee's key.
-        takes: who takes frames of other topics and channels.
-        on_observations: gets the observations of every final view.
+        seen: returns the received bids, for observations.
+        on_final: receives the snapshot of every finalized view, in order.
+        on_seal: receives the view of every seal.
+        named: returns the status of the next committee's key, for observations.
+        takes: the handlers of other topics and channels.
+        on_observations: receives the observations of every finalized view.
     """
 
     seen: Seen
@@ -132,14 +133,14 @@ class Session:
         rules: tuple[DecisionRule, ...],
         listeners: Listeners,
     ) -> None:
-        """Compose the epoch; nothing runs yet.
+        """Build the session without starting it.
 
         Args:
-            parts: what the node has.
+            parts: the node's components.
             committee: the members.
             share: this member's key share.
             rules: decision rules in order.
-            listeners: whom to tell.
+            listeners: the callbacks.
 
         Raises:
             ValueError: this keeper is not in the committee.
@@ -210,7 +211,9 @@ class Session:
             "keeper_peer_refusals_total", "Messages of members refused.", ("reason",)
         )
         self._noted = parts.metrics.counter(
-            "keeper_views_noted_total", "What happened in views besides finality.", ("event",)
+            "keeper_views_noted_total",
+            "Consensus events other than finalization, by event.",
+            ("event",),
         )
 
     def _seal_service(self, share: KeyShare) -> SealService:
@@ -229,12 +232,12 @@ class Session:
             locks=lock.load(committee.epoch),
         )
         return SealService(
-            signer, share.group.suite, lock, _SealRoad(self), self._sealed, self._seal_fault
+            signer, share.group.suite, lock, _SealTransport(self), self._sealed, self._seal_fault
         )
 
     @property
     def trouble(self) -> str:
-        """What keeps this member from its work, and for how long; or nothing."""
+        """Why this member cannot take part, and for how long; empty if it can."""
         view = self.core.forgotten
         if not view:
             return self.state.trouble
@@ -244,7 +247,7 @@ class Session:
             f" votes again {self.committee.size} views after the last such vote"
         )
 
-    # life
+    # main loop
 
     async def run(self) -> None:
         """Take part in the epoch until its last view is final and sealed here, or cancelled."""
@@ -252,7 +255,7 @@ class Session:
         if not restored.opened and restored.final is None and self._never_voted():
             self._log.write((OpenedLog(self.committee.config),))
         self.state.resume(self.committee.epoch)
-        # a crash may have come between a final block's log entry and what follows from it
+        # A crash may have occurred after a finalized block was logged and before it was applied.
         for block in finalized_since(self._log, self.committee.epoch, self.state.view):
             self._tell(block)
         async with trio.open_nursery() as nursery:
@@ -260,7 +263,7 @@ class Session:
             await nursery.start(self.agreement.run)
             nursery.start_soon(self._observer.run)
             nursery.start_soon(self._publish_own)
-            nursery.start_soon(self._keep_books)
+            nursery.start_soon(self._flush_journal)
             nursery.start_soon(self._show_heads)
             nursery.start_soon(self.state.run)
             nursery.start_soon(self._apart.run, self._retry)
@@ -272,7 +275,7 @@ class Session:
             nursery.cancel_scope.cancel()
 
     async def _close(self) -> None:
-        """Sign no more votes; help the late, and the seal of the last view, for a while."""
+        """Stop voting. Keep serving late peers and sealing the last view for a while."""
         last = self.state.last
         assert last is not None
         view = last.header.view
@@ -283,13 +286,13 @@ class Session:
                 await self.state.sealed.wait()
 
     async def follow(self, history: History) -> None:
-        """Take what another keeper holds of this epoch, however late this one is."""
+        """Apply a peer's history of this epoch, however far behind this node is."""
         await self.agreement.call(lambda: self.core.jump(history, time.time()))
 
     def _never_voted(self) -> bool:
-        """Return whether no earlier life of this home can have voted in this epoch.
+        """Return whether no earlier run of this home can have voted in this epoch.
 
-        A marker beside the keys outlives a lost database: with it, an empty log is a lost log.
+        A marker file beside the keys survives the loss of the database, and so reveals a lost log.
         """
         keys = self.parts.home / "keys"
         marker = keys / f"epoch-{self.committee.epoch}.voted"
@@ -299,7 +302,7 @@ class Session:
         return True
 
     def _began_before_restoring(self, restored: Path) -> bool:
-        """Return whether the home was made of a backup after this epoch had begun."""
+        """Return whether the home was restored from a backup after this epoch began."""
         if not restored.exists():
             return False
         network = self.parts.network
@@ -307,13 +310,13 @@ class Session:
         return began_ms <= int(restored.read_text()) * 1000
 
     async def _retry_indexed(self, watcher: Watcher) -> None:
-        """Ask the application again whenever a block is indexed."""
+        """Retry pending validations whenever a block is indexed."""
         while True:
             await watcher.moved.wait()
             await self._retry()
 
     async def _retry(self) -> None:
-        """Ask the application again what it could not tell; in most blocks there is nothing."""
+        """Retry the validations that lacked data. Usually there are none."""
         self.state.retry()
         if self.application.waits:
             self.application.waits = False
@@ -324,15 +327,15 @@ class Session:
             await self.state.restored.wait()
             await self.agreement.retry()
 
-    async def _keep_books(self) -> None:
-        """Write the journal down."""
-        said: set[int] = set()
+    async def _flush_journal(self) -> None:
+        """Record missing states and flush the journal periodically."""
+        logged: set[int] = set()
         try:
             while True:
-                said &= self.state.missing.keys()
+                logged &= self.state.missing.keys()
                 for view, why in self.state.missing.items():
-                    if view not in said:
-                        said.add(view)
+                    if view not in logged:
+                        logged.add(view)
                         self._tell(Noted(view, "state missing", detail=why))
                         log.warning("state_missing", view=view, why=why)
                 await rest(BOOKS_S)
@@ -342,7 +345,7 @@ class Session:
             self._journal.flush()
 
     async def _show_heads(self) -> None:
-        """Say in heartbeats which blocks are final here."""
+        """Publish this node's finalized block numbers in heartbeats."""
         while True:
             heads = tuple(
                 (chain, watcher.index.newest.number)
@@ -361,13 +364,13 @@ class Session:
         try:
             self._own.send_nowait(signed)
         except trio.WouldBlock:
-            log.warning("observation_skipped", why="the agreement is busy")
+            log.warning("observation_skipped", why="consensus is busy")
 
     async def _publish_own(self) -> None:
         while True:
             await self.agreement.observe(await self._own_take.receive())
 
-    # what the agreement tells
+    # consensus effects
 
     def _tell(self, effect: Effect) -> None:
         match effect:
@@ -394,7 +397,7 @@ class Session:
     def _take_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
         member = self.committee.index_of_peer(peer)
         if member is None:
-            return verdict_of(Reason.OTHER_EPOCH)  # of a committee before or after this one
+            return verdict_of(Reason.OTHER_EPOCH)  # from an earlier or a later committee
         self._seals.offer(MemberFrame(member, frame))
         return ACCEPT
 
@@ -410,12 +413,12 @@ class Session:
 
 
 def pack_seal(epoch: int, view: int, root: bytes, signature: bytes) -> bytes:
-    """Return the 108 bytes of a seal as followers hear it: epoch, view, root, BIP340 signature."""
+    """Return the 108-byte seal message for followers: epoch, view, root, BIP340 signature."""
     return epoch.to_bytes(4, "big") + view.to_bytes(8, "big") + root + signature
 
 
-class _SealRoad:
-    """Carries seal frames on the consensus road's own channel."""
+class _SealTransport:
+    """Sends seal frames on their own channel of the consensus protocol."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -46,7 +46,7 @@ class RiskWork:
         self._seen = 0
         self._governed = b""
         self.tick: TickFile | None = None
-        """The newest tick that was reported on, and its report."""
+        """The latest reported tick; `report` is its report."""
         self.report: Report | None = None
 
     async def run(self) -> None:
@@ -60,12 +60,12 @@ class RiskWork:
             if tables is None:
                 continue
             self._seen = snapshot.header.view
-            self._tell_parameters(snapshot)
+            self._log_parameters(snapshot)
             await trio.to_thread.run_sync(self._report, snapshot, tables)
             await self._conserved.check(snapshot, tables)
 
-    def _tell_parameters(self, snapshot: Snapshot) -> None:
-        """Log what became of a proposal of governance, once."""
+    def _log_parameters(self, snapshot: Snapshot) -> None:
+        """Log the outcome of a governance proposal once."""
         state = snapshot.book.rules.get(governance.STATE, b"")
         if state != self._governed:
             self._governed, now = state, governance.decode(state)
@@ -92,12 +92,12 @@ class RiskWork:
             try:
                 found = report(tick.book, tick.marks, tick.parameters.breakers, engine=ENGINE)
             except Unpriced:
-                return  # a market without a price yet: the next report has it
+                return  # a market has no price yet; the next report retries
             export(found, self._parts.metrics)
             self.tick, self.report = tick, found
         try:
             write_whole(self._parts.home / "tick", dump.dump(tick))
-        except OSError as error:  # `keeper risk` shows an older one meanwhile
+        except OSError as error:  # `keeper risk` shows the previous tick meanwhile
             log.warning("tick_not_written", error=str(error))
 
 
@@ -126,21 +126,21 @@ def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, 
 
 
 def is_same(tick: TickFile, other: TickFile) -> bool:
-    """Return whether a report on one tick holds for the other."""
+    """Return whether two ticks would give the same report."""
     ages, before = tick.marks.ages, other.marks.ages
-    return _told(tick) == _told(other) and all(
+    return _report_inputs(tick) == _report_inputs(other) and all(
         chain in before and abs(age - before[chain]) < AGED_S for chain, age in ages.items()
     )
 
 
-def _told(tick: TickFile) -> tuple[object, ...]:
-    """Return all that a report follows from but ages."""
+def _report_inputs(tick: TickFile) -> tuple[object, ...]:
+    """Return all inputs of a report except the state ages."""
     marks = tick.marks
     return tick.parameters, marks.prices, marks.funding, positions.dump(tick.book), tick.board
 
 
 def write_whole(path: Path, raw: bytes) -> None:
-    """Replace a file so that a reader sees the old or the new one, never a part."""
+    """Replace a file atomically."""
     aside = path.with_name(f".{path.name}.new")
     aside.write_bytes(raw)
     aside.replace(path)

@@ -1,7 +1,7 @@
-"""What an owner hears while the keeper's database cannot be written, and nothing else runs.
+"""Notify the operator while the database cannot be written and the node is stopped.
 
-disk full, or an editor writes ─▶ Watch ─ began ─▶ one message
-it can be written again ─▶ what was told is stored ─▶ the node that goes on tells the end
+A full disk or another writer raises one alert. Once the database is writable, the alert is stored,
+so that the restarted node announces its resolution.
 """
 
 from collections.abc import Sequence
@@ -21,12 +21,12 @@ from keeper.settings.config import Config
 
 
 class StorageOutage:
-    """Tells the owner of a keeper that waits.
+    """Sends the alerts of a keeper that is waiting for its database.
 
     Args:
-        config: of its home.
-        name: the keeper's, as messages give it.
-        error: why its database cannot be written.
+        config: the home's settings.
+        name: the keeper's name in messages.
+        error: why the database cannot be written.
     """
 
     def __init__(self, config: Config, name: str, error: StoreBlockedError) -> None:
@@ -38,7 +38,7 @@ class StorageOutage:
         self._new: list[Alert] = []
 
     def _told(self) -> Sequence[Alert]:
-        """Return what the node told before; reading needs no room."""
+        """Return the alerts that the node has already announced. Reading needs no disk space."""
         try:
             with closing(Store(self._file, read_only=True)) as store:
                 return EventLog(store).told()
@@ -50,7 +50,7 @@ class StorageOutage:
         await self._messenger.run()
 
     def look(self) -> None:
-        """Tell what is wrong, once it has lasted."""
+        """Announce the alert once it has lasted for its settle time."""
         full = [trouble for trouble in machine(self._home) if trouble.kind == "disk"]
         for change in self._watch.step(trio.current_time(), full or [self._trouble]):
             if isinstance(change, AlertRaised):
@@ -58,5 +58,5 @@ class StorageOutage:
                 self._messenger.tell(self._name, change)
 
     def keep(self, store: Store) -> None:
-        """Write down what was told, so that its end will be."""
+        """Store the announced alerts, so that their resolution is announced too."""
         EventLog(store).keep_told(self._new)
