@@ -262,7 +262,7 @@ def test_promote_climbs_one_rung_at_a_time(tmp_path: Path) -> None:
         assert found["mode"] == mode
     loaded = configs.load(home)
     assert loaded.policies["liquidation"] == "closer"
-    assert "# What this node may do" in (home / "keeper.toml").read_text()
+    assert "# The node's execution mode" in (home / "keeper.toml").read_text()
     assert run("promote", "closer", "--home", str(home), "--to", "off")["mode"] == "off"
     for mode in ("shadow", "dry"):
         assert run("promote", "routing", "--home", str(home), "--to", mode)["kind"] == "routing"
