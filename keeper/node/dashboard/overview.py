@@ -60,7 +60,7 @@ class PageSource(Protocol):
         """Update time-dependent state. Called at every poll, before the other methods."""
         ...
 
-    def alerts(self, now: float) -> Iterable[Alert]:
+    def troubles(self, now: float) -> Iterable[Alert]:
         """Return the current alerts."""
         ...
 
