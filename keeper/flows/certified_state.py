@@ -1,9 +1,9 @@
-"""The state that keepers certified, read again by whoever holds a home and endpoints.
+"""Rebuild the certified state from a home's archive and its RPC endpoints.
 
-    newest final view ─ cut ─▶ logs up to exactly these blocks ─▶ tables, roots as in the cut?
+    latest finalized view ─ cut ─▶ logs up to exactly these blocks ─▶ tables ─▶ compare the roots
 
-A running node is not disturbed. Where a root differs from the cut, the endpoint does not tell what
-the keepers agreed on, and `differing` names the chain.
+The node may be running. If a root differs from the cut's, the endpoint's data does not match the
+consensus state, and `differing` lists the chain.
 """
 
 from collections.abc import Iterable
@@ -36,7 +36,7 @@ from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
 
 SPAN = 5_000
-"""Blocks asked of an endpoint at once: what public endpoints allow."""
+"""Blocks per log query, as public endpoints allow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class CertifiedState:
 
     @property
     def parameters(self) -> Parameters:
-        """The set in force at the view."""
+        """The parameters in force at the view."""
         state = self.book.rules.get(governance.STATE, b"")
         return governance.in_force(Parameters.decode(self.spec.parameters), state)
 
@@ -94,10 +94,10 @@ def open_archive(home: Path) -> tuple[config.Config, NetworkSpec, Archive]:
 
 
 def account_id(spec: NetworkSpec, name: str, index: int) -> bytes:
-    """Return the account a name means.
+    """Return the account id for an id or an owner's address.
 
     Raises:
-        ConfigError: it is neither an account id nor an address, or a letter of it was mistyped.
+        ConfigError: it is neither, or the address has a wrong checksum.
     """
     try:
         return read_bytes(name, 32)
@@ -115,9 +115,9 @@ async def _table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Table:
     known = tuple(address for _, address in chain.contracts)
     table, first = first_table(folds=chain.folds), chain.start_block
 
-    async def past(heir: bytes, at: BlockRef) -> list[Log]:
+    async def past(successor: bytes, at: BlockRef) -> list[Log]:
         spans = range(chain.start_block, at.number + 1, SPAN)
-        return [log for span in spans for log in await _logs(rpc, (heir,), span, at)]
+        return [log for span in spans for log in await _logs(rpc, (successor,), span, at)]
 
     while first <= ref.number:
         at = BlockRef(ref.chain, BlockNumber(ref.number), ref.hash)
@@ -131,7 +131,7 @@ async def _table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Table:
 async def _logs(
     rpc: Endpoints, contracts: Iterable[bytes], first: int, last: BlockRef
 ) -> tuple[Log, ...]:
-    """Return what an endpoint has of one span, which ends at `last` if that is not too far."""
+    """Return the logs of one span, which ends at `last` at the latest."""
     query = {
         "address": ["0x" + address.hex() for address in contracts],
         "fromBlock": hex(first),
@@ -146,7 +146,7 @@ async def _tables(
     tables = {}
     for ref in cut:
         if spec.chain(ref.chain).ledger:
-            from keeper.chain.bitcoin.client import table_at  # others need not load it
+            from keeper.chain.bitcoin.client import table_at  # loaded only for UTXO chains
 
             store = Store(settings.store_file, read_only=True)
             tables[ref.chain] = table_at(store, spec.chain(ref.chain), ref.number)
@@ -170,7 +170,9 @@ def load_state(home: Path) -> CertifiedState:
     settings, spec, archive = open_archive(home)
     view, held = archive.newest(), archive.newest_book()
     if view is None or held is None:
-        raise ConfigError("no view is final here yet", where=str(home), remedy="keeper status")
+        raise ConfigError(
+            "this node has no finalized view yet", where=str(home), remedy="keeper status"
+        )
     tables = trio.run(_tables, settings, spec, view.header.cut)
     differing = tuple(
         ref.chain for ref in view.header.cut if tables[ref.chain].root != ref.account_root

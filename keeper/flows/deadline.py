@@ -1,12 +1,12 @@
-"""The margin deadline: deliver ≥ X into a margin account before its health can fall below h.
+"""Margin deadlines: deliver ≥ X into a margin account before its health factor can fall below h.
 
     equity, requirement, losses by time ─▶ seconds in which health stays ≥ h ─▶ fill deadline
-    MarginNeed + what the user gives ─▶ Order: recipient = account, vault = its vault
+    MarginNeed + the user's input ─▶ Order: recipient = account, vault = its vault
 
-The user states an outcome; fillers find source, bridge and swap. What a position may lose within
-a time is what governance set for the margin model (λ by latency bucket), so the deadline is as
-sure as the requirement itself. That is taken as it stands: it moves with the price by a small part
-of what the position loses.
+The user states an outcome, and fillers choose the source, bridge and swap. The worst loss within a
+time comes from the margin model's governance parameters (λ by latency bucket), so the deadline is
+as reliable as the margin requirement. The requirement is treated as constant, because it moves by
+only a small fraction of the position's loss.
 """
 
 from collections.abc import Sequence
@@ -19,16 +19,16 @@ from keeper.contracts.order import OnchainOrder, Order
 
 @dataclass(frozen=True, slots=True)
 class MarginNeed:
-    """What must be in which account.
+    """A deposit that a margin account needs.
 
     Args:
-        account: margin account, 32 bytes.
-        chain: where its vault takes the delivery.
-        settler: settler there, 20 bytes.
+        account: the margin account, 32 bytes.
+        chain: the chain whose vault receives the delivery.
+        settler: the settler there, 20 bytes.
         vault: 20 bytes.
         token: 20 bytes.
-        amount: least delivery in the token's smallest unit.
-        health_ppm: health that must not be passed before.
+        amount: the minimum delivery in the token's smallest unit.
+        health_ppm: the health factor that the account must not fall below before the delivery.
     """
 
     account: bytes
@@ -62,10 +62,10 @@ def seconds_left(
 def make_order(
     need: MarginNeed, input_token: bytes, input_amount: int, now: int, seconds: int
 ) -> OnchainOrder:
-    """Return the order that asks for a delivery within some seconds of the destination's clock.
+    """Return an order for a delivery within some seconds, on the destination's clock.
 
     Raises:
-        ValueError: there is no time left, or nothing is asked or given.
+        ValueError: no time is left, or the input or output is not positive.
     """
     if seconds <= 0:
         raise ValueError("no time is left before the health floor: reduce the position instead")
@@ -85,7 +85,7 @@ def make_order(
 
 
 def serves(order: Order, fill_deadline: int, need: MarginNeed, until: int) -> bool:
-    """Return whether a fill of an order brings what is needed by a time, into the right account."""
+    """Return whether filling an order meets an account's need by a given time."""
     return (
         order.recipient == need.account
         and order.vault == word(need.vault)

@@ -1,11 +1,10 @@
-"""Positions at several venues reduced together: a health to reach → legs of one flow.
+"""Plan one flow that reduces positions at several venues until a target health factor is met.
 
-    legs of the account ─▶ perps at venues beside an escrow ─▶ the same share of each ─▶ flow legs
-                                                               └ the least that reaches the health,
-                                                                 bisected on the margin model itself
+The plan closes the same share of every perpetual position whose chain has an escrow. The smallest
+sufficient share is found by bisection on the margin model.
 
-The same share of every position: what hedges another keeps hedging it, and since all happen or
-none, no side is left open. Closing is at the mark, less the venue's fee, against the account.
+Equal shares keep hedges intact, and atomicity ensures that no side is left open. Positions close at
+the mark price less the venue's fee, rounded against the account.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,11 +21,11 @@ from keeper.settings.network import NetworkSpec
 
 @dataclass(frozen=True, slots=True)
 class Reduction:
-    """What to close of which positions.
+    """The sizes to close.
 
     Args:
         closes: (position, size to close), by position.
-        before, after: the account's margin now, and when all of it is closed at the mark.
+        before, after: the account's margin now, and after closing at the mark price.
     """
 
     closes: tuple[tuple[Leg, int], ...]
@@ -34,7 +33,7 @@ class Reduction:
     after: AccountMargin
 
     def values(self, engine: Engine) -> dict[tuple[ChainId, bytes], int]:
-        """Return what is closed at each market, µUSD rounded up, as governance limits it."""
+        """Return the closed value per market in µUSD, rounded up, for the governance limit."""
         found: dict[tuple[ChainId, bytes], int] = {}
         for leg, size in self.closes:
             rate, key = engine.marks.rate(leg), (leg.chain, leg.market)
@@ -59,14 +58,14 @@ def plan(
     fees: Mapping[tuple[ChainId, bytes], int],
     health_ppm: int,
 ) -> Reduction | None:
-    """Return the least reduction that reaches a health, or None if closing all does not.
+    """Return the smallest reduction that reaches a health factor; None if none does.
 
     Args:
-        engine: of the tick.
-        legs: all of the account's.
-        positions: those of them to reduce, by the same share.
-        fees: what a venue takes of what is closed, ppm, per chain and market.
-        health_ppm: to reach, at least healthy in every sense.
+        engine: the margin engine of the tick.
+        legs: all legs of the account.
+        positions: the legs to reduce by the same share.
+        fees: the venue's closing fee in ppm, per chain and market.
+        health_ppm: the target. The account must also pass every other margin check.
 
     Raises:
         Unpriced: a leg has no price or parameters.
@@ -90,7 +89,7 @@ def plan(
         return Reduction((), before, before)
     if not reached(after(PPM)):
         return None
-    low, high = 0, PPM  # never reached, always reached
+    low, high = 0, PPM  # `low` misses the target and `high` reaches it
     while high - low > 1:
         middle = (low + high) // 2
         low, high = (low, middle) if reached(after(middle)) else (middle, high)
@@ -100,13 +99,13 @@ def plan(
 def legs_of(
     network: NetworkSpec, found: Reduction, owner: bytes, index: int
 ) -> tuple[FlowLeg, ...]:
-    """Return the legs of the flow that carries a plan out.
+    """Return the legs of the flow that executes a plan.
 
     Args:
         network: the descriptor.
-        found: what to close.
-        owner: 20 bytes, who locks the legs.
-        index: which of the owner's margin accounts it is.
+        found: the sizes to close.
+        owner: the 20-byte address that locks the legs.
+        index: the index of the owner's margin account.
     """
     made = []
     for leg, size in found.closes:

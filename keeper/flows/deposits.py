@@ -1,7 +1,7 @@
-"""Where an account's coins are paid in, as the agreed state has it.
+"""Derive an account's UTXO deposit address from the certified state.
 
-The address follows from the present committee's key and from the owner's, which the coins' ledger
-has heard of. An older address is never shown: nobody may be there who could forward its coins.
+The address depends on the current committee's key and on the owner's registered exit key. An older
+address is never shown, because its committee may no longer exist to forward the deposit.
 """
 
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from keeper.settings.network import ChainSpec
 
 @dataclass(frozen=True, slots=True)
 class Deposit:
-    """An address, the line by which its owner leaves alone, and the least amount that counts."""
+    """A deposit address, its recovery line for `keeper coins exit`, and the minimum deposit."""
 
     address: str
     line: str
@@ -26,10 +26,10 @@ class Deposit:
 
 
 def deposit_of(state: CertifiedState, spec: ChainSpec, account: bytes) -> Deposit:
-    """Return where an account pays coins in now.
+    """Return an account's current deposit address.
 
     Raises:
-        ConfigError: the ledger has not heard of a committee's key, or of the owner's.
+        ConfigError: the chain's state lacks the committee's key or the owner's exit key.
     """
     table, vault = state.tables.get(spec.id, EMPTY), spec.contract("Vault") or b""
     committee, owner = table.get(vault, VAULT_KEY), table.get(vault, EXIT_KEY, account)

@@ -1,10 +1,9 @@
-"""How long an account's health holds, by what governance says its positions can lose.
+"""Compute how long an account stays above a health factor under the margin model's worst losses.
 
     legs ─▶ net exposure per underlying ─▶ × λ(bucket) ─▶ loss by time ─▶ seconds above a floor
 
-For the fill deadline of a margin-deadline order (keeper/flows/deadline.py). Exposures of one
-underlying are netted over venues, and losses of different ones are added: none of them hedges
-another.
+This gives the fill deadline of a margin-deadline order (keeper/flows/deadline.py). Exposures to one
+underlying are netted across venues. Losses of different underlyings are added, with no offset.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,7 +22,7 @@ def exposures(
     """Return underlying → net exposure in µUSD, rounded away from zero.
 
     Raises:
-        KeyError: a leg has no price, or is of nothing that governance knows.
+        KeyError: a leg has no price, or its market has no parameters.
     """
     found: dict[bytes, int] = {}
     for leg in legs:
@@ -69,7 +68,7 @@ def seconds_above(
     """Return for how long an account stays at or above a health floor; 0 if it may not.
 
     Raises:
-        KeyError: a leg has no price, or is of nothing that governance knows.
+        KeyError: a leg has no price, or its market has no parameters.
     """
     losses = losses_by_time(parameters, exposures(parameters, prices, legs))
     return seconds_left(margin.equity, margin.requirement, losses, health_ppm)

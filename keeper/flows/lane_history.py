@@ -1,8 +1,8 @@
-"""What an endpoint shows of the makers' lanes, up to the newest certified cut.
+"""Read the recent history of makers' lanes from an endpoint, up to the latest certified cut.
 
-    cut ─▶ escrows' logs of the last blocks ─▶ flows that went over a lane ─▶ times of their blocks
+    cut ─▶ recent escrow logs ─▶ flows that used a lane ─▶ timestamps of their blocks
 
-Money and outcomes are the certified tables'; this endpoint is believed only about when.
+Amounts and outcomes come from the certified tables. The endpoint is trusted only for times.
 """
 
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
 
 LOOKBACK = 10 * SPAN
-"""Blocks before the cut whose logs are read: a week of a chain of twelve seconds, in ten calls."""
+"""Blocks before the cut whose logs are read: a week of 12-second blocks, in ten calls."""
 BATCH = 100
 """Blocks asked for in one batch: what public endpoints allow."""
 
@@ -44,10 +44,10 @@ class _Log:
 def seen_lately(
     settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
 ) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
-    """Return what was seen of each lane in the last blocks, oldest first.
+    """Return each lane's recent deliveries, oldest first.
 
     Raises:
-        RemoteFault: an endpoint does not answer, or not as a chain does.
+        RemoteFault: an endpoint does not respond, or its response is malformed.
     """
     return trio.run(_read, settings, state, offers)
 

@@ -1,28 +1,28 @@
-"""What chains show of makers' lanes: what each kept of what it was paid, and how long it took.
+"""Measure the fee and the delivery time of makers' lanes from on-chain data.
 
-    certified tables ─▶ whole flows, committed here and paid ─▶ paid on A, pays on B ─▶ fee ──┐
-    logs, block times ─▶ when each step of them was ──────────────────────────────────▶ time ─┴▶
-                                                                                       Delivery
-The money comes from certified tables alone; logs only say when, and whoever serves them can lie
-about nothing else.
+    certified tables ─▶ complete, committed and paid flows ─▶ received on A, paid on B ─▶ fee
+    logs, block times ─▶ the time of each step ─────────────────────────────────────────▶ time
 
-A delivery's **time** is what the flow would have taken had only its maker made it wait. Steps are
-deposits and locks in the order of their blocks' times, and a gap between two steps is charged to
-who ends it. The maker's gaps, and the time from the last step until the destination knows the
-outcome, are its delivery: from then on anyone may have it paid by one call. So somebody who lets a
-maker wait until the last second, or does not fetch what came, makes nobody's lane slower. Blocks
-tell time in whole seconds, so a second is added.
+Amounts come only from certified tables. Logs supply only times, so a dishonest endpoint can distort
+nothing else.
 
-A delivery's **fee** is the least that, rounded up to whole units as fees are, makes what the maker
-kept: a unit kept of ten is no tenth, or else a few tiny flows would make a lane look dear. What it
-kept is what it was paid of an asset in the whole flow, less what it paid and its fixed fee, so
-several legs are one delivery, a maker that serves two lanes in a flow kept the same share on both,
-and what it passes on to itself over a third chain is one lane from the first to the last. Only what
-is paid to its address and from it counts; tokens that the descriptor does not name do not. Flows
-that also reduce positions are left out: they may wait for room that governance gives, not a maker.
+A delivery's **time** counts only the delays that its maker caused. The steps are the deposits and
+locks, ordered by block time, and each gap is charged to the party whose step ends it. The delivery
+time is the sum of the maker's gaps, plus the time from the last step until the destination has the
+outcome; after that, any account can trigger the payment with one call. A counterparty that acts at
+the last second, or never collects, therefore cannot make a lane look slow. One second is added,
+because block timestamps are whole seconds.
 
-A stranger cannot change a maker's lane: a maker pays in no flow that it did not lock. A maker can
-dress up its own, at the price of gas: so a lane is never taken for cheaper than its maker asks.
+A delivery's **fee** is the lowest rate that, rounded up to whole units, gives the amount that the
+maker kept. Otherwise a few tiny flows could make a lane look expensive. The kept amount is what the
+maker received of an asset in the whole flow, less its payments and its fixed fee. Several legs thus
+form one delivery, a maker that serves two lanes in a flow has the same rate on both, and a route
+through its own account on a third chain counts as one lane. Only payments to and from the maker's
+address, in tokens of the descriptor, count. Flows that also reduce positions are left out, because
+they may wait for a governance limit instead of the maker.
+
+A third party cannot change a maker's statistics, because a maker pays only in flows that it locked.
+A maker can improve its own for the cost of gas, so a lane's fee is never set below its offer.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -52,8 +52,9 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT, Locked
 
 MOST_FLOWS = 1_024
-"""Flows whose blocks are asked for at once, shared equally by the lanes, so that a maker with many
-flows of its own takes none of another's; a lane always has enough for a quantile."""
+"""Flows whose block times are fetched, shared equally among the lanes so that one maker cannot
+crowd out the others. Each lane always gets enough for a quantile.
+"""
 
 
 class Logged(Protocol):
@@ -61,7 +62,7 @@ class Logged(Protocol):
 
     @property
     def address(self) -> bytes:
-        """Who logged it."""
+        """The emitting contract."""
         ...
 
     @property
@@ -71,12 +72,12 @@ class Logged(Protocol):
 
     @property
     def data(self) -> bytes:
-        """Its other arguments."""
+        """Its non-indexed arguments."""
         ...
 
     @property
     def block(self) -> int:
-        """Where it stands."""
+        """Its block number."""
         ...
 
 
@@ -86,12 +87,12 @@ Logs = Mapping[ChainId, Sequence[Logged]]
 
 @dataclass(frozen=True, slots=True)
 class Passage:
-    """A flow that went over a lane, its times not known yet.
+    """A flow that used a lane, before its block times are known.
 
     Args:
-        fee_ppm: the least fee that makes what the maker kept.
-        own, others: blocks in which the maker, and somebody else, placed a deposit or locked.
-        settled: block in which the destination took the outcome.
+        fee_ppm: the lowest rate that gives the amount that the maker kept.
+        own, others: the blocks in which the maker, or another payer, deposited or locked.
+        settled: the block in which the destination recorded the outcome.
     """
 
     fee_ppm: int
@@ -117,7 +118,7 @@ def passages(
         offers: the lanes that matter.
     """
     lanes = tuple(dict.fromkeys(offers))
-    most = min(WINDOW, max(MIN_DELIVERIES, MOST_FLOWS // max(len(lanes), 1)))
+    limit = min(WINDOW, max(MIN_DELIVERIES, MOST_FLOWS // max(len(lanes), 1)))
     steps = {chain: _steps(network.chain(chain), rows) for chain, rows in logs.items()}
     found: dict[MakerOffer, list[tuple[int, bytes, Passage]]] = {offer: [] for offer in lanes}
     for flow, legs in _committed(network, tables, frozenset(lane.maker for lane in lanes)):
@@ -128,7 +129,7 @@ def passages(
             if made is not None:
                 found[offer].append((made.settled[1], flow, made))
     return {
-        offer: tuple(made for *_, made in sorted(rows, key=lambda row: row[:2])[-most:])
+        offer: tuple(made for *_, made in sorted(rows, key=lambda row: row[:2])[-limit:])
         for offer, rows in found.items()
     }
 
@@ -136,7 +137,7 @@ def passages(
 def deliveries(
     found: Mapping[MakerOffer, Sequence[Passage]], times: Mapping[Block, int]
 ) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
-    """Return what was seen of each lane, oldest first; a flow without all its times is left out."""
+    """Return each lane's deliveries, oldest first, without flows that lack a block time."""
     return {
         offer: tuple(
             SeenDelivery(row.fee_ppm, _took_ms(row, times))
@@ -201,7 +202,7 @@ def _fee(
 
 
 def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
-    """Return whether a leg went to its receiver: one that escaped went back to its payer."""
+    """Return whether a leg was paid to its receiver, and not escaped to its payer."""
     data = records.get(leg.escrow, PAID, flow, leg.index.to_bytes(WORD, "big"))
     return data is not None and (data[:WORD], unsigned(data, 2)) == (leg.receiver, leg.amount)
 

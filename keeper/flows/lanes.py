@@ -1,13 +1,13 @@
-"""Lanes of the native escrow: makers who pay on one chain for what they are paid on another.
+"""Lanes of the native escrow: makers who pay on one chain and are paid on another.
 
-    offers.json ─▶ Offer ─┬─ what the maker holds there, less what it owes flows ─▶ capacity
-                          ├─ governance's limit per lane                          ─▶ capacity
-                          ├─ deliveries that chains show (lane_statistics.py)     ─▶ fee, time
-                          └─ a breaker's stop for the maker, at either end        ─▶ cursed
+    offers.json ─▶ Offer ─┬─ the maker's balance there, less its obligations ─▶ capacity
+                          ├─ the governance limit per lane                   ─▶ capacity
+                          ├─ observed deliveries (lane_statistics.py)        ─▶ fee, time
+                          └─ a breaker stop for the maker at either end      ─▶ cursed
 
-An offer is only a wish to be asked: nothing is owed before the maker places its own deposit, so a
-false offer costs a try. Who can break such a lane is the committee, whatever the maker: all of them
-share one verifier.
+An offer is not binding: the maker owes nothing until it places its deposit, so a false offer costs
+one attempt. The security of every such lane depends on the committee and not on the maker, so all
+of them share one verifier.
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -35,9 +35,9 @@ class MakerOffer:
 
     Args:
         maker: 20 bytes, the same account on both chains.
-        origin, destination, asset: where it is paid, and where it pays.
-        fee_ppm, fee_fixed: what it keeps of what it is paid.
-        p50_ms, p95_ms: from the first deposit to the outcome where it pays, as it says.
+        origin, destination, asset: it is paid at the origin and pays at the destination.
+        fee_ppm, fee_fixed: its fee.
+        p50_ms, p95_ms: its claimed time from the first deposit to the outcome at the destination.
     """
 
     maker: bytes
@@ -51,26 +51,26 @@ class MakerOffer:
 
     @property
     def lane(self) -> tuple[bytes, ChainId, ChainId, bytes]:
-        """What a route names it by: maker, origin, destination, asset."""
+        """The lane's identity in a route: maker, origin, destination, asset."""
         return self.maker, self.origin, self.destination, self.asset
 
     @property
     def scope(self) -> bytes:
-        """What a breaker stops to stop this maker's lanes at a chain."""
+        """The breaker scope that stops this maker's lanes on a chain."""
         return self.maker.ljust(32, b"\0")
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """What is known of a lane now.
+    """The current state of a lane.
 
     Args:
-        funds: what the maker holds at the destination; it pays its deposit from it too.
-        owed: what it still has to lock there for open flows.
-        limit: the most that governance lets one lane carry.
-        deposit_ppm: deposit of every leg, as a share of its amount.
-        stopped: a breaker stops it at one of its ends.
-        deliveries: what was seen of it, oldest first.
+        funds: the maker's balance at the destination, which also pays its deposit.
+        owed: the amount that it still has to lock there for open flows.
+        limit: the governance limit per lane.
+        deposit_ppm: each leg's deposit, as a share of its amount.
+        stopped: whether a breaker stops it at either end.
+        deliveries: its observed deliveries, oldest first.
     """
 
     funds: int
@@ -124,7 +124,7 @@ def lane_of(network: NetworkSpec, offer: MakerOffer, now: Condition) -> Lane:
         verifier=network.id,
     )
     seen = live(lane, LaneHistory(now.deliveries, cursed=now.stopped))
-    # what a maker asks for is paid, whatever others paid before
+    # The maker's asking fee applies even if earlier deliveries were cheaper.
     return replace(seen, fee_ppm=max(seen.fee_ppm, offer.fee_ppm))
 
 
@@ -138,10 +138,10 @@ def graph_of(network: NetworkSpec, offers: Mapping[MakerOffer, Condition]) -> Gr
 
 
 def read_offers(rows: object, where: str) -> tuple[MakerOffer, ...]:
-    """Return the offers of a JSON list.
+    """Parse the offers in a JSON list.
 
     Raises:
-        ConfigError: it is no such list.
+        ConfigError: the list is invalid.
     """
     try:
         if not isinstance(rows, Sequence) or len(rows) > MAX_OFFERS:
@@ -178,7 +178,7 @@ def _offer(row: Mapping[str, Any]) -> MakerOffer:
 
 
 def plain_offers(offers: Sequence[MakerOffer]) -> list[dict[str, Any]]:
-    """Return what `read_offers` reads."""
+    """Return the JSON list that `read_offers` parses."""
     return [
         {
             "maker": "0x" + offer.maker.hex(),

@@ -1,11 +1,11 @@
-"""Collateral to where it is needed, as one flow: need → route → legs.
+"""Move collateral to a margin account in one flow: need → route → legs.
 
     health, floor ─▶ need ─▶ quote over live lanes ─▶ legs: owner ─▶ maker        on the origin
-                                                            maker ─▶ next maker   on the way
+                                                            maker ─▶ next maker   on each hop
                                                             maker ─▶ account      at the venue
 
-A route of n hops is a flow of n + 1 payments on as many chains: nobody ever pays with what has not
-come yet, since all legs happen or none. What leaves a vault first passes that vault's own limits.
+A route of n hops is a flow of n + 1 payments on as many chains. The flow is atomic, so no party
+pays without being paid. Funds that leave a vault must first pass that vault's own limits.
 """
 
 from dataclasses import replace
@@ -17,47 +17,47 @@ from keeper.route.graph import Graph, Lane, Place
 from keeper.route.quote import Quote, RouteRequest, quote
 from keeper.settings.network import NetworkSpec
 
-_CRUMBS = 16
+_MAX_DUST = 16
 """Units that rounding may leave unsent: no more than a flow has legs."""
 _NOISE_PPM = 10
-"""Share that an optimiser's own noise may leave: it drops flows below 10**-6 of the largest."""
+"""The share that solver noise may leave unsent: it drops flows below 10**-6 of the largest."""
 _TRIES = 8
-"""Each try adds what the one before fell short: fees are rates, so two or three are enough."""
+"""Each attempt adds the previous shortfall. Fees are rates, so two or three are enough."""
 
 
 def need(equity: int, requirement: int, health_ppm: int) -> int:
-    """Return µUSD that lift an account to a health, rounded up; 0 if it is there."""
+    """Return the µUSD that raise an account to a health factor, rounded up; 0 if it is there."""
     return max(0, ceil_div(requirement * health_ppm, PPM) - equity)
 
 
 def units_of(micro_usd: int, price_e8: int, decimals: int, haircut_ppm: int) -> int:
-    """Return the least amount of a token that counts for so much as collateral."""
+    """Return the smallest token amount with this collateral value after the haircut."""
     return ceil_div(micro_usd * 10 ** (decimals + 2) * PPM, price_e8 * (PPM - haircut_ppm))
 
 
 def delivering(graph: Graph, request: RouteRequest) -> Quote | None:
     """Return the best plan that delivers at least the request's amount, or None.
 
-    The quote's own amount is what is sent: the amount asked for, and what the way costs.
+    The quote's own amount is the amount sent: the requested amount plus the route's cost.
     """
     wanted = request.amount
     for tried in range(_TRIES):
-        found = _without_crumbs(graph, quote(graph, request))
+        found = _without_dust(graph, quote(graph, request))
         if found.delivered >= wanted:
             return found
         unsent = request.amount - found.sent
-        if not found.hops or unsent > _CRUMBS + request.amount * _NOISE_PPM // PPM:
-            return None  # no more goes through
-        # a unit more each time: rounding may eat one that is asked for
+        if not found.hops or unsent > _MAX_DUST + request.amount * _NOISE_PPM // PPM:
+            return None  # the capacity is exhausted
+        # One more unit per attempt, because rounding may absorb one.
         more = wanted - found.delivered + tried
         request = replace(request, amount=request.amount + more)
     return None
 
 
-def _without_crumbs(graph: Graph, found: Quote) -> Quote:
-    """Return the plan without makers that bring nothing: each is a payment more to wait for.
+def _without_dust(graph: Graph, found: Quote) -> Quote:
+    """Remove makers that do not improve the plan, since each adds a payment to wait for.
 
-    An optimiser leaves a little on ways that are dearer by next to nothing.
+    A solver leaves small amounts on lanes that are only marginally more expensive.
     """
     sizes: dict[bytes, int] = {}
     for hop in found.hops:
@@ -69,14 +69,14 @@ def _without_crumbs(graph: Graph, found: Quote) -> Quote:
         other = quote(graph, replace(found.request, exclude=without | {maker}))
         if other.delivered >= found.delivered:
             without |= {maker}
-            # the bound stays that of all lanes: a peer is to see what was left out
-            sealed = replace(found.certificate, value=other.delivered)
+            # The bound still covers all lanes, so that a peer can see what was excluded.
+            certificate = replace(found.certificate, value=other.delivered)
             found = replace(
                 found,
                 hops=other.hops,
                 sent=other.sent,
                 delivered=other.delivered,
-                certificate=sealed,
+                certificate=certificate,
             )
     return found
 
@@ -126,9 +126,9 @@ def legs_of(
 def _matched(
     pays: list[tuple[bytes, int]], gets: list[tuple[bytes, bytes, int]]
 ) -> list[tuple[bytes, bytes, bytes, int]]:
-    """Return (payer, receiver, vault, amount): who gets first is paid by who pays first.
+    """Match payers to receivers in order, and return (payer, receiver, vault, amount).
 
-    Nobody pays itself, and what is left over by rounding stays with who would have paid it.
+    Payments to oneself are dropped, and a rounding remainder stays with its payer.
     """
     made: dict[tuple[bytes, bytes, bytes], int] = {}
     rest = list(pays)

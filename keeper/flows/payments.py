@@ -1,8 +1,8 @@
-"""What is left to do for a settled flow: calls that anyone may send, from the agreed tables.
+"""Build the permissionless calls that pay out a settled flow, from the certified tables.
 
-leg locked, its chain settled        ─▶ pay: to the receiver, or back
-committed and paid, with a deposit   ─▶ pay again: the deposit comes back
-late leg                             ─▶ compensate: a share of its deposit to each that had locked
+leg locked, its chain settled        ─▶ pay: to the receiver, or back to the payer
+committed and paid, with a deposit   ─▶ pay again: refunds the deposit
+late leg                             ─▶ compensate: a share of its deposit to each leg that locked
 """
 
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from keeper.snapshot.settlement.flow import COMMIT
 
 
 def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
-    """Return the calls that pay what is settled of one flow, in order."""
+    """Return the remaining payout calls of one flow, in order."""
     legs = {
         lock.index: lock
         for chain in spec.chains
@@ -58,12 +58,12 @@ def _refunded(records: Records, one: Prepared) -> bool:
 def _shares(
     records: Records, one: Prepared, legs: dict[int, Prepared], late: int
 ) -> Iterator[Call]:
-    """Yield the shares of a lost deposit that nobody has sent yet."""
+    """Yield the unpaid shares of a forfeited deposit."""
     terms, ordered = one.terms.struct, [legs[at].leg.struct for at in sorted(legs)]
-    for heir, other in sorted(legs.items()):
-        mine = other.leg.payer == one.leg.payer or late >> heir & 1
-        key = (one.flow, one.index.to_bytes(32, "big"), heir.to_bytes(32, "big"))
+    for beneficiary, other in sorted(legs.items()):
+        mine = other.leg.payer == one.leg.payer or late >> beneficiary & 1
+        key = (one.flow, one.index.to_bytes(32, "big"), beneficiary.to_bytes(32, "big"))
         if mine or records.get(one.leg.escrow, COMPENSATED, *key) is not None:
             continue
-        data = encode_call("Escrow", "compensate", terms, ordered, one.index, heir)
+        data = encode_call("Escrow", "compensate", terms, ordered, one.index, beneficiary)
         yield Call(one.leg.chain, one.leg.escrow, data)

@@ -1,12 +1,12 @@
-"""A plan of a flow as a file, and what whoever is asked to pay a part of it checks before it does.
+"""A flow's plan as a file, and the checks that a payer runs before paying its part.
 
-    quote ─▶ plan.json ─▶ read_planned ─▶ over the lanes as they are here ─▶ check_quote ─┐
-    flow.json ─▶ legs ────────────────────▶ every payment of the plan is there? ──────────┴▶ faults
+    quote ─▶ plan.json ─▶ read_planned ─▶ recompute on this node's lanes ─▶ check_quote ──┐
+    flow.json ─▶ legs ────────────────────▶ contains every payment of the plan? ──────────┴▶ faults
 
-The file is somebody else's: a route's plan (keeper/route/plans.py), who pays, and for which
-account. What it leaves out cannot make its bound look tight: no lane is excluded and no verifier
-limited, its deadline may shut out no lane that is in time by this node's own view of the account,
-and deposits are those that the reader expects.
+The file is untrusted. It holds a route plan (keeper/route/plans.py), the payer and the account. It
+cannot make its bound look tight by omitting options: it may not exclude a lane or limit a verifier,
+its deadline may not rule out a lane that is fast enough by this node's view of the account, and its
+deposits must be those that the reader expects.
 """
 
 from collections import Counter
@@ -29,13 +29,13 @@ from keeper.settings.network import NetworkSpec
 
 @dataclass(frozen=True, slots=True)
 class PlannedFlow:
-    """A plan, and what a flow needs to carry it out; nothing of it is checked yet.
+    """An unverified plan, with the data that a flow needs to execute it.
 
     Args:
         plan: the route.
-        owner: who pays at the origin.
-        account: margin account at the destination.
-        deposit_ppm: of every payment.
+        owner: the payer at the origin.
+        account: the margin account at the destination.
+        deposit_ppm: the deposit of every payment.
     """
 
     plan: ClaimedPlan
@@ -46,14 +46,14 @@ class PlannedFlow:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """What is wrong with a plan or the flow that is to carry it out, and the flow's other legs."""
+    """The faults of a plan and its flow, and the flow's legs outside the plan."""
 
     faults: tuple[str, ...]
     beyond: tuple[FlowLeg, ...]
 
 
 def plain_planned(planned: PlannedFlow) -> dict[str, Any]:
-    """Return what `read_planned` reads."""
+    """Return the JSON object that `read_planned` parses."""
     return {
         "payer": "0x" + planned.owner.hex(),
         "account": "0x" + planned.account.hex(),
@@ -63,10 +63,10 @@ def plain_planned(planned: PlannedFlow) -> dict[str, Any]:
 
 
 def read_planned(value: object, where: str) -> PlannedFlow:
-    """Return the plan of a flow, a JSON object.
+    """Parse a flow's plan from a JSON object.
 
     Raises:
-        ConfigError: it is no such object, or has a field too many.
+        ConfigError: it is invalid or has an unknown field.
     """
     try:
         row = only(value, "payer account deposit_ppm plan")
@@ -98,15 +98,15 @@ def check_plan(
     deadline_ms: int,
     allowed_ppb: int,
 ) -> Checked:
-    """Return what is wrong with a plan, and with the flow that is to carry it out.
+    """Return the faults of a plan and of the flow that should execute it.
 
     Args:
         network: the descriptor.
         graph: the lanes as this node sees them.
-        planned: as somebody wrote it.
-        legs: of the flow.
-        deadline_ms: how long the account surely holds by this node's view, 0: long enough.
-        allowed_ppb: largest gap to accept.
+        planned: the untrusted plan.
+        legs: the flow's legs.
+        deadline_ms: how long the account is sure to stay healthy by this node's view; 0: no limit.
+        allowed_ppb: the largest acceptable gap.
     """
     plan = planned.plan
     faults = [*_untimely(graph, plan, deadline_ms), *overdrawn(graph, plan)]
@@ -143,28 +143,28 @@ def check_plan(
 
 
 def overdrawn(graph: Graph, plan: ClaimedPlan) -> list[str]:
-    """Return a fault for every maker that pays at one place for several lanes more than it has.
+    """Return a fault for each maker whose lanes to one place together exceed its funds.
 
-    The room of each of its lanes there is all that it has, and an optimiser fills every one.
+    Each lane's capacity is the maker's whole balance there, and a solver may fill all of them.
     """
-    room: dict[tuple[bytes, Place], int] = {}
+    capacity: dict[tuple[bytes, Place], int] = {}
     for lane in graph.lanes:
         key = lane.bridge, Place(lane.destination, lane.asset)
-        room[key] = max(room.get(key, 0), lane.room)
+        capacity[key] = max(capacity.get(key, 0), lane.room)
     taken: dict[tuple[bytes, Place], list[int]] = {}
     for step in plan.steps:
         bridge, _, place = step.ends
         taken.setdefault((bridge, place), []).append(step.amount)
     return [
         f"the lanes of 0x{bridge.hex()} to {place_text(place)} are to bring {sum(amounts)}, "
-        f"and it has enough for {room.get((bridge, place), 0)}"
+        f"and it has enough for {capacity.get((bridge, place), 0)}"
         for (bridge, place), amounts in taken.items()
-        if len(amounts) > 1 and sum(amounts) > room.get((bridge, place), 0)
+        if len(amounts) > 1 and sum(amounts) > capacity.get((bridge, place), 0)
     ]
 
 
 def _bare(leg: FlowLeg) -> FlowLeg:
-    """Return a leg without what the plan leaves open: its deposit and its place in the flow."""
+    """Return a leg without the fields that the plan leaves open: its deposit and its index."""
     return replace(leg, deposit=0, index=0)
 
 

@@ -1,4 +1,4 @@
-"""Runs the plug-ins of policies/: shows them the market, checks what they ask for, sends it.
+"""Run policies on live data: build their market views, validate their acts, and send them.
 
-The plug-ins themselves are in policies/; what a node does for everybody is in keeper/node/duties.
+The policies are in policies/. A node's duties for the network are in keeper/node/duties.
 """

@@ -1,10 +1,10 @@
-"""A policy on this keeper's own positions: before others may liquidate it, it reduces itself.
+"""Run the deleverage policy, which reduces this keeper's own positions before liquidation.
 
-    final snapshot ─▶ own accounts ─▶ deleverage policy's process ─▶ orders to close ─▶ executor
-                                      └ busy until a cut shows what was done ◀──────── receipts
+    finalized snapshot ─▶ own accounts ─▶ policy process ─▶ closing orders ─▶ executor
+                                      └ busy until a cut includes the result ◀──────── receipts
 
-Nobody else's account can be reduced: the venue knows the owner by the sender. What a policy asks is
-checked here: an own account, a position that is there, no more than all of it, only to reduce.
+The venue identifies the owner by the sender, so no other account can be reduced. Each step is
+validated here: it must reduce an existing position of an own account by at most its size.
 """
 
 from collections.abc import Callable, Mapping
@@ -44,18 +44,19 @@ POLL_S = 2.0
 
 KIND = "deleverage"
 OWN_ACCOUNTS = 8
-"""Accounts of one owner that are looked at: indices 0 to 7."""
+"""The owner's accounts that are managed: indices 0 to 7."""
 NEVER = 2**63
 TASKS = 256
-"""Whose tries, and what was told of them, are remembered: a task an account is usual, but a policy
-may name any."""
+"""Tasks whose attempts and reports are remembered. One per account is usual, but a policy may
+create any number.
+"""
 
 Show = Callable[[Snapshot], api.MarketView]
 
 
 @dataclass(frozen=True, slots=True)
 class DeleverageStep:
-    """One checked step: what to reduce, from which size."""
+    """One validated step: the position, and the size to close."""
 
     index: int
     leg: Leg
@@ -68,15 +69,15 @@ class DeleverageStep:
 
 
 class DeleverageRunner:
-    """Reduces this keeper's own positions as its policy says.
+    """Reduces this keeper's own positions as its policy decides.
 
     Args:
         network: the descriptor.
-        owner: address of the urgent lane: whose accounts these are.
+        owner: the urgent sender's address, which owns the accounts.
         seat: the policy.
-        executor: sends.
-        chains: asked for their heads.
-        show: makes a view of a snapshot.
+        executor: sends the transactions.
+        chains: queried for their heads.
+        show: builds a market view from a snapshot.
     """
 
     def __init__(
@@ -98,7 +99,7 @@ class DeleverageRunner:
         self.reduced = 0
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take a final view; it matters only while an own account holds something."""
+        """Take a finalized view. It is used only while an own account has a balance or position."""
         for task, (chain, block) in list(self._busy.items()):
             cut = snapshot.cut.get(chain)
             if block > 0 and cut is not None and cut.number >= block:
@@ -122,7 +123,7 @@ class DeleverageRunner:
                         nursery.start_soon(self._act, act, snapshot)
 
     async def _act(self, act: Act, snapshot: Snapshot) -> None:
-        """Run the steps of an act; the task is free again once a cut shows what they did."""
+        """Run an act's steps. Its task stays busy until a cut includes their result."""
         last: tuple[ChainId, int] | None = None
         for step in act.steps:
             wanted = self._checked(step, snapshot)
@@ -131,7 +132,7 @@ class DeleverageRunner:
                 break
             outcome = await self._reduce(act, wanted)
             if self._executor.mode is not Mode.LIVE:
-                last = wanted.leg.chain, NEVER  # told once; nothing will come of it
+                last = wanted.leg.chain, NEVER  # reported once; nothing is sent
                 break
             if outcome is None or not outcome.succeeded:
                 self._tries[act.task] = self._tries.get(act.task, 0) + 1
@@ -142,14 +143,14 @@ class DeleverageRunner:
             del self._busy[act.task]
         else:
             self._busy[act.task] = last
-        told = [task for task, (_, block) in self._busy.items() if block == NEVER]
-        for task in told[:-TASKS]:
+        reported = [task for task, (_, block) in self._busy.items() if block == NEVER]
+        for task in reported[:-TASKS]:
             del self._busy[task]
         for task in list(self._tries)[:-TASKS]:
             del self._tries[task]
 
     def _checked(self, step: api.PlanStep, snapshot: Snapshot) -> DeleverageStep | str:
-        """Return what a step reduces, or what is wrong with it."""
+        """Return the validated step, or an error text."""
         blobs, numbers = dict(step.blobs), dict(step.numbers)
         account, market = blobs.get("account", b""), blobs.get("market", b"")
         index = self._accounts.get(account)
@@ -167,9 +168,9 @@ class DeleverageRunner:
         return "there is no such position"
 
     async def _reduce(self, act: Act, wanted: DeleverageStep) -> TaskOutcome | None:
-        """Send one reduction, at most once of one position, also over a restart.
+        """Send one reduction, at most once per position state, even across a restart.
 
-        What was paid in names it beside its size: one that grows back to a size is another.
+        The key includes the entry cost, so a position that regrows to the same size gets a new key.
         """
         leg, tries = wanted.leg, self._tries.get(act.task, 0)
         name = f"{leg.chain}|{leg.size}|{leg.quote}|{leg.funding}|{tries}".encode()
@@ -181,7 +182,7 @@ class DeleverageRunner:
             head = await chain.head()
             intent = REDUCE.intent(key, call, head.timestamp + REDUCE.life_s, act.why)
             outcome = await self._executor.submit(intent, settled=False)
-        except LocalError:  # an earlier life asked for another amount: what it began goes on
+        except LocalError:  # an earlier run submitted another amount; wait for that
             outcome = await self._executor.wait(key, settled=False)
         except RemoteFault as fault:
             log.warning("own_act_waits", error=str(fault))
@@ -192,7 +193,7 @@ class DeleverageRunner:
         return replace(outcome, block=await self._filled(leg, wanted.index))
 
     async def _filled(self, leg: Leg, index: int) -> int:
-        """Return a block in which no order of the account waits any more: anybody fills it."""
+        """Wait until the account has no pending order, and return that block."""
         account = next(one for one, at in self._accounts.items() if at == index)
         ask, chain = encode_call("Perps", "waiting", account), self._chains[leg.chain]
         while True:
@@ -208,19 +209,19 @@ class DeleverageRunner:
 def own_work(
     parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
 ) -> DeleverageRunner | None:
-    """Return the work on own positions, or None where the operator named no policy for it.
+    """Return the deleverage runner, or None if no such policy is configured.
 
     Raises:
-        LookupError: there is no such policy.
+        LookupError: the policy does not exist.
     """
     name = config.policies.get(KIND)
     if name is None:
         return None
     owner = lane_address(parts.keys.operator, SenderRole.URGENT)
-    purse = parts.network.account(owner)
+    account_id = parts.network.account(owner)
 
     def show(snapshot: Snapshot) -> api.MarketView:
-        return market_view(setting, snapshot, (), costs.gas(snapshot), costs.bonuses, 0, purse)
+        return market_view(setting, snapshot, (), costs.gas(snapshot), costs.bonuses, 0, account_id)
 
     policy = spec_of(name, config.settings_of(KIND))
     seat = PolicyInstance(

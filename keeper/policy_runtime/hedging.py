@@ -1,12 +1,12 @@
-"""The hedging policy in a node: own accounts and funds kept neutral over all chains.
+"""Run the hedging policy, which keeps this keeper's accounts and funds delta-neutral.
 
-    final snapshot ─▶ own and named accounts, prices, breakers ─┐
-    venues' heads ─▶ credit, fees, funding, how long it takes ──┼▶ policy's process ─▶ Act
-    own coins, orders under way ────────────────────────────────┘                      │ checked
-    an order, until the cut shows what it did ◀────────────────────────────────────────┘
+    finalized snapshot ─▶ own and configured accounts, prices, breakers ─┐
+    venues' heads ─▶ credit, fees, funding, latency ─────────────────────┼▶ policy process ─▶ Act
+    own tokens, pending orders ──────────────────────────────────────────┘           validated │
+    an order, pending until a cut includes its trade ◀─────────────────────────────────────────┘
 
-Only this keeper's own accounts are traded for: the venue knows the owner by the sender. An order
-counts as made from the moment it is sent, so that the next view does not ask for it again.
+The venue identifies the owner by the sender, so only this keeper's accounts can trade. An order
+counts as executed from the moment it is sent, so that the next view does not repeat it.
 """
 
 from collections import deque
@@ -48,17 +48,17 @@ log = structlog.get_logger(__name__)
 
 KIND = "hedging"
 LOOK_S = 2.0
-"""Between two looks at the venues."""
+"""The poll interval for the venues."""
 USUAL_MS = 45_000
-"""From an order to its trade, until one was seen: feeds bring a price within 40 seconds."""
+"""The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
 SPARE_PPM = 50_000
-"""Share of the credit left alone: prices move until an order is filled."""
+"""The share of the credit kept unused, because prices move before an order is filled."""
 PAUSE_S = 30.0
-"""After a venue refused an order."""
+"""The cooldown after a venue rejects an order."""
 RENEW_S = 90
-"""Credit that ends so soon is asked for again, as much as before: it must outlast an order."""
-TOLD = 32
-"""Trades remembered for whoever asks why."""
+"""Credit that expires this soon is renewed at the same amount, so that it outlasts an order."""
+MAX_RECENT_TRADES = 32
+"""Recent trades kept for `keeper hedge explain`."""
 
 Place = tuple[bytes, ChainId, bytes]
 """(account, chain, market)."""
@@ -66,37 +66,37 @@ Place = tuple[bytes, ChainId, bytes]
 
 @dataclass(slots=True)
 class PendingOrder:
-    """An order under way: what it adds to a position, and since when."""
+    """A pending order: its change to the position, and when it was sent."""
 
     size: int
     since: float
     block: int = 0
-    """The one that filled it; 0 while it waits."""
+    """The block that filled it; 0 while it is pending."""
 
 
 @dataclass(frozen=True, slots=True)
 class HedgeStep:
-    """A checked step of an act."""
+    """A validated step of an act."""
 
     place: Place
     index: int
     size: int
-    """What it adds to the position."""
+    """The signed change to the position."""
     step: Step
 
 
 class Hedger:
-    """Trades for this keeper's own accounts as its policy says.
+    """Trades for this keeper's own accounts as its policy decides.
 
     Args:
         network: the descriptor.
-        owner: whose margin accounts these are: the urgent lane's address.
-        purse: address that holds own tokens, on every chain.
+        owner: the urgent sender's address, which owns the margin accounts.
+        purse: the address that holds the keeper's tokens on every chain.
         seat: the policy.
-        executor: sends.
-        chains: asked for venues and tokens.
-        show: makes a view of a snapshot.
-        credit: µUSD to ask for at every venue, for the first account; others keep what they have.
+        executor: sends the transactions.
+        chains: queried for venues and tokens.
+        show: builds a market view from a snapshot.
+        credit: µUSD to request at every venue for the first account. Others keep their credit.
     """
 
     def __init__(
@@ -117,19 +117,19 @@ class Hedger:
         self._newest: Snapshot | None = None
         self._fresh = trio.Event()
         self._sent: dict[Place, list[PendingOrder]] = {}
-        self._usual = dict.fromkeys(chains, USUAL_MS)
-        self._shut: dict[Place, float] = {}
+        self._latency_ms = dict.fromkeys(chains, USUAL_MS)
+        self._cooldown_until: dict[Place, float] = {}
         self._credits: dict[tuple[bytes, ChainId], tuple[int, int]] = {}
-        """µUSD to have at a venue, and seconds for which it is there."""
+        """The wanted credit at a venue in µUSD, and the seconds until it expires."""
         self._asked: dict[tuple[bytes, ChainId], float] = {}
-        self._strange: set[ChainId] = set()
-        """Where an order waits whose size is not known: its owner's, or of an earlier life."""
+        self._unknown_orders: set[ChainId] = set()
+        """Chains with a pending order of unknown size, from the owner or from an earlier run."""
         self._seen: api.MarketView | None = None
-        self._said: tuple[api.Decision, ...] = ()
-        self._told: deque[dict[str, Any]] = deque(maxlen=TOLD)
+        self._decisions: tuple[api.Decision, ...] = ()
+        self._trades: deque[dict[str, Any]] = deque(maxlen=MAX_RECENT_TRADES)
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take a final view; orders whose trades it shows are over."""
+        """Take a finalized view, and drop the pending orders whose trades it includes."""
         for place, orders in list(self._sent.items()):
             cut = snapshot.cut.get(place[1])
             self._sent[place] = [
@@ -154,10 +154,10 @@ class Hedger:
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         shown = self._show(snapshot)
         venues, funds = list[Venue](), list[api.Holding]()
-        self._strange.clear()
+        self._unknown_orders.clear()
 
         async def look(spec: ChainSpec) -> None:
-            with trio.move_on_after(LOOK_S):  # a chain that does not answer is none to trade on
+            with trio.move_on_after(LOOK_S):  # a chain that does not respond is not traded on
                 try:
                     found = await self._look(spec, shown)
                 except RemoteFault as fault:
@@ -172,7 +172,7 @@ class Hedger:
                     looks.start_soon(look, spec)
         if self._executor.mode is Mode.LIVE:
             self._renew(nursery)
-        if not venues or self._strange:
+        if not venues or self._unknown_orders:
             return
         view = msgspec.structs.replace(
             shown,
@@ -180,12 +180,12 @@ class Hedger:
             venues=tuple(sorted(venues, key=lambda one: (one.account, one.chain, one.market))),
         )
         outcome = await self.seat.decide(view)
-        self._seen, self._said = view, tuple(outcome.decisions)
+        self._seen, self._decisions = view, tuple(outcome.decisions)
         for act in outcome.decisions:
             for step in act.steps if isinstance(act, Act) else ():
                 assert isinstance(act, Act)
                 wanted = self._checked(view, step)
-                if not isinstance(wanted, str) and self._is_shut(wanted.place):
+                if not isinstance(wanted, str) and self._in_cooldown(wanted.place):
                     continue
                 if isinstance(wanted, str):
                     log.warning("hedge_refused", task=act.task.hex(), error=wanted)
@@ -194,15 +194,15 @@ class Hedger:
                 self._sent.setdefault(wanted.place, []).append(order)
                 nursery.start_soon(self._trade, view, act, wanted, order)
 
-    # what a policy is shown
+    # the policy's view
 
     async def _look(
         self, spec: ChainSpec, shown: api.MarketView
     ) -> tuple[list[Venue], list[api.Holding]]:
-        """Return where own accounts may trade on a chain, and own coins there.
+        """Return the markets where own accounts may trade on a chain, and the tokens held there.
 
         Raises:
-            RemoteFault: the chain does not answer.
+            RemoteFault: the chain does not respond.
         """
         chain, perps = self._chains[spec.id], spec.contract("Perps")
         assert perps is not None, "only chains with a venue are looked at"
@@ -238,7 +238,7 @@ class Hedger:
             if not (credit[0] or account in known):
                 continue
             if said["waiting", account] and not self._waits(account, spec.id):
-                self._strange.add(spec.id)
+                self._unknown_orders.add(spec.id)
             for market in markets:
                 terms, skew = said["market", market], said["skew", market]
                 if terms is not None and skew is not None:
@@ -250,9 +250,9 @@ class Hedger:
                     )  # fmt: skip
         return rows, funds
 
-    def _is_shut(self, place: Place) -> bool:
-        """Return whether the venue refused an order there just now."""
-        return trio.current_time() < self._shut.get(place, 0)
+    def _in_cooldown(self, place: Place) -> bool:
+        """Return whether the market is in its cooldown after a rejected order."""
+        return trio.current_time() < self._cooldown_until.get(place, 0)
 
     def _waits(self, account: bytes, chain: ChainId) -> bool:
         return any(
@@ -273,10 +273,10 @@ class Hedger:
         fee: int,
         late_ms: int,
     ) -> Venue:
-        """Return what trading a market for an account costs now, and how much may be opened."""
+        """Return an account's current trading cost and capacity in a market."""
         im_ppm, fee_ppm, most_ppm, scale = terms[4], terms[6], terms[8], terms[9]
         free = 0
-        if exposure is not None and not self._is_shut(place):
+        if exposure is not None and not self._in_cooldown(place):
             free = credit[0] * (PPM - SPARE_PPM) // PPM - exposure[0] + min(0, exposure[2])
         orders, now = self._sent.get(place, []), trio.current_time()
         waits_ms = [int((now - order.since) * 1000) for order in orders if not order.block]
@@ -287,12 +287,12 @@ class Hedger:
             fee_ppm=fee_ppm,
             fee_fixed=fee,
             funding_ppm=most_ppm * max(-scale, min(scale, skew)) // scale,
-            latency_ms=max([self._usual[place[1]], late_ms, *waits_ms]),
+            latency_ms=max([self._latency_ms[place[1]], late_ms, *waits_ms]),
             waiting=Wide(sum(order.size for order in orders)),
         )
 
     def _renew(self, nursery: trio.Nursery) -> None:
-        """Ask again for credit that is about to end."""
+        """Renew credit that is about to expire."""
         now = trio.current_time()
         for place, (limit, left_s) in self._credits.items():
             if left_s < RENEW_S and now - self._asked.get(place, -PAUSE_S) >= PAUSE_S:
@@ -314,10 +314,10 @@ class Hedger:
         except (LocalError, RemoteFault) as fault:
             log.debug("hedge_credit_waits", chain=chain, error=str(fault))
 
-    # what it asks for
+    # the policy's acts
 
     def _checked(self, view: api.MarketView, step: PlanStep) -> HedgeStep | str:
-        """Return the order that a step means, or what is wrong with it."""
+        """Return the order for a step, or an error text."""
         names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
         account, market = names.get("account", b""), names.get("market", b"")
         index, chain = self._accounts.get(account), ChainId(step.chain)
@@ -360,10 +360,10 @@ class Hedger:
     async def _trade(
         self, view: api.MarketView, act: Act, wanted: HedgeStep, order: PendingOrder
     ) -> None:
-        """Send an order, and wait until it is filled: anybody fills it."""
+        """Send an order, and wait until any keeper fills it."""
         place, chain = wanted.place, self._chains[wanted.place[1]]
         said = {"at_ms": view.now_ms, "why": act.why, "chain": place[1], "state": "sent"}
-        self._told.append(said)
+        self._trades.append(said)
         name = b"".join((place[0], place[2], view.view.to_bytes(8, "big"), wanted.step.id.encode()))
         try:
             head = await chain.head()
@@ -378,19 +378,19 @@ class Hedger:
         said["state"] = outcome.status.value
         log.info("hedge", status=outcome.status.value, detail=outcome.detail, why=act.why)
         if not outcome.succeeded:
-            self._shut[place] = trio.current_time() + PAUSE_S
+            self._cooldown_until[place] = trio.current_time() + PAUSE_S
             self._drop(place, order)
             return
         order.block = await self._filled(place, wanted.step.venue)
         took_ms = int((trio.current_time() - order.since) * 1000)
-        self._usual[place[1]] = (self._usual[place[1]] + took_ms) // 2
+        self._latency_ms[place[1]] = (self._latency_ms[place[1]] + took_ms) // 2
         said["state"] = "filled"
 
     def _drop(self, place: Place, order: PendingOrder) -> None:
         self._sent[place] = [sending for sending in self._sent[place] if sending is not order]
 
     async def _filled(self, place: Place, venue: bytes) -> int:
-        """Return a block in which no order of the account waits any more."""
+        """Wait until the account has no pending order, and return that block."""
         ask, chain = encode_call("Perps", "waiting", place[0]), self._chains[place[1]]
         while True:
             try:
@@ -402,7 +402,7 @@ class Hedger:
             await trio.sleep(LOOK_S)
 
     def status(self) -> dict[str, Any]:
-        """Return what is open of each coin, what the policy says of it, and its last trades."""
+        """Return each asset's exposure with the policy's reason, and the latest trades."""
         view = self._seen
         if view is None:
             return {"coins": [], "places": [], "trades": []}
@@ -410,11 +410,11 @@ class Hedger:
         coins = sorted(
             {coin_of(prices[venue.market]) for venue in view.venues if venue.market in prices}
         )
-        steps = [one.steps if isinstance(one, Act) else () for one in self._said]
+        steps = [one.steps if isinstance(one, Act) else () for one in self._decisions]
         return {
             "coins": [
                 {"coin": symbol_text(coin), "says": one.why, "trades": len(todo)}
-                for coin, one, todo in zip(coins, self._said, steps, strict=False)
+                for coin, one, todo in zip(coins, self._decisions, steps, strict=False)
             ],
             "places": [
                 {
@@ -428,12 +428,12 @@ class Hedger:
                 }
                 for venue in view.venues
             ],
-            "trades": list(self._told),
+            "trades": list(self._trades),
         }
 
 
 def _answer(name: str, found: Simulation) -> Any:
-    """Return what a venue's function says, or None where it reverts: a price may be too old."""
+    """Decode a venue call's result, or return None if it reverted, as on a stale price."""
     if not found.ok or not found.output:
         return None
     return decode_result("Perps", name, found.output)[0]
@@ -442,12 +442,12 @@ def _answer(name: str, found: Simulation) -> Any:
 def hedger_of(
     parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
 ) -> Hedger | None:
-    """Return what keeps own accounts neutral, or None where the operator named no policy for it.
+    """Return the hedger, or None if no hedging policy is configured.
 
-    Venues of the first generation take no orders, and nothing is traded there.
+    First-generation venues accept no orders, so nothing is traded there.
 
     Raises:
-        LookupError: there is no such policy.
+        LookupError: the policy does not exist.
     """
     name = config.policies.get(KIND)
     if name is None:

@@ -1,9 +1,9 @@
-"""A policy's seat in the node: its host, its memory across restarts, its settings, its record.
+"""One running policy: its host process, persistent state, live settings and record.
 
 view ─▶ PolicyHost ─▶ Outcome ─▶ caller
-▲   │          ├─▶ state, on disk      a restart goes on with it
-│   └──────────┴─▶ Viewed, Decided     backtest, replay and explain read them
-[policy.KIND] of keeper.toml, followed
+          ▲   │          ├─▶ state, on disk      restored after a restart
+          │   └──────────┴─▶ Viewed, Decided     read by backtest, replay and explain
+   [policy.KIND] of keeper.toml, reloaded
 """
 
 from collections.abc import Callable
@@ -23,15 +23,15 @@ log = structlog.get_logger(__name__)
 
 
 class PolicyInstance:
-    """One policy at work.
+    """One running policy.
 
     Args:
-        kind: section of `keeper.toml` its settings come from.
-        desk: the venue it works on; empty: the network's own tasks.
-        policy: what runs.
-        home: of the node.
-        store: keeps its state.
-        record: takes entries for the node's record.
+        kind: the section of `keeper.toml` with its settings.
+        desk: its venue; empty for the network's own tasks.
+        policy: the policy to run.
+        home: the node's home.
+        store: stores its state.
+        record: receives entries for the node's record.
         metrics: counts its faults.
     """
 
@@ -47,10 +47,10 @@ class PolicyInstance:
     ) -> None:
         self._faults = metrics.counter(
             "keeper_policy_faults_total",
-            "Views that a policy failed on, by what it did.",
+            "Views on which a policy failed, by cause.",
             ("kind", "cause"),
         )
-        self._said = ""
+        self._last_logged = ""
         self._kind, self._desk, self._home, self._store = kind, desk, home, store
         self._record, self._place = record, f"{kind}/{desk}/{policy.target}"
         store.table(
@@ -66,7 +66,7 @@ class PolicyInstance:
             nursery.start_soon(follow_settings, self.host, self._home, self._kind)
 
     async def decide(self, view: MarketView) -> Outcome:
-        """Return what the policy, or the safe built-in in its place, decides; never raises."""
+        """Return the decisions of the policy, or of the built-in fallback. Never raises."""
         before = self.host.state
         outcome = await self.host.outcome(view)
         if outcome.state != before:
@@ -95,11 +95,11 @@ class PolicyInstance:
         return outcome
 
     def _failed(self, view: MarketView, fault: str) -> None:
-        """Count a fault, and log it when it is another than the last: it may come every second."""
+        """Count a fault, and log it only if it changed, because it may recur every second."""
         self._faults.labels(self._kind, fault.partition(":")[0]).inc()
         text = self.host.last_fault
-        if text != self._said:
-            self._said = text
+        if text != self._last_logged:
+            self._last_logged = text
             log.warning(
                 "policy_failed",
                 kind=self._kind,

@@ -94,11 +94,11 @@ class CompetitionRecorder:
             log.warning("record_damaged", error=self._folder.damaged)
 
     async def run(self) -> None:
-        """Write what is put, in order, until cancelled; then what is left."""
+        """Write queued entries in order until cancelled, then flush the rest."""
         try:
             while True:
                 entries = [await self._queue.receive(), *self._waiting()]
-                with trio.CancelScope(shield=True):  # what was taken is written
+                with trio.CancelScope(shield=True):  # dequeued entries must be written
                     await trio.to_thread.run_sync(self._write, entries)
                 await rest(GATHER_S)
         finally:
@@ -184,13 +184,13 @@ class CompetitionRecorder:
     async def on_award_run(
         self, award: OpenAward, rank: int, outcome: TaskOutcome, coin: int
     ) -> None:
-        """Write the transaction that carried out an award, and what it earned.
+        """Record the transaction that executed an award, and its profit.
 
         Args:
-            award: which.
-            rank: this keeper's.
-            outcome: how it ended.
-            coin: price of the chain's coin in 10**-8 USD, or 0 where it is not known.
+            award: the award.
+            rank: this keeper's rank.
+            outcome: the transaction's outcome.
+            coin: the native token's price in 10**-8 USD, or 0 if it is unknown.
         """
         if not outcome.transaction:
             return
@@ -202,7 +202,7 @@ class CompetitionRecorder:
         place = (target.subject, "execute", int(target.chain), outcome.transaction)
         self.put(Sent(*place))
         if receipt is None or not coin:
-            return  # what cannot be priced is not written down as if it were free
+            return  # without a price, the gas would be recorded as free
         price = award.price if rank == 0 else 0
         self.put(
             Received(
@@ -217,7 +217,7 @@ class CompetitionRecorder:
 
 
 def earned(award: OpenAward, rank: int, receipt: Receipt, coin: int) -> int:
-    """Return µUSD that an execution brought: the bonus less the price, if rank 0, and the gas."""
+    """Return an execution's profit in µUSD: the bonus, less gas and (for rank 0) the price."""
     gas = ceil_div(receipt.fee * coin, WEI_PRICE)
     if not receipt.succeeded:
         return -gas

@@ -1,9 +1,9 @@
-"""A policy's settings, followed while the node runs: keeper.toml changes, a new child takes over.
+"""Reload a policy's settings when keeper.toml changes, by starting a new policy process.
 
     [policy.KIND] of keeper.toml ─▶ only updatable fields differ? ─▶ PolicyHost.reload ─▶ swapped
 
-The host replays the last views on the old child and the new one and swaps only if the new one
-answers; anything else leaves the old one at work, and says why.
+The host replays the last views on both processes, and swaps only if the new one responds. Otherwise
+the old one keeps running, and the reason is logged.
 """
 
 from collections.abc import Mapping
@@ -37,7 +37,7 @@ async def follow_settings(host: PolicyHost, home: Path, kind: str) -> None:
 
 
 def _stamp(home: Path) -> tuple[int, int]:
-    """Return what changes when the file is written; zeros while it is being replaced."""
+    """Return the file's modification time and size; zeros while it is being replaced."""
     try:
         found = (home / "keeper.toml").stat()
     except FileNotFoundError:
@@ -46,7 +46,7 @@ def _stamp(home: Path) -> tuple[int, int]:
 
 
 async def apply_settings(host: PolicyHost, home: Path, kind: str) -> str:
-    """Give a host the settings its home's `keeper.toml` holds now; return why not, or nothing."""
+    """Apply the current settings in `keeper.toml`; return the error, or an empty text."""
     why = await _apply(host, home, kind)
     if why:
         log.warning("settings_not_taken", policy=host.spec.name, kind=kind, error=why)

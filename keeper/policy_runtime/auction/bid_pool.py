@@ -1,13 +1,13 @@
-"""Bids as they come in by gossip: what this keeper can report, and the bodies it can attach.
+"""The pool of gossiped bids: commitments to report in observations, and revealed bodies.
 
-    "C" ‖ commit ──▶ signature, bonded? ──▶ commitments by (view, bidder)   first one wins
-    "R" ‖ reveal ──▶ one of the commitments we hold? ──▶ body by hash
-    final state ──▶ what is still to be frozen, what is still to be opened ──▶ seen, reported
+    "C" ‖ commit ──▶ valid signature, bonded? ──▶ commitments by (view, bidder); the first counts
+    "R" ‖ reveal ──▶ matches a stored commitment? ──▶ body by hash
+    final state ──▶ rounds still to be frozen or opened ──▶ reported in observations
 
-Bounded by rounds and by bonded bidders; a second, different commitment of a bidder for one view is
-kept out and named. Only what a rule may still use is reported, and of one round only the bidders
-with most at stake: an observation of every member has to fit into one proposal. Knows no sockets: a
-node feeds it frames.
+The pool is bounded by the number of rounds and bonded bidders. A second, different commitment for
+one view is rejected as equivocation. Only bids that a rule can still use are reported, and per
+round only the bidders with the largest bonds, because all members' observations must fit into one
+proposal. The pool does no I/O: the node passes frames to it.
 """
 
 from collections.abc import Callable
@@ -21,24 +21,24 @@ from keeper.snapshot.competition.state import AwardState
 
 COMMIT, REVEAL = b"C", b"R"
 ROUNDS_KEPT = 8
-"""Views whose bids are remembered: two rounds are open at once, the rest is for late views."""
+"""Views whose bids are kept: two rounds are open at once, and the rest covers late views."""
 AHEAD = 4
-"""Views ahead of ours whose bids are taken: others may be a little further."""
+"""Views ahead of this node's for which bids are accepted, because peers may be slightly ahead."""
 
 
 class BidPool:
-    """What was heard of the rounds that are still open."""
+    """The bids received for the open rounds."""
 
     def __init__(
         self, network: bytes, epoch: int, config: bytes, stake: Callable[[bytes], int]
     ) -> None:
-        """Begin an epoch.
+        """Start an empty pool for an epoch.
 
         Args:
-            network: its id.
-            epoch: of the committee that bids are signed for.
-            config: the same.
-            stake: the bond of a keeper that may compete, in its smallest unit; 0 for all others.
+            network: the network id.
+            epoch: the epoch for which bids are signed.
+            config: the committee for which bids are signed.
+            stake: returns an eligible keeper's bond in its smallest unit, and 0 for all others.
         """
         self._network, self._epoch, self._config = network, epoch, config
         self._stake = stake
@@ -49,11 +49,11 @@ class BidPool:
         self.view = 0
 
     def advance(self, view: int, state: AwardState) -> None:
-        """Forget rounds that a final view has left behind.
+        """Drop the rounds that a finalized view has closed.
 
         Args:
-            view: the final view.
-            state: the competition's state after it.
+            view: the finalized view.
+            state: the auction state after it.
         """
         if view < self.view:
             return
@@ -72,7 +72,7 @@ class BidPool:
         self._bodies = {k: v for k, v in self._bodies.items() if v[0] >= oldest}
 
     def take(self, frame: bytes) -> Reason | None:
-        """Take a frame of the bids topic; return why it was not taken, or None."""
+        """Add a frame of the bids topic; return the reason if it is rejected, or None."""
         match frame[:1]:
             case b"C":
                 return self._commit(frame[1:])
@@ -112,9 +112,9 @@ class BidPool:
         return None
 
     def seen(self, most: int = MAX_SEEN) -> tuple[tuple[SeenCommitment, ...], tuple[bytes, ...]]:
-        """Return what an observation reports: commitments to freeze, hashes of bodies to open.
+        """Return the commitments to freeze and the hashes of bodies to open, for an observation.
 
-        Where there are more than `most`, those of the oldest rounds stay out.
+        If there are more than `most`, those of the oldest rounds are left out.
         """
         rounds: dict[int, list[SeenCommitment]] = {}
         for (view, bidder), commitment in self._commitments.items():

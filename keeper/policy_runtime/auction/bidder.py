@@ -1,13 +1,13 @@
-"""The bidder's side: what one keeper commits to, reveals, and keeps in reserve.
+"""One keeper's side of the commit-reveal auction: commitments, reveals and reserved funds.
 
-    decisions of the policy ─▶ commit(view) ─▶ Commit to gossip
-    next state: our commitment frozen ─▶ follow ─▶ body to gossip
-    state after: award names us first ─▶ follow ─▶ Won      otherwise the reserve is free again
+    the policy's decisions ─▶ commit(view) ─▶ gossip the commitment
+    next state: our commitment is frozen ─▶ follow ─▶ gossip the body
+    state after that: an award ranks us first ─▶ follow ─▶ won; otherwise release the reservation
 
-Bond and capital are reserved when the bid is made, so two rounds in flight never promise the same
-dollar; a bid that does not fit is left out, open tasks and best profit first. What an open round
-asks for already comes last: rounds overlap, and together they cover more than a vector holds. A
-pure state machine: salts and signatures are handed in.
+Bond and capital are reserved when a bid is made, so two open rounds never count on the same funds.
+Bids are chosen by open tasks first, then by profit, and a bid that does not fit is left out.
+Subjects already bid for in an open round come last, so that overlapping rounds cover more than one
+vector can hold. This is a pure state machine: salts and signatures are passed in.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -28,20 +28,21 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import bond_lock
 
 MAX_ROUNDS = 8
-"""Commitments kept for reveal: two rounds are open at once, the rest waits for late views."""
+"""Commitments kept for their reveal: two rounds are open at once, and the rest covers late views.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class DesiredBid:
-    """What a policy would do: bid at most `price` µUSD for a subject.
+    """A bid that a policy wants to make: at most `price` µUSD for a subject.
 
     Args:
-        subject: of `Target.subject`.
+        subject: see `Target.subject`.
         price: the bid, µUSD.
-        value: notional it would close, µUSD: what the bond lock follows.
-        capital: µUSD of own funds it would need until it is settled.
-        profit: µUSD expected after everything but the price.
-        standing: whether the position is only near liquidation: open tasks are bid for first.
+        value: the notional that it would close, µUSD. It determines the bond lock.
+        capital: µUSD of own funds that it needs until it is settled.
+        profit: the expected µUSD after all costs except the price.
+        standing: whether the position is only near liquidation. Open tasks take priority.
         payee: for an order, the address that its fill pays; empty for a liquidation.
     """
 
@@ -80,10 +81,11 @@ class Certification:
 
 @dataclass(slots=True)
 class Bidder:
-    """One keeper's bids in flight.
+    """One keeper's open bids.
 
-    Invariants: for every view at most one vector is ever signed; what is reserved covers every bid
-    that may still win and every award held.
+    Invariants: at most one vector is ever signed per view; the reservations cover every bid that
+    may
+    still win and every award held.
     """
 
     network: bytes
@@ -101,7 +103,7 @@ class Bidder:
     """Bids on open tasks that the latest `commit` left out for lack of bond or capital."""
 
     def recall(self, vector: BidVector) -> None:
-        """Take up a vector that an earlier life of this keeper committed to."""
+        """Restore a vector that an earlier run of this keeper committed to."""
         self.vectors[vector.view] = vector
         self.last_view = max(self.last_view, vector.view)
 
@@ -110,9 +112,9 @@ class Bidder:
         return {bid.subject for vector in self.vectors.values() for bid in vector.offers}
 
     def reserved(self) -> Reservation:
-        """Return what open rounds and held awards may need.
+        """Return the funds that open rounds and held awards may need.
 
-        Two rounds may ask for the same subject, which can be won once: the larger counts.
+        Two rounds may bid for the same subject, which can be won only once, so the larger counts.
         """
         worst: dict[bytes, Reservation] = dict(self.held)
         for asked in self.asked.values():
@@ -131,14 +133,14 @@ class Bidder:
         salt: bytes,
         sign: Callable[[bytes], bytes],
     ) -> Commit | None:
-        """Return the signed commitment of a round, or None when no wish fits or it was made.
+        """Return the signed commitment for a round; None if no bid fits or it already has one.
 
         Args:
-            view: the round that the state collects for.
-            wishes: what the policy would do.
-            available: bond units and µUSD before anything this bidder reserved.
+            view: the round that is collecting commitments.
+            wishes: the bids that the policy wants.
+            available: bond units and µUSD, before this bidder's reservations.
             salt: 32 fresh random bytes.
-            sign: 64-byte signature of a digest by the bidder's key.
+            sign: returns the bidder's 64-byte signature of a digest.
         """
         self.unfunded = []
         if view <= self.last_view:
@@ -148,30 +150,30 @@ class Bidder:
         bids: list[Bid] = []
         asked: dict[bytes, Reservation] = {}
 
-        def rank(wish: DesiredBid) -> tuple[bool, bool, bool, int, bytes]:
-            again = wish.subject in asked_before
-            return wish.standing, bool(wish.payee), again, -wish.profit, wish.subject
+        def rank(desired: DesiredBid) -> tuple[bool, bool, bool, int, bytes]:
+            again = desired.subject in asked_before
+            return desired.standing, bool(desired.payee), again, -desired.profit, desired.subject
 
-        for wish in sorted(wishes, key=rank):
-            row = Bid(PAYEE + wish.payee, 0)
-            rows = [row] if wish.payee and row not in bids else []
+        for desired in sorted(wishes, key=rank):
+            row = Bid(PAYEE + desired.payee, 0)
+            rows = [row] if desired.payee and row not in bids else []
             if len(bids) + len(rows) >= MAX_BIDS:
                 continue
-            lock = order_lock if wish.payee else bond_lock
-            need = Reservation(lock(wish.value, wish.price, self.parameters), wish.capital)
+            lock = order_lock if desired.payee else bond_lock
+            need = Reservation(lock(desired.value, desired.price, self.parameters), desired.capital)
             fits = (
                 used.bond + need.bond <= available.bond
                 and used.capital + need.capital <= available.capital
             )
-            if wish.subject in asked or wish.subject in self.held:
+            if desired.subject in asked or desired.subject in self.held:
                 continue
             if not fits:
-                if not wish.standing and wish.subject not in asked_before:
-                    self.unfunded.append(wish)
+                if not desired.standing and desired.subject not in asked_before:
+                    self.unfunded.append(desired)
                 continue
             used = used + need
-            bids += [Bid(wish.subject, wish.price), *rows]
-            asked[wish.subject] = need
+            bids += [Bid(desired.subject, desired.price), *rows]
+            asked[desired.subject] = need
         if not bids:
             return None
         vector = make_vector(view, self.address, bids, salt)
@@ -232,7 +234,7 @@ class Bidder:
         return found
 
     def _hold(self, won: Sequence[OpenAward]) -> None:
-        """Keep the reserve of awards held, and free that of awards that ended."""
+        """Keep the reservations of held awards, and release those of ended ones."""
         held = {}
         for award in won:
             subject = award.task.target.subject

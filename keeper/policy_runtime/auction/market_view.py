@@ -1,11 +1,11 @@
-"""What a policy is shown of the network: a final snapshot, and this keeper's own books.
+"""Build a policy's market view from a finalized snapshot and this keeper's own funds.
 
     snapshot ─▶ accounts near liquidation, prices, breakers ─┐
-    competition ─▶ open tasks, free bond                     ├─▶ MarketView
-    own purse ─▶ inventory      chain fees, coin ─▶ gas ─────┘
+    auction state ─▶ open tasks, free bond                   ├─▶ MarketView
+    own account ─▶ inventory      chain fees ─▶ gas prices ──┘
 
-What is not known is left out, never guessed: a policy refuses what it has no price for. Subjects,
-not tasks, are what bids name, so they are what the policy is given as task ids.
+Unknown values are omitted, never estimated, and a policy skips tasks that it has no price for. Bids
+refer to subjects, so the policy receives subjects as its task ids.
 """
 
 import math
@@ -31,16 +31,17 @@ from keeper.venues.port import gas_of
 from policies import api
 
 BONUS_FIELD = 7
-"""Of the struct `Market` in Perps.vy; that of release 0.1.0 is shorter, and begins alike."""
+"""The field index in the struct `Market` of Perps.vy. Release 0.1.0 has the same index."""
 GAS_UNITS = 400_000
-"""What an execution costs at most, for the policy's estimate."""
+"""An upper bound for the gas of an execution, for the policy's estimate."""
 LOOK_S = 10.0
-"""Between two looks at a chain's fees: a base fee rises by an eighth a block at most, and Ethereum
-makes one in this time."""
+"""The poll interval for a chain's fees: about one Ethereum block, in which the base fee rises by
+at most an eighth.
+"""
 REFRESH_S = 0.5
 """How long the first bid after a pause waits for fresh fees."""
 FEES_KEPT_S = 30.0
-"""Age at which a chain's fees are no longer believed: then no policy bids there."""
+"""The age at which a chain's fees are stale, after which no policy bids on that chain."""
 
 
 Place = tuple[ChainId, bytes, bytes]
@@ -50,12 +51,12 @@ Place = tuple[ChainId, bytes, bytes]
 async def bonuses_of(
     network: NetworkSpec, chain: Chain, markets: Collection[bytes]
 ) -> dict[Place, int]:
-    """Return what the reference venue of a chain pays for closing each market, ppm; fixed for ever.
+    """Return the fixed liquidation bonus of each market at a chain's reference venue, in ppm.
 
-    Venues that go by seconds pay what the award names: nothing is to be asked there.
+    Venues of the `SECONDS` generation pay the bonus in the award, so they are not queried.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
+        RemoteFault: the chain cannot be read.
     """
     spec = network.chain(chain.id)
     venue = spec.contract("Perps")
@@ -72,13 +73,13 @@ async def bonuses_of(
 
 
 class ExecutionCosts:
-    """What gas costs on every chain, and what its venue pays, as far as it is known.
+    """The known gas prices and liquidation bonuses of every chain.
 
     Args:
         network: the descriptor.
-        chains: asked for their fees and terms.
-        coins: per chain the market whose price is its native coin's.
-        markets: whose terms are asked.
+        chains: queried for fees and bonuses.
+        coins: the market that prices each chain's native token.
+        markets: the markets whose bonuses are read.
     """
 
     def __init__(
@@ -124,7 +125,7 @@ class ExecutionCosts:
             await rest(LOOK_S)
 
     async def look(self, chain: Chain) -> None:
-        """Ask one chain; what it said before ages while it does not answer."""
+        """Read one chain's fees. If it does not respond, the previous value ages."""
         try:
             found = await gas_of(chain, 0)
         except RemoteFault:
@@ -132,12 +133,12 @@ class ExecutionCosts:
         self._seen[chain.id] = found.price_wei, trio.current_time()
 
     def coin_price(self, chain: ChainId, snapshot: Snapshot) -> int:
-        """Return the agreed price of a chain's coin in 10**-8 USD, or 0 where there is none."""
+        """Return the agreed price of a chain's native token in 10**-8 USD, or 0 if unknown."""
         price = snapshot.book.prices.get(self._coins.get(chain, b""))
         return 0 if price is None or price.stale else price.price_e8
 
     def gas(self, snapshot: Snapshot) -> tuple[api.Gas, ...]:
-        """Return the gas prices of chains whose fees and coin are known."""
+        """Return the gas prices of chains with known fees and a known native token price."""
         now = self._wanted_at = trio.current_time()
         found = []
         for chain, (price_wei, seen_at) in sorted(self._seen.items()):
@@ -157,17 +158,17 @@ def market_view(
     purse: bytes,
     watched: Collection[bytes] = (),
 ) -> api.MarketView:
-    """Return the view of a final snapshot.
+    """Return the market view of a finalized snapshot.
 
     Args:
         setting: the epoch's constants.
-        snapshot: the final view.
-        tasks: what may be bid for.
-        gas: per chain where it is known.
-        bonuses: what venues pay, ppm, where it is known.
-        bond_free: of this keeper, in the bond's smallest unit.
-        purse: this keeper's own account: its collateral is its inventory.
-        watched: accounts to show however well they are.
+        snapshot: the finalized view.
+        tasks: the tasks open for bids.
+        gas: the known gas prices per chain.
+        bonuses: the known liquidation bonuses, ppm.
+        bond_free: this keeper's free bond, in its smallest unit.
+        purse: this keeper's margin account, whose collateral is its inventory.
+        watched: accounts to include regardless of their health.
     """
     parameters = snapshot.parameters(setting)
     margin, per_unit = parameters.margin, parameters.competition.bond_per_unit
@@ -209,10 +210,10 @@ def wishes_of(
     tasks: Mapping[bytes, LiquidationTask],
     standing: Collection[bytes] = (),
 ) -> list[DesiredBid]:
-    """Return what to bid as a policy asks: for tasks there are, from nothing to the agreed bonus.
+    """Convert a policy's acts into bids for existing tasks, priced from 0 to the agreed bonus.
 
-    The venue may pay more than that least bonus, but a bid above it is refused by the rules; and a
-    policy is a stranger's code, whose price may be any number.
+    The venue may pay more than this minimum bonus, but the rules reject a higher bid. A policy is
+    untrusted code, so its price may be any number.
     """
     found = []
     for act in decisions:

@@ -1,11 +1,11 @@
-"""Between the certified state and a policy: views out, bids in.
+"""Connect the certified state to the liquidation policy, and publish its bids.
 
-    final snapshot ─▶ MarketView ─▶ policy's process ─▶ Act ─▶ wishes ─▶ Bidder ─▶ commit ─▶ gossip
-    next states ──────────────────▶ Bidder.follow ─▶ reveal ─▶ gossip
+    finalized snapshot ─▶ MarketView ─▶ policy process ─▶ Act ─▶ Bidder ─▶ commit ─▶ gossip
+    later states ───────▶ Bidder.follow ─▶ reveal ─▶ gossip
 
-The policy sees the newest view only; a slow one misses views, never delays them. Beside open tasks
-it is given the positions near liquidation, as the tasks they would be. The filler's bids for orders
-go into the same commitment, because a keeper may make only one in a round.
+The policy sees only the latest view, so a slow policy misses views but never delays them. Besides
+open tasks, it receives the positions near liquidation as the tasks that they would become. The
+filler's bids for orders share the commitment, because a keeper may make only one per round.
 """
 
 from collections import deque
@@ -138,7 +138,7 @@ class AuctionRunner:
         self._offer_body(body)
         self._parts.recorder.on_reveal(body)
 
-    def _say(self, kind: bytes, body: bytes) -> None:
+    def _publish(self, kind: bytes, body: bytes) -> None:
         frame = kind + body
         self.hearing.take(frame)
         if kind == REVEAL:
@@ -159,13 +159,13 @@ class AuctionRunner:
             self.bonded.set()
         state = decode_state(snapshot.book.rules["award"])
         if not self._followed:
-            # an earlier life may have committed in the round that is open now, and lost its disk
+            # An earlier run may have committed in the open round and then lost its disk.
             newest = max(self.bidder.last_view, state.collecting)
             self.bidder.last_view, self._followed = newest, True
         self.hearing.advance(view, state)
         reveals, _ = self.bidder.follow(view, state)
         for body in reveals:
-            self._say(REVEAL, body)
+            self._publish(REVEAL, body)
         self._report_uncertified(state)
         self._on_state(state)
         self._newest = snapshot
@@ -193,7 +193,7 @@ class AuctionRunner:
                     self._parts.recorder.put(entry)
 
     def _offered(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
-        """Return what can be bid for: open tasks, and what may become one and is not awarded."""
+        """Return the open tasks, plus unawarded positions that may become tasks."""
         taken = {task.target for task in state.tasks} | {
             award.task.target for award in state.awards
         }
@@ -257,14 +257,14 @@ class AuctionRunner:
 
     @property
     def _bids_aloud(self) -> bool:
-        """Whether others hear of bids: not of a policy that its node lets go less far.
+        """Whether bids are published. They are not if the policy's mode is below the node's.
 
-        It might win, and nobody would execute what the node's bond stands for.
+        Such a bid could win, and the node would forfeit its bond for not executing the award.
         """
         return self._mode is self._parts.executor.mode and self._mode in (Mode.DRY, Mode.LIVE)
 
     async def on_award_run(self, award: OpenAward, rank: int, outcome: Ended) -> None:
-        """Write down what became of an award that this keeper carried out."""
+        """Record the outcome of an award that this keeper executed."""
         newest, chain = self._newest, award.task.target.chain
         coin = 0 if newest is None else self.costs.coin_price(chain, newest)
         await self._parts.recorder.on_award_run(award, rank, outcome, coin)
@@ -273,12 +273,12 @@ class AuctionRunner:
         bond = self._bonds.get(self._parts.keys.address)
         if bond is None or not self._collecting:
             return
-        wishes = wishes_of(decisions, self._tasks, self._standing)
+        desired_bids = wishes_of(decisions, self._tasks, self._standing)
         if self._mode is Mode.OFF or (orders and not self._bids_aloud):
-            wishes = []
+            desired_bids = []
         commit = self.bidder.commit(
             self._collecting,
-            [*wishes, *orders],
+            [*desired_bids, *orders],
             Reservation(bond.free, 0),
             self._parts.random_bytes(32),
             self._signer.sign,
@@ -286,12 +286,12 @@ class AuctionRunner:
         if left_out := self.bidder.unfunded:
             self.unfunded += len(left_out)
             log.info("bids_exceed_bond", bids=len(left_out), bond_wei=bond.free)
-            for wish in left_out:
-                entry = UncertifiedBid(self._collecting, wish.subject, wish.price, UNFUNDED)
+            for desired in left_out:
+                entry = UncertifiedBid(self._collecting, desired.subject, desired.price, UNFUNDED)
                 self._parts.recorder.put(entry)
         if commit is not None and (self._bids_aloud or orders):
             vector = self.bidder.vectors[commit.view]
             await trio.to_thread.run_sync(self._book.keep, commit.epoch, vector)
             self.bids += 1
             self._bids_total.inc()
-            self._say(COMMIT, commit.encode())
+            self._publish(COMMIT, commit.encode())

@@ -1,8 +1,8 @@
-"""Bids that this keeper committed to, on disk before anybody hears of them.
+"""Store this keeper's bids durably before their commitment is published.
 
-    vector ─▶ durable row ─▶ commitment to gossip ─ crash ─▶ load ─▶ revealed when it is frozen
+    vector ─▶ durable row ─▶ gossip the commitment ─ crash ─▶ load ─▶ reveal once it is frozen
 
-A commitment that is not opened costs a penalty, so a restart must not forget what was promised.
+An unrevealed commitment is penalized, so a restart must not lose its vector.
 """
 
 from keeper.common.store import Store
@@ -23,7 +23,7 @@ class BidStorage:
         )
 
     def keep(self, epoch: int, vector: BidVector) -> None:
-        """Write a vector down; it is on disk when this returns. Old ones are forgotten."""
+        """Store a vector durably, and delete old ones."""
         with self._store.durable() as rows:
             place = (epoch, vector.view)
             rows.execute("INSERT OR REPLACE INTO bids VALUES (?, ?, ?)", (*place, vector.encode()))

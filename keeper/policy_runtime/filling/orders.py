@@ -19,7 +19,7 @@ from keeper.snapshot.settlement.deliverable import Deliverable
 from policies import api
 
 MAX_ORDERS = 256
-"""Orders of one view: those that give most come first, so junk must lock more than they do."""
+"""Orders per view. Those with the largest input come first, so spam must lock more than they do."""
 
 
 def orders_of(
@@ -76,7 +76,7 @@ def needed_ms(
     one: Deliverable,
     now_ms: int,
 ) -> int:
-    """Return until when an account holds that a delivery now would save, or 0."""
+    """Return until when the account that this delivery would save stays healthy, or 0."""
     account = one.order.recipient
     margin, legs = snapshot.margins.get(account), snapshot.legs.get(account, ())
     asset = parameters.margin.asset_of.get(one.asked)

@@ -1,4 +1,4 @@
-"""The filling policy in a node: where the operator named one, on the settlement lane's funds."""
+"""Add the configured filling policy to a node. It uses the settlement account's funds."""
 
 import msgspec
 
@@ -36,7 +36,7 @@ def filler_of(
     costs = auction.costs
 
     async def show(snapshot: Snapshot) -> api.MarketView:
-        """Return the market without accounts: an order says what its account needs."""
+        """Return the market view without accounts; each order carries its account's need."""
         if len(costs.gas(snapshot)) < len(parts.watchers):
             await costs.refresh()
         gas = costs.gas(snapshot)

@@ -1,7 +1,7 @@
-"""What a routing policy is shown of this keeper's own funds and of the lanes between them.
+"""Build the routing policy's view of this keeper's funds and of the lanes between them.
 
-Only lanes between tokens that the network's descriptor names are own lanes: what arrives anywhere
-else is no token that the filling policy, a bid or a repayment could spend.
+Only lanes between tokens in the network descriptor are used. Any other token could not be spent by
+the filling policy, a bid or a repayment.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -20,14 +20,14 @@ from policies import api
 log = structlog.get_logger(__name__)
 
 GAS_UNITS = 300_000
-"""Of an approval and a transfer together, for what a lane is said to cost."""
+"""The gas of an approval and a transfer, for a lane's cost estimate."""
 STOPPED = 2
-"""Level of a breaker that stops."""
-_MOST, _MOST_PLAIN = (1 << 127) - 1, (1 << 63) - 1
+"""The breaker level that stops a lane."""
+_MAX_WIDE, _MAX_INT64 = (1 << 127) - 1, (1 << 63) - 1
 
 
 def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bridge, Crossing]]:
-    """Return the lanes between places of this network; the others are told once, and not used."""
+    """Return the lanes between this network's tokens. Others are logged once and not used."""
     known = {(spec.id, token.asset): token for spec in network.chains for token in spec.tokens}
     found = []
     for bridge in bridges:
@@ -46,7 +46,7 @@ def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bri
 
 
 def decimals_of(network: NetworkSpec, places: Collection[Place]) -> dict[bytes, int]:
-    """Return the decimals of each asset that counts in the same units at all own places."""
+    """Return the decimals of each asset that has the same decimals on all own chains."""
     found: dict[bytes, set[int]] = {}
     for spec in network.chains:
         for token in spec.tokens:
@@ -60,13 +60,13 @@ def _chains_of(crossing: Crossing) -> tuple[ChainId, ChainId]:
 
 
 def named(crossing: Crossing) -> dict[str, Any]:
-    """Return a crossing as a log line names it."""
+    """Return a crossing's log fields."""
     asset = symbol_text(crossing.asset)
     return {"asset": asset, "origin": crossing.origin, "destination": crossing.destination}
 
 
 def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
-    """Return whether a tripped breaker stops a lane: everywhere, an end, its class, or itself."""
+    """Return a predicate: whether a global, chain, class or lane breaker stops a lane."""
     scopes = {row.scope for row in shown.breakers if row.level >= STOPPED}
 
     def stopped(one: Quoted) -> bool:
@@ -78,7 +78,7 @@ def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
 
 
 def coin_cost(gas: api.Gas | None, price: AssetPrice | None, value: int) -> int | None:
-    """Return what a transfer costs in coin, in the asset's unit, rounded up; None if not known."""
+    """Return a transfer's native token cost in the asset's unit, rounded up; None if unknown."""
     if gas is None or price is None or price.price <= 0:
         return None
     wei = value + GAS_UNITS * gas.price_wei
@@ -86,7 +86,7 @@ def coin_cost(gas: api.Gas | None, price: AssetPrice | None, value: int) -> int 
 
 
 def holding(place: Place, one: PlaceInventory, own: int | None) -> api.Holding:
-    """Return a place's row of the inventory; `own` is what own transfers changed there."""
+    """Return a place's inventory row. `own` is the change caused by own transfers."""
     return api.Holding(
         place[0],
         place[1],
@@ -98,7 +98,7 @@ def holding(place: Place, one: PlaceInventory, own: int | None) -> api.Holding:
 
 
 def quote_row(one: Quoted, most: int) -> api.BridgeQuote:
-    """Return a lane as a policy sees it: `most` is what may go over it now."""
+    """Return a lane's quote for the policy. `most` is its current capacity."""
     lane = one.lane
     return api.BridgeQuote(
         lane.bridge,
@@ -106,14 +106,14 @@ def quote_row(one: Quoted, most: int) -> api.BridgeQuote:
         lane.destination,
         lane.asset,
         lane.fee_ppm,
-        min(lane.fee_fixed, _MOST_PLAIN),
+        min(lane.fee_fixed, _MAX_INT64),
         lane.p50_ms,
         lane.p95_ms,
         lane.security.value,
         _wide(most),
-        min(one.coin_cost or 0, _MOST_PLAIN),
+        min(one.coin_cost or 0, _MAX_INT64),
     )
 
 
 def _wide(amount: int) -> api.Wide:
-    return api.Wide(max(min(amount, _MOST), -_MOST))
+    return api.Wide(max(min(amount, _MAX_WIDE), -_MAX_WIDE))

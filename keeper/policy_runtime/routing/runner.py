@@ -1,11 +1,11 @@
-"""The routing policy in a node: own funds moved over configured bridges.
+"""Run the routing policy, which moves this keeper's funds over the configured bridges.
 
-    [bridges.*] ─▶ lanes as final blocks have them ─┐
-    own tokens, and what is on its way ─────────────┴▶ MarketView ─▶ policy's process ─▶ Act
-    Act ─▶ permit ─▶ shipment on disk ─▶ approve ─▶ transfer ─▶ followed until its end is final
+    [bridges.*] ─▶ lanes at finalized blocks ─┐
+    own tokens and transfers in transit ──────┴▶ MarketView ─▶ policy process ─▶ Act
+    Act ─▶ permit ─▶ shipment on disk ─▶ approve ─▶ transfer ─▶ tracked until its end is final
 
-The funds are those of the settlement lane's account, on every chain. Each round reads first and
-decides last, so that a decision knows all that went before it.
+The funds are those of the settlement account on every chain. Each round reads first and decides
+last, so that a decision reflects all earlier ones.
 """
 
 import time
@@ -49,13 +49,14 @@ log = structlog.get_logger(__name__)
 
 KIND = "routing"
 ROUND_S = 5.0
-"""Between two looks: a transfer takes at least so long, and each look asks every bridge."""
+"""The time between rounds. A transfer takes at least this long, and a round queries every bridge.
+"""
 MOST_ACTS = 32
-"""Acts of one view that are looked at: there is one per short place, and few places."""
+"""Acts handled per view. A policy needs one per underfunded chain and asset, and there are few."""
 
 
 class RoutingRunner:
-    """Moves one member's own funds as its policy says, within the operator's limits."""
+    """Moves one keeper's funds as its policy decides, within the operator's limits."""
 
     def __init__(
         self,
@@ -75,23 +76,23 @@ class RoutingRunner:
         clock: Callable[[], float] = time.time,
         round_s: float = ROUND_S,
     ) -> None:
-        """Compose it; nothing runs yet.
+        """Store the dependencies.
 
         Args:
             network: the descriptor.
             executor: sends the transactions.
-            chains: all of the network.
-            bridges: those that the operator configured.
-            policy: chooses.
-            show: makes a view of a snapshot; funds and lanes are added here.
-            account: address that holds the funds, on every chain.
-            limits: the operator's.
-            book: keeps the shipments.
-            promised: what others of this keeper are about to spend from the same account.
-            traffic: what the courier saw of lanes.
-            metrics: the instruments.
-            clock: unix seconds.
-            round_s: between two looks.
+            chains: all chains of the network.
+            bridges: the configured bridges.
+            policy: chooses the transfers.
+            show: builds a market view from a snapshot; funds and lanes are added here.
+            account: the address that holds the funds on every chain.
+            limits: the operator's limits.
+            book: stores the shipments.
+            promised: returns what other components are about to spend from the same account.
+            traffic: the relayer's lane statistics.
+            metrics: the metrics registry.
+            clock: returns unix seconds.
+            round_s: the time between rounds.
         """
         self._executor, self._chains, self._policy = executor, chains, policy
         self._show, self._account, self._limits = show, account, limits
@@ -115,7 +116,7 @@ class RoutingRunner:
         self._newest: Snapshot | None = None
         self.quotes: tuple[api.BridgeQuote, ...] = ()
         """The lanes of the latest round. The filler prices the way back with them."""
-        self._told: set[bytes] = set()
+        self._refused_tasks: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
             "keeper_routing_refused_total", "Acts of the routing policy that were not permitted."
@@ -126,7 +127,7 @@ class RoutingRunner:
         self._newest = snapshot
 
     async def run(self) -> None:
-        """Look, follow and decide until cancelled."""
+        """Run rounds until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._policy.run)
             while True:
@@ -134,7 +135,7 @@ class RoutingRunner:
                 await trio.sleep(self._round_s)
 
     async def _round(self, nursery: trio.Nursery) -> None:
-        """Follow what is on its way; then decide, if there is a view that is new."""
+        """Track the open shipments, then decide if there is a new view."""
         now_ms = int(self._clock() * 1000)
         look = await self.follower.look(now_ms)
         self.follower.deliver(look, nursery)
@@ -164,16 +165,16 @@ class RoutingRunner:
             else:
                 refused.add(act.task)
                 self._refused.inc()
-                if act.task not in self._told:
+                if act.task not in self._refused_tasks:
                     log.warning("routing_act_refused", task=act.task.hex()[:128], error=found)
-        self._told, self._unsent = refused, unsent
+        self._refused_tasks, self._unsent = refused, unsent
 
-    # what a policy is shown, and what its acts are judged by
+    # the policy's view, and the state against which its acts are validated
 
     async def _quotes(
         self, shown: api.MarketView, prices: Mapping[bytes, AssetPrice], look: Look, now_ms: int
     ) -> dict[tuple[bytes, Crossing], Quoted]:
-        """Return every lane that could be asked, as it is now."""
+        """Return the current terms of every lane that could be read."""
         found = {}
         gas = {row.chain: row for row in shown.gas}
         known: dict[tuple[bytes, Crossing], list[Shipment]] = {}
@@ -194,7 +195,7 @@ class RoutingRunner:
         return found
 
     def _prices(self, shown: api.MarketView) -> dict[bytes, AssetPrice]:
-        """Return the prices of assets whose tokens count in the units that the price is of."""
+        """Return the prices of assets whose token decimals match the price's decimals."""
         return {
             row.market: AssetPrice(row.price, row.decimals)
             for row in shown.prices
@@ -249,18 +250,18 @@ class RoutingRunner:
         return permit(board, act.task, steps, act.ttl_ms, act.why)
 
     def status(self) -> dict[str, Any]:
-        """Return what is shown of own transfers."""
+        """Return the routing section of the status."""
         return {
             "account": self._account,
             "lanes": len(self._lanes),
-            "refused": len(self._told),
+            "refused": len(self._refused_tasks),
             "shipments": self.follower.status(int(self._clock() * 1000)),
         }
 
     # sending
 
     async def _rehearse(self, found: Permit) -> None:
-        """Say what would be sent, once as long as it is asked for; in dry mode, try its start."""
+        """Log a transfer that is not sent. In dry mode, also simulate its first call."""
         one, mode, result = found.shipment, self._executor.mode, "recorded"
         if mode is Mode.DRY:
             first = found.sends[0]
@@ -277,7 +278,7 @@ class RoutingRunner:
         )  # fmt: skip
 
     async def _send(self, found: Permit) -> None:
-        """Bring the transactions in order; what becomes of the last one is the follower's."""
+        """Send the transactions in order. The tracker follows the outcome of the last one."""
         one = found.shipment
         try:
             head = await self._chains[one.crossing.origin].head()
@@ -308,11 +309,11 @@ def routing_of(
     promised: Callable[[], Mapping[Place, int]],
     traffic: LaneTraffic,
 ) -> RoutingRunner | None:
-    """Return what moves this keeper's own funds, or None where the operator named no policy.
+    """Return the routing runner, or None if no routing policy is configured.
 
     Raises:
-        LookupError: there is no such policy.
-        ConfigError: a bridge's section cannot be used.
+        LookupError: the policy does not exist.
+        ConfigError: a bridge section is invalid.
     """
     name = config.policies.get(KIND)
     if name is None:
@@ -320,7 +321,7 @@ def routing_of(
     bridges = bridges_of(config.bridges, parts.network.id, str(config.home / "keeper.toml"))
 
     def show(snapshot: Snapshot) -> api.MarketView:
-        """Return the market without accounts: funds are moved for what leaves places."""
+        """Return the market view without accounts, which routing does not use."""
         gas = costs.gas(snapshot)
         return market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
 

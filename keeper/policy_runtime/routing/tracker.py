@@ -1,12 +1,13 @@
-"""Follows this keeper's own transfers: one look at all of them, what it changes, and what is said.
+"""Track this keeper's bridge transfers: poll them all, store their state changes, and report.
 
-    executor's tasks ─▶ receipts ─▶ what bridges say was sent ─┐
-    newest heads ─▶ balances, stages ──────────────────────────┼─▶ Facts ─▶ advance ─▶ disk
-    final blocks ─▶ stages ─▶ logs that prove the delivery ────┘
+    executor's tasks ─▶ receipts ─▶ the bridges' send events ──┐
+    latest heads ─▶ balances, stages ──────────────────────────┼─▶ Facts ─▶ advance ─▶ disk
+    finalized blocks ─▶ stages ─▶ logs that prove the delivery ┘
 
-Balances and stages are read at the same blocks, so that funds are in one place or on their way,
-never both; and a bridge's word that it delivered counts only with the token's own log of it. A
-chain that cannot be asked shows nothing new, and hides nothing of the others.
+Balances and stages are read at the same blocks, so funds never count both as held and as in
+transit.
+A bridge's report of a delivery counts only with the token's own transfer log. An unreachable chain
+yields no update and does not affect the others.
 """
 
 from collections.abc import Mapping, Sequence
@@ -47,20 +48,21 @@ from keeper.transactions.request import TaskState as TaskState
 log = structlog.get_logger(__name__)
 
 GRACE_MS = 10_000
-"""Time from a shipment's decision to its task, before it counts as never sent: the journal writes
-in milliseconds, also for a sender that was cancelled meanwhile."""
-SEARCH_MS, MOST_SEARCH_MS = 5_000, 600_000
-"""Pause after a search of logs that did not show a delivery; doubled each time, up to the other."""
+"""A shipment without a task this long after its decision counts as never sent. The journal writes
+within milliseconds, even if the sender was cancelled.
+"""
+SEARCH_MS, MAX_SEARCH_MS = 5_000, 600_000
+"""The first and the longest pause after a log search without a delivery; it doubles each time."""
 SHOWN = 20
 """Shipments in the status."""
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What one look found.
+    """The result of one poll.
 
     Args:
-        heads, finals: newest and newest final block of the chains that answered.
+        heads, finals: the latest and the latest finalized block of each responding chain.
         balances: of own tokens at the heads.
         facts: of open shipments, by id.
     """
@@ -73,24 +75,24 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class _Mined:
-    """What executor and origin say of one shipment's main transaction."""
+    """The executor's task and the origin's receipt for a shipment's main transaction."""
 
     task: LedgerTask | None
     receipt: Receipt | None
 
 
 class ShipmentFollower:
-    """All shipments of this keeper, and what became of them.
+    """All shipments of this keeper and their states.
 
     Args:
-        executor: has their tasks.
-        chains: all of the network.
-        bridges: those that are configured.
-        account: whose transfers these are.
-        limits: when one is late, and how long ended ones count.
-        book: where they are kept.
-        tokens: address of the token at every own place.
-        metrics: the instruments.
+        executor: holds their tasks.
+        chains: all chains of the network.
+        bridges: the configured bridges.
+        account: the sender and receiver.
+        limits: define when a shipment is late, and how long ended ones count.
+        book: stores the shipments.
+        tokens: the token address for each own chain and asset.
+        metrics: the metrics registry.
     """
 
     def __init__(
@@ -119,34 +121,34 @@ class ShipmentFollower:
         self._effects: dict[bytes, tuple[int, int]] | None = None
         self._places: dict[bytes, int] = {}
         self._searches: dict[bytes, tuple[int, int]] = {}
-        self._troubles: dict[bytes, str] = {}
+        self._errors: dict[bytes, str] = {}
         self._ended = metrics.counter(
             "keeper_shipments_total", "Own transfers over bridges by how they ended.", ("state",)
         )
-        self._open = metrics.gauge("keeper_shipments_open", "Own transfers on their way.")
+        self._open = metrics.gauge("keeper_shipments_open", "Own transfers in transit.")
         self._late = metrics.gauge(
             "keeper_shipments_late",
-            "Own transfers that take too long or are not as they should be.",
+            "Own transfers that are overdue or inconsistent.",
         )
 
     @property
     def shipments(self) -> tuple[Shipment, ...]:
-        """Return what is kept, in the order it was decided."""
+        """The stored shipments, in the order of their decisions."""
         return tuple(self._kept.values())
 
     async def begin(self, one: Shipment) -> None:
-        """Write a shipment down; only then may anything of it be sent."""
+        """Store a shipment. This must happen before any of its transactions is sent."""
         await trio.to_thread.run_sync(self._book.put, one)
         self._kept[one.id] = one
         self._sending.add(one.id)
         self._watched.add(one.id)
 
     def handed_over(self, one: Shipment) -> None:
-        """Nothing more will be brought for a shipment: from now on its task is what counts."""
+        """Record that sending has finished, so that the executor's task now decides its state."""
         self._sending.discard(one.id)
 
     def leaving(self) -> dict[Place, int]:
-        """Return what is about to leave places, and is still in their balances."""
+        """Return the amounts that are about to leave but are still in the balances."""
         found: dict[Place, int] = {}
         for shipment in self._kept.values():
             if shipment.open and shipment.left_ms == 0:
@@ -154,9 +156,9 @@ class ShipmentFollower:
         return found
 
     def doubt(self, bridge: Bridge) -> str:
-        """Return why nothing more should go over a bridge: a transfer that is late, or wrong.
+        """Return why a bridge must not be used: a late or inconsistent transfer. Or "".
 
-        A bridge that keeps what it is given would otherwise be given it again.
+        Otherwise a bridge that fails to deliver would keep receiving funds.
         """
         for shipment in self._kept.values():
             if shipment.open and shipment.told and self._bridge(shipment) is bridge:
@@ -164,9 +166,9 @@ class ShipmentFollower:
         return ""
 
     def news(self, look: Look) -> dict[Place, int] | None:
-        """Return what shipments brought to places since this was last asked, less what they took.
+        """Return the net change that shipments caused per place since the last call.
 
-        None the first time: what they did before this node's present life is not known here.
+        The first call returns None, because changes before this run are unknown.
         """
         before, found = self._effects, dict[Place, int]()
         now = {
@@ -189,21 +191,22 @@ class ShipmentFollower:
                 stage = look.facts.get(one.id, NOTHING).newest
                 nursery.start_soon(self._attested.advance, one, bridge, stage)
 
-    # a look
+    # polling
 
     async def look(self, now_ms: int) -> Look:
-        """Look at everything once, and write what changed."""
+        """Poll all shipments once, and store their changes."""
         heads = await read_heads(self._chains)
         finals = await read_heads(self._chains, Level.FINAL)
-        going = [shipment for shipment in self._kept.values() if shipment.open]
-        mined = {shipment.id: await self._mined(shipment) for shipment in going}
+        open_shipments = [shipment for shipment in self._kept.values() if shipment.open]
+        mined = {shipment.id: await self._mined(shipment) for shipment in open_shipments}
         transfers = {
-            shipment.id: self._transfer(shipment, mined[shipment.id].receipt) for shipment in going
+            shipment.id: self._transfer(shipment, mined[shipment.id].receipt)
+            for shipment in open_shipments
         }
-        newest, balances = await self._at(heads, going, transfers, self._tokens)
-        final, _ = await self._at(finals, going, transfers, {})
+        newest, balances = await self._at(heads, open_shipments, transfers, self._tokens)
+        final, _ = await self._at(finals, open_shipments, transfers, {})
         facts = {}
-        for shipment in going:
+        for shipment in open_shipments:
             sent, there = transfers[shipment.id], shipment.crossing.destination
             known = self._facts(shipment, mined[shipment.id], heads, now_ms)
             known = replace(known, newest=newest[shipment.id], final=final[shipment.id])
@@ -214,18 +217,18 @@ class ShipmentFollower:
                 paid = await self._shown(shipment, sent, finals.get(there), now_ms)
                 known = replace(known, paid=paid)
             facts[shipment.id] = known
-        await self._take(going, facts, transfers, now_ms)
+        await self._take(open_shipments, facts, transfers, now_ms)
         return Look(heads, finals, balances, facts)
 
     async def _mined(self, one: Shipment) -> _Mined:
-        """Ask the executor and, until the transfer is known, the origin."""
+        """Get the executor's task and, until the transfer is known, the origin's receipt."""
         task = await self._executor.look(one.main_key)
         if one.transfer is not None or task is None or not task.attempts:
             return _Mined(task, None)
         hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
         try:
             receipts = await self._chains[one.crossing.origin].receipts(hashes)
-        except (RemoteFault, KeyError):  # away, or no chain of the network any more
+        except (RemoteFault, KeyError):  # unreachable, or no longer in the network
             return _Mined(task, None)
         return _Mined(task, next((receipt for receipt in receipts if receipt is not None), None))
 
@@ -262,7 +265,7 @@ class ShipmentFollower:
     async def _at(
         self,
         heads: Mapping[ChainId, BlockRef],
-        going: Sequence[Shipment],
+        open_shipments: Sequence[Shipment],
         transfers: Mapping[bytes, Transfer | None],
         tokens: Mapping[Place, bytes],
     ) -> tuple[dict[bytes, Stage], dict[Place, int]]:
@@ -271,7 +274,7 @@ class ShipmentFollower:
         own = balance_of(self._account)
         reads = [BridgeRead(place[0], Call(tokens[place], own)) for place in places]
         asked: list[tuple[Shipment, Bridge, Transfer, int]] = []
-        for shipment in going:
+        for shipment in open_shipments:
             bridge, transfer = self._bridge(shipment), transfers[shipment.id]
             if bridge is not None and transfer is not None:
                 mine = bridge.arrival_reads(transfer)
@@ -283,11 +286,11 @@ class ShipmentFollower:
             for place, reply in zip(places, replies, strict=False)
             if reply is not None and len(reply) == 32
         }
-        stages = {shipment.id: Stage.SENT for shipment in going}
+        stages = {shipment.id: Stage.SENT for shipment in open_shipments}
         replies = replies[len(places) :]
         for one, bridge, transfer, count in asked:
-            mine_said, replies = replies[:count], replies[count:]
-            known = [reply for reply in mine_said if reply is not None]
+            own_replies, replies = replies[:count], replies[count:]
+            known = [reply for reply in own_replies if reply is not None]
             if len(known) == count:
                 stages[one.id] = bridge.stage(transfer, known)
         return stages, balances
@@ -295,10 +298,10 @@ class ShipmentFollower:
     async def _shown(
         self, one: Shipment, transfer: Transfer | None, last: BlockRef | None, now_ms: int
     ) -> bool | None:
-        """Return whether the logs up to a block prove a delivery; None if that cannot be told.
+        """Return whether the logs up to a block prove a delivery; None if that is unknown.
 
-        The bridge's own logs name the transaction, and the token's log in it shows the payment.
-        What was found is looked for there only; what was not is searched ever more seldom.
+        The bridge's logs identify the transaction, and the token's log in it shows the payment. A
+        found delivery is rechecked only in its block. A missing one is searched with backoff.
         """
         bridge = self._bridge(one)
         if bridge is None or transfer is None or last is None:
@@ -324,16 +327,16 @@ class ShipmentFollower:
         paid = came >= transfer.amount
         if found is not None and paid:
             self._places[one.id] = found.block.number
-        elif self._places.pop(one.id, None) is None:  # and not only taken back since
-            pause_ms = min(max(2 * pause_ms, SEARCH_MS), MOST_SEARCH_MS)
+        elif self._places.pop(one.id, None) is None:  # never found, as opposed to reorged out
+            pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
             self._searches[one.id] = now_ms + pause_ms, pause_ms
         return found is not None and paid
 
-    # what follows from it
+    # state changes
 
     async def _take(
         self,
-        going: Sequence[Shipment],
+        open_shipments: Sequence[Shipment],
         facts: Mapping[bytes, ShipmentFacts],
         transfers: Mapping[bytes, Transfer | None],
         now_ms: int,
@@ -344,37 +347,37 @@ class ShipmentFollower:
             if shipment.state is ShipmentState.FORGOTTEN and shipment.ended_ms == 0
         ]
         self._written_off |= bool(changed)  # what was in flight has not arrived
-        troubles = dict[bytes, str]()
-        for shipment in going:
+        errors = dict[bytes, str]()
+        for shipment in open_shipments:
             after = advance(shipment, facts[shipment.id], transfers[shipment.id], now_ms)
             text = self._trouble(after, facts[shipment.id], now_ms)
             if text:
-                troubles[shipment.id] = text
+                errors[shipment.id] = text
             if text and not after.told:
                 log.warning("shipment_late", trouble=text, **_named(after))
                 after = replace(after, told=True)
             if not after.open:
                 after = replace(after, timed=shipment.id in self._watched)
-                self._tell(after)
+                self._log_end(after)
             if after != shipment:
                 changed.append(after)
         if changed:
             await trio.to_thread.run_sync(lambda: self._book.put(*changed))
             self._kept |= {shipment.id: shipment for shipment in changed}
             self._forget(now_ms)
-        self._troubles = troubles
+        self._errors = errors
         self._open.set(sum(shipment.open for shipment in self._kept.values()))
-        self._late.set(len(troubles))
+        self._late.set(len(errors))
 
     def _trouble(self, one: Shipment, facts: ShipmentFacts, now_ms: int) -> str:
         if one.open and self._bridge(one) is None:
-            return "its bridge is no longer configured, so nobody follows it"
+            return "its bridge is no longer configured, so it is not tracked"
         text = trouble(one, facts, now_ms, self._limits.late_after)
         delay = self._attested.delays.get(one.id)
         return f"{text}; {delay}" if text and delay else text
 
-    def _tell(self, one: Shipment) -> None:
-        """Say how a shipment ended."""
+    def _log_end(self, one: Shipment) -> None:
+        """Log and count the end of a shipment."""
         for held in (self._watched, self._sending):
             held.discard(one.id)
         self._places.pop(one.id, None)
@@ -385,19 +388,19 @@ class ShipmentFollower:
         say("shipment", state=one.state.value, **_named(one))
 
     def _forget(self, now_ms: int) -> None:
-        """Forget what neither a window nor a lane's quantiles need."""
+        """Delete shipments that neither the limit window nor the lane statistics need."""
         if self._book.forget(now_ms - self._limits.window_s * 1000):
             self._kept = {shipment.id: shipment for shipment in self._book.all()}
 
     def status(self, now_ms: int) -> list[dict[str, Any]]:
-        """Return what is under way, and the newest that ended."""
+        """Return the open shipments and the most recently ended ones."""
         rows = sorted(self._kept.values(), key=lambda one: (one.open, one.decided_ms))[-SHOWN:]
         return [
             {
                 **_named(row),
                 "state": row.state.value,
                 "age_s": (now_ms - row.decided_ms) // 1000 if row.open else None,
-                "trouble": self._troubles.get(row.id, ""),
+                "trouble": self._errors.get(row.id, ""),
             }
             for row in reversed(rows)
         ]

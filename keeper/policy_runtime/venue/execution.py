@@ -393,5 +393,5 @@ def checked(work: Callable[[], T]) -> T:
 
 
 def coin_price_of(venue: Venue) -> int:
-    """Return the price of the venue's native coin in 10**-8 USD, as of its last view."""
+    """Return the price of the venue's native token in 10**-8 USD, as of its last view."""
     return venue.coins[venue.chain.id, NATIVE].price_e8

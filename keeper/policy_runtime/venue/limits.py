@@ -29,12 +29,12 @@ def judged(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Act, s
 
 
 def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | None = None) -> str:
-    """Return what is wrong with an act, or an empty text.
+    """Return the reason to reject an act, or an empty text.
 
     Args:
         view: the view that it was decided on.
         act: the act.
-        spent: (chain, asset) → what acts before it repay; this one is added if it is sound.
+        spent: (chain, asset) → the amount that earlier acts repay. A valid act is added.
     """
     spent = {} if spent is None else spent
     task = next((task for task in view.tasks if task.task == act.task), None)
@@ -78,18 +78,18 @@ def _sale_fault(task: Task, step: PlanStep, seized: bytes, prices: Mapping[bytes
         return f"step {step.id!r} is no sale on chain {task.chain}"
     if (blobs.get("asset_in"), blobs.get("asset_out")) != (seized, task.market):
         return f"step {step.id!r} does not sell what was seized for what was repaid"
-    amount, least = int(numbers.get("amount", 0)), int(numbers.get("least_out", 0))
+    amount, min_out = int(numbers.get("amount", 0)), int(numbers.get("least_out", 0))
     sold, bought = prices.get(seized), prices.get(task.market)
     if amount <= 0 or sold is None or bought is None:
         return f"step {step.id!r} sells nothing that has a price"
     worth = amount * sold.price * 10**bought.decimals * (PPM - MAX_LOSS_PPM)
-    if least * bought.price * 10**sold.decimals * PPM < worth:
+    if min_out * bought.price * 10**sold.decimals * PPM < worth:
         return f"step {step.id!r} would sell below the price"
     return ""
 
 
 def most_profit(view: MarketView, act: Act) -> int:
-    """Return µUSD that an act can bring at most: the venue's bonus on what it closes, less fees."""
+    """Return an act's maximum profit in µUSD: the venue's bonus on its size, less fees."""
     task = next(task for task in view.tasks if task.task == act.task)
     price = next((price for price in view.prices if price.market == task.market), None)
     if price is None:

@@ -36,7 +36,7 @@ RETRY_S, MAX_RETRY_S = 2.0, 60.0
 
 
 def auction_of(spec: VenueSpec) -> Auction | None:
-    """Return where a venue's price updates are sold, if its section says so."""
+    """Return the venue's oracle auction, if one is configured."""
     return spec.what.auction if isinstance(spec.what, AaveSpec) else None
 
 

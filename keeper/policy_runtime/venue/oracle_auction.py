@@ -51,16 +51,16 @@ SETTLE_S = 1.0
 RELAY_S = 4.0
 """A third of a slot: an answer that comes later is of no use."""
 SPARE = 2
-"""Times the usual gas that a bid may use, because it cannot be estimated."""
+"""A bid's gas limit as a multiple of the usual gas, because it cannot be estimated."""
 LATE = 2
-"""Blocks after its last that a bid is still looked for: endpoints may be behind."""
+"""Blocks after a bid's last block in which its receipt is still sought, since endpoints may lag."""
 
 
 def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | None:
-    """Return the account that bids; None but in live mode.
+    """Return the bidding account, or None outside live mode.
 
     Raises:
-        ConfigError: the executor sends from it too.
+        ConfigError: the executor also sends from it.
     """
     signer = equip(executor.mode, {account: key}).signers.get(account)
     if signer is None:
@@ -79,10 +79,10 @@ class OracleAuctionBidder:
 
     Args:
         venue: the runner's venue.
-        auction: where to listen and to bid.
-        seat: the policy, with a memory of its own.
-        signer: the account that bids; with None, bids are only counted.
-        bids: those that are out.
+        auction: the event stream and the relay.
+        seat: the policy, with its own state.
+        signer: the bidding account. With None, bids are only counted.
+        bids: stores the open bids.
     """
 
     def __init__(
@@ -210,7 +210,7 @@ class OracleAuctionBidder:
         with trio.fail_after(RELAY_S):
             await self._relay.call("mev_sendBundle", [bundle(update.behind, bid)])
 
-    # what became of bids
+    # outcomes
 
     async def _settle(self, sender: bytes) -> None:
         while True:
@@ -235,7 +235,7 @@ class OracleAuctionBidder:
             self._bids.end(bid)
 
     def _count(self, bid: BundleBid, receipt: Receipt, sender: bytes) -> None:
-        """Count what a bid brought that was mined; one that reverted paid for gas only."""
+        """Count the profit of a mined bid. A reverted one paid only for gas."""
         earned = profit([receipt], sender, self._venue.coins).usd_e6
         if receipt.succeeded:
             earned -= ceil_div(bid.tip * coin_price_of(self._venue), MICRO_PER_WEI)
