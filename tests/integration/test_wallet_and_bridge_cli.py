@@ -1,6 +1,8 @@
 """`keeper bridge` and `keeper wallet` on two local chains with the IDs of Base and Arbitrum."""
 
 import json
+import re
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,12 +11,16 @@ from eth_account import Account
 from typer.testing import CliRunner
 
 from keeper.bridges import known
+from keeper.bridges.port import Crossing
 from keeper.cli.bridge import transfer
 from keeper.cli.main import app
 from keeper.common.errors import LocalError
+from keeper.common.units import symbol
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.contract_harness import ContractHarness
+from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.settings.home import write_settings
 from keeper.transactions import cli_sender
@@ -123,6 +129,22 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
             *withdraw, "--token", "usdc", "--chain", "arbitrum", "--amount", "0.5", typed="y\n"
         )
         assert await usdc[ARBITRUM].call("balanceOf", OUTSIDE) == USD // 2
+
+        # The guard was stopped, and its account removed, before it delivered a transfer.
+        crossing = Crossing(ARBITRUM, BASE, symbol("USDC"))
+        sent = Rescue(
+            bytes(32), bytes(32), RescueMethod.BRING, 2_229 * USD, 0, "", 0, 30, crossing=crossing
+        )
+        with closing(open_store(config.load(path.parent))) as store:
+            store.save([sent])
+            warning = "$2,229 is still in a bridge to base (8453)"
+            assert warning in await run("wallet", "balances")
+            listed = await run(*withdraw, typed="n\n")
+            assert warning in listed
+            assert re.findall(r"guard  (\w+) .*  native", listed) == ["arbitrum"]
+            listed = await run(*withdraw, "--token", "native", typed="n\n")
+            assert re.findall(r"guard  (\w+) .*  native", listed) == ["base", "arbitrum"]
+            store.save([sent.changed(delivered=True)])
         assert [row["error"] for row in await run(*withdraw, "--yes", "--json")] == [""] * 4
         assert await usdc[ARBITRUM].call("balanceOf", OUTSIDE) == 999 * USD
         for row in await run("wallet", "balances", "--json"):

@@ -70,6 +70,7 @@ def _plain(holding: Holding) -> dict[str, Any]:
         "gas_for": holding.purpose,
         "gas_recommended_wei": holding.recommended,
         "gas_missing_wei": holding.shortfall,
+        "incoming_uusd": holding.incoming,
         "error": holding.error,
     }
 
@@ -92,6 +93,8 @@ def _print(holdings: list[Holding]) -> None:
         ]
         print_table(("chain", "native token", "tokens"), rows)
         for one in shown:
+            if one.incoming:
+                out.print(one.incoming_text, markup=False)
             if one.shortfall:
                 out.print(
                     f"Send {amount_text(one.shortfall, 18)} of the native token to this account on"

@@ -1,5 +1,6 @@
 """Read what the keeper's accounts hold on each chain, and how much gas each needs."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
@@ -18,8 +19,11 @@ from keeper.common.hex_input import read_address
 from keeper.common.store import Store
 from keeper.common.text import printable
 from keeper.common.units import ChainId
+from keeper.guard.formatting import dollars
+from keeper.guard.rescue import RescueState
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_quote import GAS as RESCUE_GAS
+from keeper.node.monitoring import gas_balance
 from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.transactions.request import SenderRole
@@ -32,9 +36,12 @@ ACCOUNTS = {
 }
 TRANSFER_GAS = 100_000
 RESERVE = 10
-"""The recommended gas balance pays for this many of an account's most expensive actions."""
+"""The recommended gas balance pays for this many of an account's most expensive actions,
+above the balance at which the keeper raises an alert."""
 _WORK_GAS = 1_000_000
 """Gas budget for one liquidation or one network duty."""
+_MONITORED = ("rescues", "sending funds over a bridge", "network duties", "liquidations")
+"""The purposes for which a running keeper raises an alert about low gas."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +64,7 @@ class Holding:
         purpose: why it needs gas here; empty if it does not.
         recommended: the gas balance for that purpose at the current gas price, in wei.
         error: why the chain could not be read.
+        incoming: the guard's transfers to this chain that were not seen to arrive, in µUSD.
     """
 
     name: str
@@ -67,11 +75,20 @@ class Holding:
     purpose: str = ""
     recommended: int = 0
     error: str = ""
+    incoming: int = 0
 
     @property
     def shortfall(self) -> int:
-        """Wei missing from the recommended gas balance."""
-        return max(self.recommended - self.native, 0)
+        """Wei missing from the recommended gas balance, rounded up."""
+        return _rounded_up(max(self.recommended - self.native, 0))
+
+    @property
+    def incoming_text(self) -> str:
+        """A warning about the funds that are still in a bridge."""
+        return (
+            f"{dollars(self.incoming)} is still in a bridge to {known.chain_name(self.chain)}."
+            " Keep `keeper run` running in live mode, with gas there, until it arrives."
+        )
 
     @property
     def tokens_text(self) -> str:
@@ -111,13 +128,15 @@ def read_holdings(
     extra_tokens: Sequence[bytes] = (),
 ) -> list[Holding]:
     """Return each account's holding on each chain. A chain that fails does not hide the others."""
-    guarded = _guarded_venues(settings)
+    guarded, incoming = _read_guard(settings)
     tokens = {chain: [*_configured_tokens(settings, chain), *extra_tokens] for chain in chains}
     found: dict[ChainId, list[Holding]] = {}
 
     async def read(port: EvmChain) -> None:
         try:
-            found[port.id] = await _read_chain(settings, port, accounts, tokens[port.id], guarded)
+            found[port.id] = await _read_chain(
+                settings, port, accounts, tokens[port.id], guarded, incoming[port.id]
+            )
         except RemoteFault as fault:
             found[port.id] = [
                 Holding(*pair, port.id, error=str(fault)) for pair in accounts.items()
@@ -132,12 +151,21 @@ def read_holdings(
     return [holding for chain in chains for holding in found[chain]]
 
 
-def _guarded_venues(settings: Config) -> set[str]:
+def _read_guard(settings: Config) -> tuple[set[str], Counter[ChainId]]:
+    """Return the guarded venues, and the µUSD that are in a bridge to each chain."""
+    incoming: Counter[ChainId] = Counter()
     path = settings.home / "guard.db"
     if not path.exists():
-        return set()
+        return set(), incoming
     with closing(GuardStore(Store(path, read_only=True))) as store:
-        return {account.venue for account in store.wards()}
+        for one in store.rescues():
+            if (
+                one.state is RescueState.OPEN
+                and one.crossing
+                and not (one.delivered or one.returned)
+            ):
+                incoming[one.crossing.destination] += one.amount
+        return {account.venue for account in store.wards()}, incoming
 
 
 def _configured_tokens(settings: Config, chain: ChainId) -> list[bytes]:
@@ -191,6 +219,7 @@ async def _read_chain(
     accounts: Mapping[str, bytes],
     tokens: Sequence[bytes],
     guarded: set[str],
+    incoming: int,
 ) -> list[Holding]:
     at = (await port.head()).ref
     tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, port, guarded, at)]))
@@ -209,8 +238,11 @@ async def _read_chain(
     found = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
         holding = Holding(name, account, port.id, native, tuple(held[name]))
+        holding = replace(holding, incoming=incoming if name == "guard" else 0)
         purpose, gas, actions = _gas_need(settings, holding, guarded)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
+        if purpose in _MONITORED:
+            wei += gas_balance.FEW * gas_balance.GAS * (2 * fees.base + fees.tip)
         found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
     return found
 
@@ -231,6 +263,8 @@ def _gas_need(settings: Config, holding: Holding, guarded: set[str]) -> tuple[st
         origins = {way.origin for one in bridges_of_home(settings) for way in one.crossings()}
         if holding.chain in origins:
             return "sending funds over a bridge", SEND_GAS, RESERVE
+    if holding.incoming:
+        return "delivering a transfer", DELIVERY_GAS, RESERVE
     if not settings.alone:
         return "network duties", _WORK_GAS, RESERVE
     liquidates = settings.modes.get("liquidation") != "off"

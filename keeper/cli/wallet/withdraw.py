@@ -78,26 +78,31 @@ def withdraw(
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
         console(err=True).print(f"{known.chain_name(chain_id)} was not read: {error}", markup=False)
+    awaited = [holding for holding in holdings if holding.incoming]
+    for holding in awaited:
+        kept = "" if token else " That gas is not withdrawn now; repeat this command afterwards."
+        console(err=True).print(holding.incoming_text + kept, markup=False)
     planned = plan(holdings, token, amount)
     if any(recipient == held.address for holding in holdings for held, _ in holding.tokens):
         raise ConfigError(f"{to} is a token contract", where="TO", remedy="give a wallet's address")
     if not yes:
         for one in planned:
-            console(err=True).print(
-                "  ".join(map(str, _row(one, one.units).values())), markup=False
-            )
+            row = _row(one, one.units) | {"chain": known.chain_name(one.holding.chain)}
+            console(err=True).print("  ".join(map(str, row.values())), markup=False)
         typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
     rows = _send_all(settings, opened, planned, recipient)
     if as_json:
         print_json(rows)
     else:
         print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], "Withdrawals")
-    if unread or any(row["error"] for row in rows):
+    if unread or (awaited and not token) or any(row["error"] for row in rows):
         raise typer.Exit(1)
 
 
 def plan(holdings: Sequence[Holding], token: str, amount: str) -> list[Withdrawal]:
     """Return the selected transfers; an account's native token comes last, because it pays the gas.
+
+    Gas that has to deliver a transfer stays, unless `token` selects it.
 
     Raises:
         ConfigError: nothing matches, or an amount does not fit exactly one balance.
@@ -108,6 +113,7 @@ def plan(holdings: Sequence[Holding], token: str, amount: str) -> list[Withdrawa
         for holding in holdings
         for held, units in (*holding.tokens, (NATIVE, holding.native))
         if units and wanted in ("", held.symbol.lower(), "0x" + held.address.hex())
+        if wanted or held is not NATIVE or not holding.incoming
     ]
     if not found:
         raise ConfigError(
