@@ -12,6 +12,7 @@ import typer
 from keeper.chain.evm.client import connect
 from keeper.chain.rpc import Rpc
 from keeper.cli.common.output import JsonFlag, console, print_json
+from keeper.cli.common.reload import is_running
 from keeper.cli.status import fetch
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault, UnreachableError
@@ -96,7 +97,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
         seen = trio.run(_chains, settings, spec, mine, status is not None)
         yield from seen.found
         yield machine.clock(time.time(), seen.heads)
-        yield from trio.run(guard.examine, settings, mine)
+        yield from trio.run(guard.examine, settings, mine, is_running(settings.home))
 
 
 def _status(settings: Config) -> Any:

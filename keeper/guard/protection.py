@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from keeper.common.units import PPM
@@ -58,6 +58,14 @@ class Protection:
 def unknown(reason: str) -> Protection:
     """Return the protection of an account without a current reading."""
     return Protection(ProtectionState.UNKNOWN, reason)
+
+
+def while_stopped(protection: Protection) -> Protection:
+    """Return the protection in a home without a running keeper, where no rescue advances."""
+    if protection.state in (ProtectionState.UNPROTECTED, ProtectionState.UNKNOWN):
+        return protection
+    reason = f"no keeper is running in this home; with `keeper run`, {protection.reason}"
+    return replace(protection, state=ProtectionState.UNPROTECTED, reason=reason)
 
 
 def assess(

@@ -17,6 +17,7 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
+from keeper.node.doctor.chains import gas
 from keeper.settings import config
 from keeper.web.client import request
 from tests.support.guard_stage import ARBITRUM, BASE, staged
@@ -83,6 +84,12 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
         assert rehearsal.count("works") == 2, rehearsal
         assert "a price fall of 57 %; 27 % without the guard" in rehearsal
         await step("mode live")
+        assert "unprotected: no keeper is running" in await run("guard", "explain", borrower)
+        for row in json.loads(await run("wallet", "balances", "--json")):
+            if row["gas_for"]:
+                rpc, wei = stage.shops[row["chain"]].anvil.rpc, row["gas_recommended_wei"]
+                price = int(await rpc.call("eth_gasPrice"), 16)
+                assert not gas(row["chain"], "", bytes(20), wei, price, live=True).remedy
 
         hook = free_port()
         await nursery.start(partial(trio.serve_tcp, receive, hook, host="127.0.0.1"))
@@ -110,7 +117,9 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
             await until(protected_or_degraded(keeper))
             overview = json.loads((await request("GET", f"http://127.0.0.1:{port}/overview")).body)
             assert [row["standing"] for row in overview["guard"]["bridges"]] == ["usable"]
-            assert "1.50" in await step("guard explain")
+            explained = await step("guard explain")
+            assert "1.50" in explained
+            assert "no keeper is running" not in explained
             assert "bring" in await step("guard history")
         finally:
             with trio.CancelScope(shield=True):

@@ -18,6 +18,7 @@ from keeper.cli.common.output import (
     print_rows,
     print_table,
 )
+from keeper.cli.common.reload import is_running
 from keeper.cli.guard import margin, report
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.context import GuardContext, read_status
@@ -102,16 +103,17 @@ def add(
     )  # fmt: skip
     places = stored.sources if stored else ()
     if sources:
-        places = () if sources == ["all"] else tuple(map(place_of, sources))
+        everything = [text.lower() for text in sources] == ["all"]
+        places = () if everything else tuple(map(place_of, sources))
         if not exchange:
-            guard.check_sources(places)
+            places = guard.bridged_sources(places)
     account = GuardedAccount(owner, name, settings, places)
 
     async def explain_new(running: Guard) -> report.Rows:
         status = read_status(running, account)
         margin.check_account(status)
         _check_change(status, stored, exchange=exchange)
-        return report.explanation(running, status)
+        return report.explanation(running, status, running=is_running(guard.settings.home))
 
     rows = guard.inspect(explain_new, account)
     guard.write_venue()
@@ -184,7 +186,8 @@ def explain(
     account = guard.account(address, venue)
 
     async def explain_stored(running: Guard) -> report.Rows:
-        return report.explanation(running, read_status(running, account))
+        status = read_status(running, account)
+        return report.explanation(running, status, running=is_running(guard.settings.home))
 
     _print_report(guard.inspect(explain_stored), as_json)
 

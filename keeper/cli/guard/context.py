@@ -55,8 +55,14 @@ class GuardContext:
         """Return the name of a venue's section, followed by its market if one is given."""
         if self.is_exchange(name):
             return name.removesuffix("/cross")
-        place, slash, market = name.partition("/")
+        place, slash, market = self._spelled(name).partition("/")
         return section_name(place, self.settings.venues) + slash + market.lower()
+
+    def _spelled(self, name: str) -> str:
+        """Return a venue's name in lower case, unless the home has a section with this spelling."""
+        place = name.partition("/")[0]
+        venues = self.settings.venues
+        return name if section_name(place, venues) in venues else name.lower()
 
     def venue(self, name: str) -> dict[str, Any]:
         """Return the section of a venue that the guard knows.
@@ -126,7 +132,7 @@ class GuardContext:
         Raises:
             ConfigError: the venue is unknown, or cannot be guarded.
         """
-        place = name.partition("/")[0]
+        place = self._spelled(name).partition("/")[0]
         if "@" in place and section_name(place, self.settings.venues) not in self.settings.venues:
             section = place.partition("@")[2]
             self._proposed = other_name(place) if section in self.settings.venues else section
@@ -146,15 +152,21 @@ class GuardContext:
             write_settings(file, "\n".join((read_text(file).rstrip(), "", header, *lines, "")))
             console(err=True).print(f"added {header} to {file}, without a liquidator", markup=False)
 
-    def check_sources(self, sources: Sequence[tuple[ChainId, bytes]]) -> None:
-        """Refuse funds that no bridge of this home can move.
+    def bridged_sources(
+        self, sources: Sequence[tuple[ChainId, bytes]]
+    ) -> tuple[tuple[ChainId, bytes], ...]:
+        """Return the sources with each asset in the letter case that its bridge uses.
 
         Raises:
             ConfigError: their chain has no endpoint, or no bridge takes that asset there.
         """
         bridges = bridges_of_home(self.settings) if sources else ()
         origins = {(one.origin, one.asset) for bridge in bridges for one in bridge.crossings()}
-        for chain, asset in sources:
+        spelled = {(chain, asset.lower()): (chain, asset) for chain, asset in sorted(origins)}
+        found = tuple(
+            one if one in origins else spelled.get((one[0], one[1].lower()), one) for one in sources
+        )
+        for chain, asset in found:
             name = symbol_text(asset)
             if chain not in self.settings.endpoints:
                 raise ConfigError(
@@ -169,6 +181,7 @@ class GuardContext:
                     where="--from",
                     remedy=f"one of {known}" if known else "`keeper bridge add` adds one",
                 )
+        return found
 
     @contextmanager
     def book(self) -> Iterator[GuardStore]:
@@ -227,7 +240,10 @@ class GuardContext:
                 remedy="`keeper doctor` checks every endpoint",
             ) from fault
         except ValueError as error:
-            remedy = "check the address, and the venue's section under [venues] or [exchanges]"
+            remedy = (
+                "check the address, and the venue's section under [venues] or [exchanges];"
+                " `keeper doctor` checks that each endpoint serves the right chain"
+            )
             raise ConfigError(str(error), where=self.where, remedy=remedy) from error
 
 

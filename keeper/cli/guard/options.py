@@ -27,6 +27,7 @@ DailyLimit = Annotated[
 FLOOR, TARGET, DAILY_LIMIT = "1", "1.5", "10000"
 _GROUPED = re.compile(r"[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
 """A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
+_AMBIGUOUS = re.compile(r"\$?[1-9]\d{0,2}\.\d{3}")
 
 
 def number_of(text: str, where: str, minimum: str, maximum: str) -> int:
@@ -69,6 +70,12 @@ def settings_of(
             f"the target {ratio(target_ppm)} is not above the floor {ratio(floor_ppm)}",
             where="--target",
             remedy="choose a higher target, or auto",
+        )
+    if limit is not None and _AMBIGUOUS.fullmatch(limit.strip()):
+        raise ConfigError(
+            f"{limit!r} is ambiguous: its point may separate thousands",
+            where="--max",
+            remedy=f"write {limit.replace('.', '')}, or at most two decimals",
         )
     dollars = stored.daily_limit if limit is None else number_of(limit, "--max", "1", "1000000000")
     return GuardSettings(floor_ppm, target_ppm, dollars)

@@ -12,6 +12,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
 from keeper.guard.planner import Action
 from keeper.guard.port import FundingSource
+from keeper.guard.protection import while_stopped
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus, draft_of
@@ -20,12 +21,13 @@ from keeper.node.dashboard.guard_alerts import remedy_of
 Rows = list[tuple[str, str]]
 
 
-def explanation(guard: Guard, status: AccountStatus) -> Rows:
+def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     """Return the protection of an account that was read, and the plan for lower prices."""
     planned, decision, account = status.planned, status.decision, status.account
     assert planned is not None
     assert decision is not None
     state, protection, limit = planned.state, status.protection, account.settings.daily_limit
+    protection = protection if running else while_stopped(protection)
     holds_s = state.rule.holds_s(state.health_ppm)
 
     def holdings(kind: str) -> str:
@@ -62,7 +64,8 @@ def explanation(guard: Guard, status: AccountStatus) -> Rows:
         rows.append((name, sudden + choice.why))
     rows.append(("funds at", guard.venues.funding_address))
     rows += [("means", _source_text(guard, source)) for source in planned.sources]
-    return rows + [("to do", step) for step in _steps(guard, status)]
+    steps = _steps(guard, status, running=running)
+    return rows + [("to do", step) for step in steps]
 
 
 def _available(guard: Guard, source: FundingSource) -> int:
@@ -76,7 +79,7 @@ def _source_text(guard: Guard, source: FundingSource) -> str:
     return f"{source.name}: {dollars(_available(guard, source))} within {duration(source.seconds)}"
 
 
-def _steps(guard: Guard, status: AccountStatus) -> list[str]:
+def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     assert status.planned is not None
     steps = [status.planned.state.advice]
     remedies = [remedy_of(status, guard.venues.funding_address, live=True)]
@@ -84,6 +87,8 @@ def _steps(guard: Guard, status: AccountStatus) -> list[str]:
     if not guard.live:
         remedies.append(remedy_of(status, guard.venues.funding_address, live=False))
     steps += [f"{one.text} {one.command}" for one in remedies if "explain" not in one.command]
+    if not running:
+        steps.append("Start the keeper: keeper run")
     venue = guard.venues.for_account(status.account)
     if isinstance(venue, LendingChain) and not venue.conditional:
         steps.append(

@@ -4,7 +4,7 @@ from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.guard.inspection import inspect
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.venue import KeyCheck, MarginVenue
-from keeper.guard.protection import ProtectionState
+from keeper.guard.protection import ProtectionState, while_stopped
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.wiring import guards_accounts
@@ -19,12 +19,14 @@ from keeper.transactions.request import SenderRole
 _TOLERABLE = (ProtectionState.DEGRADED, ProtectionState.RESCUING)
 
 
-async def examine(config: Config, keys: Keys | None) -> list[Finding]:
-    """Return one finding per guarded account."""
+async def examine(config: Config, keys: Keys | None, running: bool) -> list[Finding]:
+    """Return one finding per guarded account; `running` is whether the home's keeper runs."""
 
     async def findings(guard: Guard) -> list[Finding]:
         address = guard.venues.funding_address
-        found = [judge(status, address, live=guard.live) for status in guard.statuses()]
+        found = [
+            judge(status, address, live=guard.live, running=running) for status in guard.statuses()
+        ]
         return found + await _key_findings(guard)
 
     try:
@@ -52,10 +54,13 @@ async def _key_findings(guard: Guard) -> list[Finding]:
     return found
 
 
-def judge(status: AccountStatus, funding_address: str, *, live: bool) -> Finding:
-    """Grade one account. Outside live mode, an account that is unprotected is only a warning."""
+def judge(status: AccountStatus, funding_address: str, *, live: bool, running: bool) -> Finding:
+    """Grade one account. A keeper that is not live or not started yet gets only a warning."""
     state = status.protection.state
-    text = f"{short(status.account.owner)} is {state.value}: {status.protection.reason}"
+    shown = status.protection if running else while_stopped(status.protection)
+    text = f"{short(status.account.owner)} is {shown.state.value}: {shown.reason}"
+    if not running and (state is ProtectionState.PROTECTED or state in _TOLERABLE):
+        return odd("guard", text, "Start the keeper: keeper run")
     if state is ProtectionState.PROTECTED:
         return fine("guard", text)
     remedy = remedy_of(status, funding_address, live=live)

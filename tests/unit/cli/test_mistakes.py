@@ -163,15 +163,15 @@ token = "0x{domain:040x}"
 def test_funds_for_the_guard_are_those_that_a_lane_brings(home: Path) -> None:
     first, second = (chain.id for chain in NETWORK.chains)
     with pytest.raises(ConfigError, match="keeper bridge add"):
-        GuardContext(home).check_sources([(first, symbol("USDC"))])
+        GuardContext(home).bridged_sources([(first, symbol("USDC"))])
     ends = END.format(chain=first, domain=3) + END.format(chain=second, domain=6)
     with (home / "keeper.toml").open("a") as file:
         file.write(CCTP + ends)
-    GuardContext(home).check_sources([(first, symbol("USDC"))])
-    with pytest.raises(ConfigError, match=f"no bridge takes usdc .* one of {first}:USDC"):
-        GuardContext(home).check_sources([(first, symbol("usdc"))])
+    GuardContext(home).bridged_sources([(first, symbol("USDC"))])
+    with pytest.raises(ConfigError, match=f"no bridge takes USDT .* one of {first}:USDC"):
+        GuardContext(home).bridged_sources([(first, symbol("USDT"))])
     with pytest.raises(ConfigError, match="no endpoint"):
-        GuardContext(home).check_sources([(ChainId(5), symbol("USDC"))])
+        GuardContext(home).bridged_sources([(ChainId(5), symbol("USDC"))])
 
 
 def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Path) -> None:

@@ -1,0 +1,42 @@
+"""The guard's commands read untidy options, and report a keeper that is not running."""
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli.guard.app import place_of
+from keeper.cli.guard.context import GuardContext
+from keeper.cli.guard.options import settings_of
+from keeper.cli.main import app
+from keeper.common.errors import ConfigError
+from keeper.guard.protection import Protection, ProtectionState
+from keeper.guard.rescue import GuardedAccount
+from keeper.guard.status import AccountStatus
+from keeper.node.doctor.finding import Grade
+from keeper.node.doctor.guard import judge
+
+
+def test_venues_and_assets_are_read_in_any_letter_case(tmp_path):
+    rpc = [f"--rpc={name}=http://127.0.0.1:1" for name in ("base", "arbitrum")]
+    words = ["init", str(tmp_path / "home"), "--standalone", "--quick-keys", *rpc]
+    assert CliRunner().invoke(app, words, env={"KEEPER_PASSWORD": "secret"}).exit_code == 0
+    guard = GuardContext(tmp_path / "home")
+    assert guard.propose_venue("Aave_V3@Base") == guard.section("BASE") == "base"
+    assert guard.bridged_sources([place_of("Arbitrum:usdc")]) == (place_of("42161:USDC"),)
+    with pytest.raises(ConfigError, match="no bridge takes"):
+        guard.bridged_sources([place_of("arbitrum:USDC.e")])
+
+
+def test_a_limit_with_a_thousands_point_is_not_read_as_five_dollars():
+    with pytest.raises(ConfigError, match="ambiguous"):
+        settings_of(None, None, "5.000")
+    assert settings_of("1.250", None, "5,000.50").daily_limit == 5_000_500_000
+
+
+@pytest.mark.parametrize("state", [ProtectionState.PROTECTED, ProtectionState.RESCUING])
+def test_doctor_reports_an_account_without_a_running_keeper_as_unprotected(state):
+    account = GuardedAccount(bytes(20), "base", settings_of(None, None, None))
+    status = AccountStatus(account, Protection(state, "the funds suffice"))
+    stopped = judge(status, "", live=True, running=False)
+    assert stopped.grade is Grade.ODD
+    assert "is unprotected: no keeper is running" in stopped.says
+    assert f"is {state.value}" in judge(status, "", live=True, running=True).says
