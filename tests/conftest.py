@@ -21,6 +21,7 @@ hypothesis.settings.load_profile("same")
 
 CROWDED = ("integration/hostile", "test_p2p_processes", "test_policy_host")
 TRIES = 3
+DEVNETS = ("test_devnet_", "test_founding", "test_routing_tutorial", "test_trader_tutorials")
 
 _GOLDEN = Path(__file__).parent / "vectors" / "golden"
 
@@ -29,6 +30,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the flag; golden files change only by it, in their own commit."""
     parser.addoption("--update", action="store_true", help="rewrite golden files")
     parser.addoption("--no-skips", action="store_true", help="fail a test that would be skipped")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Group tests for `--dist loadgroup`: by file, and all devnets in one group, one at a time."""
+    for item in items:
+        name = item.path.stem
+        item.add_marker(pytest.mark.xdist_group("devnet" if name.startswith(DEVNETS) else name))
 
 
 def _fail_if_skipped(
