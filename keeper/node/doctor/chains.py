@@ -18,6 +18,7 @@ import trio
 from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.known import chain_name
 from keeper.chain.evm import codec
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import FlowkeeperError, RemoteFault
@@ -73,8 +74,9 @@ def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
     check, found = f"chain_{chain}", []
     for sample in samples:
         name = shown(sample.url)
-        remedy = f"start it, or take it out of [chains.{chain}]: most must answer"
+        remedy = f"check its URL and its provider, or replace it in [chains.{chain}]"
         if not sample.why and sample.chain != chain:
+            remedy = f"replace it in [chains.{chain}] with an endpoint of {chain_name(chain)}"
             found.append(bad(check, f"{name} serves chain {sample.chain}, not {chain}", remedy))
         elif sample.why:
             found.append(bad(check, f"{name} does not answer: {sample.why}", remedy))
@@ -146,7 +148,7 @@ def gas(chain: ChainId, lane: str, address: bytes, balance: int, price: int, liv
     """Check that an account can pay for its transactions."""
     check, one = f"chain_{chain}_gas", max(1, price * GAS)
     text = f"{lane} 0x{address.hex()} can pay for {balance // one} transactions"
-    remedy = f"send coins of chain {chain} to {to_checksum_address(address)}"
+    remedy = f"send the native token on {chain_name(chain)} to {to_checksum_address(address)}"
     if balance < one:
         return (bad if live else odd)(check, text, remedy)
     return odd(check, text, remedy) if balance < FEW * one else fine(check, text)
