@@ -1,4 +1,4 @@
-"""A whole network on one machine, to try things on.
+"""A complete network on one machine, for experiments and tests.
 
-Nothing here is needed by `keeper run` or by a real transaction.
+`keeper run` and real transactions do not depend on this package.
 """

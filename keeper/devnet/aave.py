@@ -1,4 +1,4 @@
-"""Today's Aave v3 on a local chain, unmodified: 3.6.0, whose rules the live pools follow.
+"""Deploy unmodified Aave 3.6.0 on a local chain. Live pools follow the same rules.
 
     made = await deploy_aave(shop, cache)
     await made.list_reserve(token, feed, (loan_to_value, threshold, bonus))      basis points
@@ -27,7 +27,7 @@ SETTINGS = {
     "metadata": {"bytecodeHash": "none"},
 }
 LIBRARIES = ("Borrow", "Supply", "Pool", "Liquidation", "FlashLoan", "Configurator")
-"""In this order: the fifth links the first."""
+"""The order matters: the fifth library links the first."""
 ROOTS = (
     "instances/PoolInstance",
     "instances/PoolConfiguratorInstance",
@@ -42,12 +42,12 @@ ROOTS = (
 )
 ROLES = ("addPoolAdmin", "addEmergencyAdmin", "addAssetListingAdmin", "addRiskAdmin")
 RATES = (9000, 0, 550, 4000)
-"""Best use, and rates at none, at the best and beyond it; basis points."""
+"""Optimal utilisation, base rate, and the slopes below and above the optimum, in basis points."""
 FLASH_BPS, FEE_BPS = 5, 1000
-"""What a flash loan costs, and the protocol's share of a liquidation's bonus, as on live pools."""
+"""The flash loan fee and the protocol's share of a liquidation bonus, as on live pools."""
 VARIABLE = 2
 POOL, SPARE = b"POOL".ljust(32, b"\0"), b"SPARE".ljust(32, b"\0")
-"""Names in the provider's book of addresses."""
+"""Keys in the PoolAddressesProvider."""
 
 
 def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
@@ -71,7 +71,7 @@ def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
 
 @dataclass
 class Aave:
-    """A deployment: its contracts, the parts a reserve is made of, and what changes it."""
+    """A deployment's contracts, with helpers that list reserves and open positions."""
 
     shop: ContractHarness
     book: Contract
@@ -87,7 +87,7 @@ class Aave:
     ) -> None:
         """List a token with (loan to value, threshold, 10,000 + bonus) in basis points.
 
-        A threshold of 0 makes it no collateral outside an eMode.
+        With a threshold of 0, the token is collateral only in an eMode.
         """
         await self.oracle.tx("setAssetSources", [token.address], [feed.address])
         rates = encode(("uint16", "uint32", "uint32", "uint32"), RATES)
@@ -142,12 +142,12 @@ class Aave:
 async def deploy_aave(
     shop: ContractHarness, cache: Path, at: Mapping[str, str] | None = None
 ) -> Aave:
-    """Deploy the whole of Aave v3 with the shop's first account as every kind of admin.
+    """Deploy Aave v3, with the harness's first account in every admin role.
 
     Args:
-        shop: makes it.
-        cache: of packages.
-        at: where `pool`, `data` and `oracle` are to stand; None leaves it to the chain.
+        shop: the harness that deploys it.
+        cache: the package cache.
+        at: fixed addresses for `pool`, `data` and `oracle`, or None for any address.
 
     Raises:
         UnreachableError: its sources cannot be fetched or compiled.
@@ -176,7 +176,7 @@ async def deploy_aave(
     await book.tx("setPriceOracle", oracle.address)
     rates = await make("DefaultReserveInterestRateStrategyV2", book.address)
     logic = await make("PoolInstance", book.address, rates.address)
-    if at is not None:  # the book takes a proxy over that it finds
+    if at is not None:  # the provider adopts an existing proxy
         await book.tx("setAddressAsProxy", SPARE, logic.address)
         spare = known("PoolInstance", await book.call("getAddress", SPARE))
         await shop.copied(spare, at["pool"], slots=0)

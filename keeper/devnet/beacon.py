@@ -50,9 +50,9 @@ class Faults:
     Args:
         participation: percent of the committee that signs.
         stalled: no new block is made.
-        equivocating: every second answer is another header of the same slot, as well signed.
+        equivocating: every second answer is a different, validly signed header of the same slot.
         strangers: updates are signed by keys that are not in the committee.
-        foreign_next: headers name another next committee than before.
+        foreign_next: headers name a different next committee than earlier ones did.
     """
 
     participation: int = 100
@@ -63,7 +63,7 @@ class Faults:
 
 
 class CommitteeKeys:
-    """One sync committee with its secrets, drawn from a seed."""
+    """A sync committee with its secret keys, derived from a seed."""
 
     def __init__(self, seed: bytes, size: int) -> None:
         self.secrets = [
@@ -235,11 +235,11 @@ class SimulatedBeacon:
         return (timestamp - self.genesis_time) // self.seconds_per_slot
 
     def add(self, block: dict[str, Any]) -> bool:
-        """Follow an execution block; return whether a beacon block was made of it.
+        """Add an execution block, and return whether it produced a beacon block.
 
-        What followed its newest ancestor here is replaced. Nothing happens while stalled, nor for a
-        block that links nowhere. A slot has one block for ever, also over a reorg of the execution
-        chain, for the committee signs no slot twice; later ones wait for the next slot.
+        Blocks after its newest known ancestor are replaced. The call does nothing while the chain
+        is stalled, or if the block has no known ancestor. The committee never signs a slot twice,
+        even after a reorg, so further execution blocks wait for the next slot.
         """
         execution = execution_header(block)
         slot = self.slot_of(execution.timestamp)
@@ -261,7 +261,7 @@ class SimulatedBeacon:
         return takes
 
     def knows(self, block_hash: bytes) -> bool:
-        """Return whether an execution block was followed."""
+        """Return whether an execution block was added."""
         return block_hash in self._parents
 
     def _until(self, block_hash: bytes) -> list[BeaconBlock]:
@@ -306,7 +306,7 @@ class SimulatedBeacon:
         return None
 
     def newest(self) -> Update | None:
-        """Return the update of the newest signed block, committee and all."""
+        """Return the update of the newest signed block, including the committee."""
         if len(self.blocks) < 2:
             return None
         attested, signing = self.blocks[-2:]

@@ -44,11 +44,11 @@ MAX_UPDATES = 128
 POLL_S = 0.25
 READY_S = 60.0
 SLOTS_PER_EPOCH = 2
-"""With a slot a second, a block is final after four to six seconds."""
+"""With one slot per second, a block is final after four to six seconds."""
 EPOCHS_PER_PERIOD = 64
-"""A committee serves two minutes, so a devnet sees many."""
+"""A committee serves for two minutes, so a devnet sees many rotations."""
 _CATCH_UP = 256
-"""Blocks anvil keeps, and so the longest way back to a block we know."""
+"""The number of blocks that anvil keeps, which limits how far back the node can catch up."""
 
 
 def fork_digest(beacon: SimulatedBeacon) -> bytes:
@@ -73,7 +73,7 @@ class BeaconNode:
                 await trio.sleep(POLL_S)
 
     async def follow(self) -> None:
-        """Take the blocks that are new, and what replaced those that are gone."""
+        """Add new execution blocks, including those that a reorg brought in."""
         try:
             missing = [await self._block("eth_getBlockByNumber", "latest")]
             while missing[-1] and not self._known(missing[-1]):
@@ -81,7 +81,7 @@ class BeaconNode:
                     break
                 missing.append(await self._block("eth_getBlockByHash", missing[-1]["parentHash"]))
         except RemoteFault:
-            return  # the chain does not answer: no block is made, as on any beacon chain
+            return  # the chain is unreachable, so no beacon block is produced
         for block in reversed([each for each in missing if each]):
             self.beacon.add(block)
         for each in self.beacon.blocks[-_CATCH_UP:]:
@@ -185,12 +185,12 @@ async def run_beacon(rpc_url: str, output: Path, guard: Guard) -> AsyncIterator[
     """Run the process for the length of the block; yield what a keeper needs to follow it.
 
     Args:
-        rpc_url: of the execution chain, which goes on by itself.
-        output: where the process writes what it has to say.
-        guard: told the process, so that it ends with ours.
+        rpc_url: the execution chain's endpoint. The chain mines by itself.
+        output: the process's log file.
+        guard: receives the process id, so that the process ends when this one does.
 
     Raises:
-        UnreachableError: it makes nothing final in time.
+        UnreachableError: no block is finalized in time.
     """
     port = free_port()
     command = [sys.executable, "-m", "keeper.devnet.beacon_node", "--rpc", rpc_url]
@@ -209,7 +209,7 @@ async def run_beacon(rpc_url: str, output: Path, guard: Guard) -> AsyncIterator[
                 told = await get_json("127.0.0.1", port, "/eth/v1/beacon/genesis") or {}
                 final = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized") or {}
         if "data" not in final or "data" not in told:
-            raise UnreachableError("the simulated beacon makes nothing final", where=str(output))
+            raise UnreachableError("the simulated beacon finalizes no block", where=str(output))
         yield LightClientConfig(
             f"http://127.0.0.1:{port}",
             Root.parse(final["data"]["root"]),
@@ -227,7 +227,7 @@ async def run_beacon(rpc_url: str, output: Path, guard: Guard) -> AsyncIterator[
 
 
 def main() -> None:
-    """Run as a process of its own."""
+    """Run the node as a separate process."""
     parser = argparse.ArgumentParser(prog="keeper.devnet.beacon_node")
     parser.add_argument("--rpc", required=True)
     parser.add_argument("--host", default="127.0.0.1")

@@ -27,7 +27,7 @@ from keeper.web.server import Response, Route, Server
 
 POLL_S = 0.25
 SLOW_S = 2.0
-"""From a burn to its attestation; the real one takes 8 to 20 s."""
+"""Delay from a burn to its attestation. The real service takes 8 to 20 s."""
 FEE_PPM = 100
 REREAD_BLOCKS = 64
 """Each poll reads this many old blocks again, so its cost does not grow with the chain."""
@@ -38,8 +38,8 @@ class CctpAttester:
     """Attests the burns of some chains.
 
     Args:
-        key: of the attester whom all contracts trust.
-        places: contracts by the chain's number in CCTP.
+        key: the attester's private key, which all contracts trust.
+        places: the contracts, by CCTP domain.
         fee_ppm: the fee of a fast transfer.
         allowance: whole USDC left for fast transfers.
         status: an HTTP status other than 200 makes every request fail with it.

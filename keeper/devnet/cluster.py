@@ -1,6 +1,6 @@
-"""A running local network: chains, and keepers as processes that an operator could have started.
+"""A running local network: its chains and its keeper processes.
 
-Each keeper runs the very command an operator runs; `launch.py` starts them all.
+Each keeper runs the same command that an operator runs. `launch.py` starts them.
 """
 
 import os
@@ -30,10 +30,7 @@ STOP_S = 10.0
 
 
 def patient(seconds: float) -> float:
-    """Return how long to wait for what takes less than so many seconds on a machine at rest.
-
-    Keepers that get a tenth of a core each are no failure of theirs.
-    """
+    """Return a timeout scaled by the machine's load, so that a busy machine causes no failure."""
     return seconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
 
 
@@ -79,12 +76,12 @@ class KeeperProcess:
             await self.guard(self.process.pid)
 
     def kill(self) -> None:
-        """End the process at once, as a power loss would."""
+        """Kill the process immediately, as a power loss would."""
         if self.process is not None:
             self.process.send_signal(signal.SIGKILL)
 
     async def stop(self) -> None:
-        """End the process politely, then not."""
+        """Terminate the process, and kill it if it does not exit in time."""
         if self.process is None:
             return
         self.process.terminate()
@@ -97,12 +94,12 @@ class KeeperProcess:
         self.process = None
 
     async def status(self) -> dict[str, Any] | None:
-        """Return what the node says of itself, or None while it does not answer."""
+        """Return /status, or None while the node does not answer."""
         value = await get_json("127.0.0.1", self.http_port, "/status")
         return value if isinstance(value, dict) else None
 
     async def ready(self) -> dict[str, Any] | None:
-        """Return what /readyz says, or None while it does not answer."""
+        """Return /readyz, or None while the node does not answer."""
         value = await get_json("127.0.0.1", self.http_port, "/readyz")
         return value if isinstance(value, dict) else None
 
@@ -121,13 +118,13 @@ class Cluster:
     guard: Guard | None = None
     policies: Mapping[str, str] = field(default_factory=dict)
     providers: dict[ChainId, str] = field(default_factory=dict)
-    """Addresses that keepers ask instead of the chains' own."""
+    """Endpoints that keepers use instead of the chains' own."""
     sections: str = ""
-    """What only the first keeper's settings have."""
+    """Extra settings for the first keeper only."""
     bridges: str = ""
     """The `[bridges]` settings of every keeper."""
     coins: list[Litecoind] = field(default_factory=list)
-    """Daemons of the ledger of coins, where there is one."""
+    """Daemons of the UTXO chain, if the network has one."""
 
     @property
     def contracts(self) -> tuple[ChainSpec, ...]:
@@ -136,7 +133,7 @@ class Cluster:
 
     @property
     def endpoints(self) -> dict[ChainId, tuple[str, ...]]:
-        """What keepers ask, by chain."""
+        """The endpoints that keepers use, by chain."""
         found = {
             chain: (self.providers.get(chain, anvil.url),) for chain, anvil in self.chains.items()
         }
@@ -158,7 +155,7 @@ class Cluster:
         """Poll the keepers' status until `ask` holds for all that answer; longer on a busy machine.
 
         Raises:
-            LocalError: it did not come true in time; the last statuses are in the message.
+            LocalError: the wait timed out. The message includes the last statuses.
         """
         chosen = self.keepers if keepers is None else keepers
         seen: dict[int, dict[str, Any]] = {}

@@ -1,7 +1,7 @@
-"""Contracts of any source on a local chain: deployed and called from its unlocked accounts.
+"""Deploy and call any contract on a local chain, from its unlocked accounts.
 
-For devnets, drills and tests. Every transaction waits for its receipt; on a chain that mines by the
-clock, `mining_at_once` spares a block's time for each.
+Used by devnets, drills and tests. Every transaction waits for its receipt. On a chain with interval
+mining, `mining_at_once` avoids waiting a block time for each.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -24,7 +24,7 @@ RECEIPT_S = 20.0
 POLL_S = 0.002
 PEOPLE = 8
 SLOTS = 8
-"""Storage that constructors write here."""
+"""The number of storage slots that the constructors used here write."""
 ZERO = "0x" + "00" * 20
 MOST = 2**256 - 1
 
@@ -68,7 +68,7 @@ class Contract:
         return await self.chain.send(self.address, self.data(name, *args), sender)
 
     async def call(self, name: str, *args: Any) -> Any:
-        """Return what a call answers: one value, or a tuple of them."""
+        """Return a call's result: one value or a tuple."""
         request = {"to": self.address, "data": self.data(name, *args)}
         raw = bytes.fromhex((await self.chain.anvil.rpc.call("eth_call", [request, "latest"]))[2:])
         values = decode(_types(self._entry(name, len(args))["outputs"]), raw)
@@ -92,7 +92,7 @@ def _signature(entry: Mapping[str, Any]) -> str:
 
 
 class ContractHarness:
-    """Deploys artefacts from unlocked accounts of an anvil; `me` is the first of its people."""
+    """Deploys artefacts from anvil's unlocked accounts. `me` is the first account."""
 
     def __init__(self, anvil: Anvil) -> None:
         self.anvil = anvil
@@ -112,7 +112,7 @@ class ContractHarness:
             request["to"] = to
         name = await self.anvil.rpc.call("eth_sendTransaction", [request])
         with trio.move_on_after(RECEIPT_S):
-            while True:  # mining follows the answer by a moment
+            while True:  # the block is mined shortly after the RPC returns
                 receipt = await self.anvil.rpc.call("eth_getTransactionReceipt", [name])
                 if receipt is not None:
                     break
@@ -131,9 +131,9 @@ class ContractHarness:
         return Contract(self, to_checksum_address(receipt["contractAddress"]), abi)
 
     async def copied(self, made: Contract, where: str, slots: int = SLOTS) -> Contract:
-        """Return a fresh contract at an address of choice, such as the one it has on a real chain.
+        """Copy a contract to a chosen address, such as its address on a real chain.
 
-        Its code is copied, and what its constructor stored in the first slots.
+        The copy has the contract's code and its first storage slots.
         """
         ask = self.anvil.rpc.call
         await ask("anvil_setCode", [where, await ask("eth_getCode", [made.address, "latest"])])
@@ -158,7 +158,7 @@ class ContractHarness:
 
 @asynccontextmanager
 async def mining_at_once(anvil: Anvil) -> AsyncIterator[None]:
-    """Let a chain mine a block per transaction inside, and by its own clock again afterwards."""
+    """Mine one block per transaction inside the context, then restore interval mining."""
     await anvil.rpc.call("evm_setIntervalMining", [0])
     await anvil.rpc.call("evm_setAutomine", [True])
     try:

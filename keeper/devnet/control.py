@@ -30,7 +30,7 @@ class Control:
 
     @property
     def alive(self) -> bool:
-        """Return whether the process that runs the devnet still lives."""
+        """Return whether the devnet's process is still running."""
         try:
             os.kill(self.pid, 0)
         except ProcessLookupError:

@@ -21,9 +21,9 @@ from keeper.transactions.batch_sender import BatchCall
 from policies.data.series import Reading, read
 
 FRESH_S = 15.0
-"""How often an unchanged price is published again; keepers take none older than two minutes."""
+"""How often an unchanged price is republished. Keepers reject prices older than two minutes."""
 KEPT_FRESH_S = 4.0
-"""The same on a kept devnet, where a trader's order waits for the next price."""
+"""The interval on a devnet started with --keep, where a trader's order waits for the next price."""
 
 
 class Feeds:
@@ -57,7 +57,7 @@ class Feeds:
                 await self.cluster.wallets[chain.id].send(*sends)
 
     async def move(self, market: str, change_ppm: int) -> int:
-        """Move one price by a share of itself, publish it, and return it."""
+        """Change one price by a relative amount, publish it, and return it."""
         self.prices[market] = self.prices[market] * (PPM + change_ppm) // PPM
         await self.publish()
         return self.prices[market]
@@ -105,7 +105,7 @@ def markets_of(cluster: Cluster) -> dict[str, int]:
 
 @asynccontextmanager
 async def telling(cluster: Cluster) -> AsyncIterator[tuple[Feeds, trio.Nursery]]:
-    """Tell prices for the length of the block; what else runs beside it may join the nursery."""
+    """Publish prices inside the context. Other tasks may use the yielded nursery."""
     feeds = Feeds(cluster, markets_of(cluster))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(feeds.run)

@@ -1,8 +1,8 @@
-"""People who settle by flows on a devnet: who they are, what they hold, and what they send.
+"""Simulated flow participants on a devnet: their accounts, balances and transactions.
 
     Party ── fund, approve ─▶ pledge ─▶ lock ─▶ (keepers decide) ─▶ anyone pays
 
-They know contracts only, no keeper. Every step goes out as one batch per chain.
+They talk to contracts only, never to a keeper. Each step is sent as one batch per chain.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -26,7 +26,7 @@ ENDLESS = 2**200
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """Somebody with the same account on every chain."""
+    """A participant with the same account on every chain."""
 
     name: str
     secret: bytes
@@ -45,7 +45,7 @@ class FlowActors:
         self.parties = {party.address: party for party in parties}
 
     def wallet(self, who: bytes, chain: ChainId) -> BatchSender:
-        """Return somebody's wallet on a chain."""
+        """Return a party's wallet on a chain."""
         return BatchSender(self.cluster.chains[chain].rpc, chain, self.parties[who].secret)
 
     def token(self, chain: ChainId) -> bytes:
@@ -55,7 +55,7 @@ class FlowActors:
     async def send(
         self, sends: Mapping[ChainId, Mapping[bytes, Sequence[BatchCall]]]
     ) -> dict[ChainId, list[MinedCall]]:
-        """Send what each party wants on each chain, a batch a chain, all chains at once."""
+        """Send each party's calls, as one batch per chain, on all chains concurrently."""
         done: dict[ChainId, list[MinedCall]] = {}
 
         async def on(chain: ChainId, wanted: Mapping[bytes, Sequence[BatchCall]]) -> None:
@@ -109,18 +109,18 @@ class FlowActors:
         return address
 
     async def ask(self, chain: ChainId, to: bytes, name: str, function: str, *args: object) -> int:
-        """Return the one number that a view function answers at the head."""
+        """Return the integer result of a view function at the head."""
         call = {"to": "0x" + to.hex(), "data": "0x" + encode_call(name, function, *args).hex()}
         raw = await self.cluster.chains[chain].rpc.call("eth_call", [call, "latest"])
         (value,) = decode_result(name, function, bytes.fromhex(raw[2:]))
         return int(value)
 
     async def held(self, chain: ChainId, who: bytes) -> int:
-        """Return somebody's tokens on a chain."""
+        """Return a party's token balance on a chain."""
         return await self.ask(chain, self.token(chain), "DevToken", "balanceOf", who)
 
     async def stopped(self, offer: MakerOffer) -> bool:
-        """Return whether a breaker stops a maker at one of its lane's ends."""
+        """Return whether a breaker stops a maker on the origin or the destination chain."""
         levels = [
             await self.ask(
                 chain,
@@ -132,7 +132,7 @@ class FlowActors:
         return max(levels) >= BreakerLevel.STOP
 
     async def outcomes(self, flow: Flow) -> dict[ChainId, int]:
-        """Return what each chain that holds a leg knows of a flow at its head."""
+        """Return the flow's outcome at the head of each chain that holds a leg."""
         chains = {leg.chain: leg.escrow for leg in flow.legs}
         return {
             chain: await self.ask(chain, escrow, "Escrow", "outcome", flow.id)

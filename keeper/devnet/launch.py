@@ -1,11 +1,11 @@
-"""A local network: chains, contracts, and keeper processes that an operator could have started.
+"""Start a local network: its chains, contracts and keeper processes.
 
     anvils ─▶ contracts ─▶ network.json ─▶ per keeper: `keeper init`, `keeper bond join`,
                                                        `keeper run` (own process, home, ports)
     every keeper has generated the same key ─▶ Committee.genesis on every chain
 
-Each keeper runs the very command an operator runs. Everything lives under one directory; all that
-was started is ended again, also when something fails, and by a warden where the devnet is killed.
+Each keeper runs the same command that an operator runs, and all files are in one directory. Every
+process is stopped on exit or failure. If the devnet is killed, a reaper process stops them.
 """
 
 import json
@@ -55,9 +55,9 @@ PASSWORD = "devnet"
 KEEPER_FUNDS_WEI = 200 * 10**18
 LANE_FUNDS_WEI = 50 * 10**18
 DEPTH_EACH = 125_000 * 10**6
-"""µUSD of liquidations a window for each funded account."""
+"""µUSD that each funded account adds to the liquidation limit per window."""
 READY_S = 90.0
-"""A cluster of seven on two cores has generated its key in well under a minute."""
+"""Seven keepers on two cores generate their key in well under a minute."""
 
 Say = Callable[[str], None]
 
@@ -80,22 +80,22 @@ async def run_cluster(
     sections: str = "",
     playground: bool = False,
 ) -> AsyncIterator[Cluster]:
-    """Run a whole local network for the length of the block.
+    """Run a local network inside the context.
 
     Args:
         folder: where homes, descriptor and logs go; it exists.
         cache: where the anvil binary is kept.
         keepers: how many keepers, all in the first committee.
         chains: how many chains; the first is the hub, the others are venues.
-        say: told what happens now.
+        say: receives progress messages.
         accounts: funded accounts per chain, for the deployer and the traders.
         light_client: every chain has a simulated beacon, and keepers take only what it proves.
         policies: policies by kind that every keeper runs beside the one it bids by.
-        weather: what stands between the keepers and each chain; nothing by default.
+        weather: a simulated RPC provider's profile for each chain; none by default.
         tick_ms: length of a tick.
-        coins: two daemons of a ledger of coins run beside the chains.
-        hourly: µUSD of a token that a vault lets out in an hour without waiting.
-        sections: that the first keeper's settings have besides.
+        coins: also run two daemons of a UTXO chain.
+        hourly: µUSD of a token that a vault releases per hour without delay.
+        sections: extra settings for the first keeper.
         playground: run a bridge between the chains, and a filling policy on every keeper.
     """
     say("starting chains (the first time, anvil is fetched)")
@@ -209,10 +209,7 @@ async def _deploy(
 
 
 def _deep(parameters: Parameters, accounts: int) -> Parameters:
-    """Return numbers for a market so deep as its traders make it.
-
-    What a window of liquidations may close is set by what the market can take.
-    """
+    """Return parameters whose liquidation limit per window grows with the number of traders."""
     liquidation = parameters.liquidation
     value = max(liquidation.window_value, accounts * DEPTH_EACH)
     return replace(parameters, liquidation=replace(liquidation, window_value=value))
@@ -257,7 +254,7 @@ def make_home(cluster: Cluster, one: KeeperProcess, bootstrap: tuple[str, ...]) 
         password_file=cluster.folder / "password",
         work=QUICK,
     )
-    with (one.home / "keeper.toml").open("a") as file:  # whose last section is [policies]
+    with (one.home / "keeper.toml").open("a") as file:  # its last section is [policies]
         file.writelines(f'{kind} = "{name}"\n' for kind, name in cluster.policies.items())
         file.write(cluster.sections if one.index == 0 else "")
         file.write(cluster.bridges)
@@ -270,7 +267,7 @@ def make_home(cluster: Cluster, one: KeeperProcess, bootstrap: tuple[str, ...]) 
 
 
 async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
-    """Give every lane of these keepers coin on every chain."""
+    """Fund every sender account of these keepers on every chain."""
     for wallet in cluster.wallets.values():
         await wallet.send(
             *(

@@ -1,10 +1,10 @@
-"""A ledger of coins on this machine: `litecoind -regtest`, on the loopback and nowhere else.
+"""A local UTXO chain: `litecoind -regtest`, bound to loopback only.
 
     run_litecoind(folder)             ─▶ a daemon with a wallet
-    run_litecoind(folder, beside=it)  ─▶ a second one, linked to it
+    run_litecoind(folder, beside=it)  ─▶ a second daemon, connected to the first
 
-It mines when it is told to. Litecoin's extension block begins at height 432 and wants somebody to
-move coins there first, so a ledger begins above it.
+Blocks are mined on request only. Litecoin's extension block activates at height 432 and requires a
+first transfer into it, so the chain is mined past that height at the start.
 """
 
 import secrets
@@ -53,7 +53,7 @@ def ledger_spec() -> ChainSpec:
 
 
 def with_coins(parameters: Parameters) -> Parameters:
-    """Return a devnet's numbers with litecoin as collateral."""
+    """Return a devnet's parameters with litecoin as collateral."""
     margin = parameters.margin
     jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)
     underlying = UnderlyingParameters(LTC, RiskGroup.ALT, jumps, 700, 1_500, 5_000, 10**13)
@@ -76,7 +76,7 @@ def with_coins(parameters: Parameters) -> Parameters:
 
 @dataclass(slots=True)
 class Litecoind:
-    """A running daemon with a wallet that holds what it mined; `port` takes other daemons."""
+    """A running daemon whose wallet holds its mined coins. Other daemons connect to `port`."""
 
     url: str
     process: trio.Process
@@ -85,7 +85,7 @@ class Litecoind:
     wallet: str = ""
 
     async def ask(self, method: str, *params: Any) -> Any:
-        """Return what a method of the daemon answers."""
+        """Call an RPC method and return its result."""
         return await self.rpc.call(method, params)
 
     async def mine(self, blocks: int = 1) -> None:
@@ -97,11 +97,11 @@ class Litecoind:
         return str(await self.ask("sendtoaddress", address, str(Decimal(amount) / COIN)))
 
     async def received(self, address: str) -> int:
-        """Return the units that an address of the wallet got in blocks."""
+        """Return the confirmed amount that an address of the wallet has received."""
         return amount_of(await self.ask("getreceivedbyaddress", address, 1))
 
     async def stop(self) -> None:
-        """End the process: politely, then not."""
+        """Terminate the process, and kill it if it does not exit in time."""
         self.process.terminate()
         with trio.move_on_after(_STOP_S):
             await self.process.wait()
@@ -130,11 +130,11 @@ def find_litecoind() -> Path:
 async def run_litecoind(
     folder: Path, guard: Guard | None = None, *extra: str, beside: Litecoind | None = None
 ) -> AsyncIterator[Litecoind]:
-    """Run a daemon for the length of the block, with coins to spend if it is the first.
+    """Run a daemon inside the context. The first daemon has coins to spend.
 
     Args:
         folder: where it keeps its chain; made if need be.
-        guard: told its process, so that it ends with ours.
+        guard: receives the process id, so that the process ends when this one does.
         extra: further flags.
         beside: a daemon whose chain it follows.
 
@@ -194,7 +194,7 @@ async def _follows(daemon: Litecoind, other: Litecoind) -> None:
 
 
 async def _begin(daemon: Litecoind) -> None:
-    """Mine past the first coins' maturity and the extension block, some hours ago."""
+    """Mine past coinbase maturity and the extension block, with timestamps some hours ago."""
     await daemon.ask("createwallet", "devnet")
     daemon.wallet = await daemon.ask("getnewaddress")
     await daemon.ask("setmocktime", int(time.time()) - 4 * 3600)

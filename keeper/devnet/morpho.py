@@ -40,11 +40,11 @@ class Morpho:
         return keccak(encode(PARAMS, self.market))
 
     async def price(self, collateral: int, loan: int) -> None:
-        """Let so many units of the collateral cost so many of the loan's token."""
+        """Set the price: `collateral` units of collateral cost `loan` loan token units."""
         await self.oracle.tx("setPrice", loan * 10**36 // collateral)
 
     async def borrow(self, user: str, held: int, owed: int) -> None:
-        """Let a user pledge and borrow."""
+        """Supply collateral and borrow as a user."""
         await self.collateral.tx("mint", user, held)
         await self.collateral.tx("approve", self.blue.address, MOST, sender=user)
         await self.blue.tx("supplyCollateral", self.market, held, user, b"", sender=user)

@@ -1,11 +1,11 @@
-"""A network on chains that others use too: one TOML file says which, and what must hold there.
+"""Read and verify the TOML plan for a network on public chains.
 
-    network.toml ─▶ read ─▶ Plan ─▶ every endpoint measured ─▶ Pace ─▶ faults? ─▶ deploy.py
-                                                                └▶ both numbers are named
+    network.toml ─▶ read ─▶ NetworkPlan ─▶ measure endpoints ─▶ BlockTiming ─▶ faults? ─▶ deploy.py
 
-What a chain cannot give is refused before anything is paid for: decisions that would expire before
-a block is final, prices that would always be stale, contracts that cannot tell their own chain's
-blocks.
+A plan that cannot work is rejected before any gas is spent. Examples are decisions that would
+expire
+before a block is final, prices that would always be stale, and contracts that cannot read their own
+chain's block hashes.
 """
 
 import dataclasses
@@ -46,13 +46,13 @@ WORTH_THE_GAS = 20
 """A transfer is at least this many times its transaction's cost."""
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s"}
 _SPAN = 1_000
-"""Blocks over which a chain's pace is measured."""
+"""The number of blocks over which the block time is measured."""
 _MARGIN_S = 120
-"""A decision is sealed, carried and mined in this time once its block is final."""
+"""Time to certify, relay and mine a decision once its block is final."""
 _ARB_SYS = "0x" + (bytes(19) + b"\x64").hex()
-"""Arbitrum's own contract: where it is, `BLOCKHASH` tells blocks of the parent chain."""
+"""Arbitrum's system contract. Where it exists, `BLOCKHASH` does not return this chain's hashes."""
 _HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
-"""The history contract of EIP-2935, which keeper/contracts/heads.vy asks."""
+"""The history contract of EIP-2935, which keeper/contracts/heads.vy calls."""
 
 TEMPLATE = """\
 # A Flowkeeper network. `keeper network verify` says what would not work, `deploy` puts the
@@ -73,9 +73,9 @@ hub = {hub}
 # timelock_s = 172_800
 {chains}"""
 HEARTBEAT_S = 86_400
-"""Of a feed where nobody says another: the longest that is common."""
+"""A feed's default heartbeat: the longest in common use."""
 MOST_HEARTBEAT_S = 2 * 86_400
-"""After three days of silence a venue takes a feed for retired."""
+"""A venue treats a feed as retired after three days without an update."""
 _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
@@ -102,7 +102,7 @@ rpc = ["{url}"]
 
 @dataclass(frozen=True, slots=True)
 class TokenPlan:
-    """A token of somebody else's, the feed of its price, and the heartbeat of that."""
+    """An existing token, its price feed, and the feed's heartbeat."""
 
     symbol: str
     address: bytes
@@ -112,7 +112,7 @@ class TokenPlan:
 
 @dataclass(frozen=True, slots=True)
 class MarketPlan:
-    """A perp market, its feed, when and at which move in ppm that publishes, the largest jump."""
+    """A perp market: its feed, the feed's heartbeat and threshold, and the price gap to cover."""
 
     symbol: bytes
     feed: bytes
@@ -123,7 +123,7 @@ class MarketPlan:
 
 @dataclass(frozen=True, slots=True)
 class ChainPlan:
-    """What a network has on one chain."""
+    """A network's tokens, markets and settings on one chain."""
 
     id: ChainId
     rpc: tuple[str, ...]
@@ -137,7 +137,7 @@ class ChainPlan:
 
 @dataclass(frozen=True, slots=True)
 class NetworkPlan:
-    """A network to be made."""
+    """A network to be deployed."""
 
     name: str
     set: str
@@ -152,15 +152,15 @@ class NetworkPlan:
 
     @property
     def id(self) -> bytes:
-        """The network's id: of its name and where its first contract goes, so no two are alike."""
+        """The network's id, derived from its name."""
         return keccak(b"flowkeeper network " + self.name.encode())
 
 
 @dataclass(frozen=True, slots=True)
 class BlockTiming:
-    """How a chain goes: time of a block, age of the newest final one, if contracts know blocks.
+    """A chain's block time, its finality delay, and whether contracts can read block hashes.
 
-    And how long each feed has been silent, or None where there is no feed.
+    `silent_s` is the age of each feed's last update, or None if the address is not a feed.
     """
 
     block_ms: int
@@ -243,7 +243,7 @@ def read(path: Path) -> NetworkPlan:
     """Read a network's file.
 
     Raises:
-        ConfigError: it says the impossible, or lacks something.
+        ConfigError: a value is invalid or missing.
     """
     try:
         raw = toml_of(read_text(path))
@@ -283,7 +283,7 @@ def read(path: Path) -> NetworkPlan:
 
 
 async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
-    """Return a chain's pace, and that of its feeds, as its endpoints show them.
+    """Measure a chain's block timing and the age of its feeds.
 
     Raises:
         RemoteFault: too few endpoints answer, or they serve another chain.
@@ -311,7 +311,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
 
 
 async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool:
-    """Return whether contracts there know a block as its hash is known to keepers."""
+    """Return whether contracts on the chain read the same block hash that keepers see."""
     ask = chain.endpoints.call
     if await ask("eth_getCode", [_HISTORY, "latest"]) == "0x":
         return bool(await ask("eth_getCode", [_ARB_SYS, "latest"]) == "0x")
@@ -320,7 +320,7 @@ async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool
 
 
 def parameters(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> Parameters:
-    """Return the numbers that the network's keepers share.
+    """Return the network's shared parameters.
 
     Raises:
         ConfigError: the set's file cannot be used.
@@ -343,7 +343,7 @@ def _json(path: Path) -> Any:
 
 
 def main_set(base: Parameters, paces: Mapping[ChainId, BlockTiming]) -> Parameters:
-    """Return a set whose times fit the chains: nothing is stale only because finality is slow."""
+    """Return parameters whose time limits allow for the slowest chain's finality."""
     slowest = max(pace.final_s for pace in paces.values())
     life, outage = 2 * slowest + 600, 4 * slowest + 1_800
     chains = tuple(
@@ -402,7 +402,7 @@ def _with_costs(
 def faults(
     plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming], numbers: Parameters
 ) -> Iterator[str]:
-    """Yield what cannot work on these chains, naming both numbers."""
+    """Yield each reason why the plan cannot work, with the two conflicting values."""
     limits, clearing = numbers.breakers, numbers.clearing
     for chain in plan.chains:
         pace = paces[chain.id]
@@ -440,6 +440,6 @@ def faults(
 
 
 def template(name: str, hub: int, chains: Sequence[tuple[int, str]]) -> str:
-    """Return a commented file to begin from."""
+    """Return a commented plan file to start from."""
     rows = "".join(_CHAIN.format(chain=chain, url=url) for chain, url in chains)
     return TEMPLATE.format(name=name, hub=hub, chains=rows)

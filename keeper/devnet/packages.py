@@ -1,11 +1,10 @@
-"""Other people's contracts for local chains: pinned npm packages, compiled on this machine.
+"""Fetch third-party contracts as pinned npm packages and compile them for local chains.
 
     package(name) ─▶ npm pack, once ─▶ digest checked ─▶ cache/NAME
     compiled(solc, roots, places) ─▶ the files they import ─▶ standard JSON ─▶ node ─▶ artefacts
 
-Nothing of it is part of this project, and some of it is under licences that allow tests and local
-networks only: it is fetched into a cache and never shipped. A compiled result is kept by the digest
-of what went into it, so a cache costs the compiler's half minute once.
+Some of these packages are licensed for tests and local networks only, so they are fetched into a
+cache and never shipped. Compiled results are cached by the digest of their input.
 """
 
 import hashlib
@@ -153,13 +152,13 @@ def compiled(
     Args:
         solc: the compiler's package, name@version.
         roots: names of source files, as an import would name them.
-        places: where names that begin so are found; the longest beginning counts.
-        settings: of the compiler.
-        cache: of packages and results.
+        places: import prefix → directory. The longest matching prefix applies.
+        settings: the compiler's settings.
+        cache: the cache of packages and results.
 
     Raises:
         UnreachableError: the compiler cannot be fetched or run.
-        ValueError: it refuses the sources.
+        ValueError: the sources do not compile.
     """
     wanted = {"*": ["abi", "evm.bytecode.object", "evm.bytecode.linkReferences"]}
     job = {

@@ -1,9 +1,9 @@
-"""What a person sees while a devnet works: steps as lines, and what happens now on one moving line.
+"""A devnet's progress output: one line per step, and a status line that updates in place.
 
     12.4 s  credit is certified and applied; positions are opened
     view 41 · sealed 41 · 61 accounts · 12 unhealthy · 4 tasks · 8 awards · 3 on their way
 
-A machine gets the same as JSON lines.
+With --json, the same information is printed as JSON lines.
 """
 
 import json
@@ -19,7 +19,7 @@ from keeper.devnet.cluster import Cluster
 
 
 class Progress:
-    """Prints steps and the moving line."""
+    """Prints steps and the status line."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json, self._began = as_json, time.monotonic()
@@ -50,7 +50,7 @@ class Progress:
         sys.stdout.flush()
 
     async def watch(self, cluster: Cluster) -> None:
-        """Show what happens now, once a second, until cancelled."""
+        """Update the status line once per second until cancelled."""
         last = -1
         while True:
             await trio.sleep(1.0)

@@ -1,10 +1,10 @@
-"""Ends what a devnet started when the devnet itself is gone, however it went.
+"""Stop a devnet's child processes when the devnet exits, even if it is killed.
 
-    devnet ──"PID"──▶ warden        each child is held by a pidfd: a number used again is never hit
-       ✗ SIGKILL          └─ the pipe ends ─▶ SIGTERM to all that still live, then SIGKILL
+    devnet ──"PID"──▶ reaper        holds each child by a pidfd, so a reused pid is never signalled
+       ✗ SIGKILL        └─ the pipe closes ─▶ SIGTERM to the remaining children, then SIGKILL
 
-Only the devnet holds the writing end, so the pipe ends exactly when it does. After an orderly end
-nobody is left and the warden goes too. Linux only; elsewhere children outlive a killed devnet.
+Only the devnet holds the pipe's write end, so the pipe closes exactly when the devnet exits. This
+works on Linux only. Elsewhere, the children of a killed devnet keep running.
 """
 
 import os
@@ -19,15 +19,15 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 Guard = Callable[[int], Awaitable[None]]
-"""Names a process that is to end with us."""
+"""Registers a process that must stop when this one exits."""
 
 PATIENCE_S = 10.0
-"""A keeper that is asked to end has closed its database by then."""
+"""Time between SIGTERM and SIGKILL, enough for a keeper to close its database."""
 
 
 @asynccontextmanager
 async def run_warden() -> AsyncIterator[Guard]:
-    """Run a warden for the length of the block; yield how to name it a child."""
+    """Run the reaper inside the context, and yield the function that registers a child."""
     process = await trio.lowlevel.open_process(
         [sys.executable, "-m", "keeper.devnet.reaper"],
         stdin=subprocess.PIPE,
@@ -37,7 +37,7 @@ async def run_warden() -> AsyncIterator[Guard]:
     stream, turn = process.stdin, trio.Lock()
 
     async def guard(pid: int) -> None:
-        async with turn:  # keepers may be started side by side
+        async with turn:  # keepers may be started concurrently
             await stream.send_all(b"%d\n" % pid)
 
     try:
@@ -49,7 +49,7 @@ async def run_warden() -> AsyncIterator[Guard]:
 
 
 def watch(names: Iterable[str], patience_s: float = PATIENCE_S) -> None:
-    """Hold the processes named, one number a line; end them when there are no more lines."""
+    """Read one process id per line, and stop those processes when the input ends."""
     held = []
     for name in names:
         with suppress(ProcessLookupError):

@@ -1,7 +1,7 @@
-"""What a scenario reads afterwards: chains, through their own RPC, and the keepers' stores.
+"""Read a scenario's results from the chains and the keepers' stores.
 
-Nothing here trusts a keeper's word: accounts are folded again from the chains' logs, gas comes from
-receipts, times from block headers and from each store's own archive.
+Keepers' own reports are not trusted. Accounts are rebuilt from the chains' logs, gas comes from
+receipts, and times come from block headers and each store's archive.
 """
 
 from collections import Counter, defaultdict
@@ -28,7 +28,7 @@ LEAF_USED = topic("Vault", "LeafUsed")
 
 @dataclass(frozen=True, slots=True)
 class ChainLog:
-    """One event with where it stands."""
+    """An event with its block and transaction."""
 
     address: bytes
     topics: tuple[bytes, ...]
@@ -49,7 +49,7 @@ class ChainFacts:
         calls: (contract, succeeded) → transactions sent to it.
         reverted: (transaction, block, call data) of the calls to `Awards` that reverted.
         table: the account table at the end.
-        held: token → what the vault really holds by the token's own word.
+        held: token → the vault's balance according to the token contract.
     """
 
     spec: ChainSpec
@@ -160,7 +160,7 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
 
 
 def percentile(values: list[float], share: float) -> float:
-    """Return the value at or above which `1 − share` of the values lie; 0 for none."""
+    """Return the percentile at `share`, or 0 if there are no values."""
     if not values:
         return 0.0
     ordered = sorted(values)

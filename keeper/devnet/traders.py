@@ -3,7 +3,7 @@
     collateral on the hub (some also on the venue) ─▶ credit at the venue ─▶ positions
     … prices move …                                 ─▶ some close ─▶ their result is cleared ─▶ out
 
-Who trades what follows from a seed. They know contracts only, no keeper.
+The trades are derived from a seed. Traders talk to contracts only, never to a keeper.
 """
 
 import random
@@ -24,19 +24,21 @@ USD = 10**6
 GAS = 1_000_000
 """A fixed limit: a deposit cannot be estimated before its approval is mined."""
 FIRST_ACCOUNT = 10
-"""Mnemonic accounts below are the deployer's and spare ones."""
+"""Lower mnemonic accounts belong to the deployer or are spare."""
 HOUSE_FUNDS, HOUSE_FUNDS_EACH = 3_000_000 * USD, 50_000 * USD
-"""At least, and for each trader: on two chains together more than half of the largest position."""
+"""The liquidity pool's minimum funds, and its funds per trader. On two chains together, the
+latter exceeds half of the largest position.
+"""
 SAFE_LEVERAGE_PPM = (1_500_000, 2_500_000, 3_500_000)
 BOLD_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
-"""Under a fall of 12 % longs of the second kind need liquidation, those of the first do not."""
+"""After a fall of 12 %, bold longs are liquidatable and safe longs are not."""
 CREDIT_SLACK_PPM = 1_050_000
 """Credit asked for beyond the venue's own margin: the opening fee counts against it."""
 
 ORDERED_S = 20
-"""Time that a credit must still last: one of a former round may be about to end."""
+"""Minimum remaining lifetime of a credit. One from an earlier round may be about to expire."""
 FILLED_S = 90
-"""Time for an order's price to come, 40 s at most, and for all members to have their turns."""
+"""Time for an order's price to arrive (at most 40 s) and for every member to have its turn."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,7 @@ def make_trader(
     *,
     short: bool = False,
 ) -> Trader:
-    """Return the trader of a mnemonic account with so much collateral and leverage."""
+    """Return the trader of a mnemonic account with the given collateral and leverage."""
     market = cluster.parameters.margin.market_of[symbol("ETH-USD")]
     secret = cluster.hub.key(FIRST_ACCOUNT + at)
     owner = BatchSender(cluster.hub.rpc, cluster.spec.hub, secret).address
@@ -177,7 +179,7 @@ class TraderActions:
         )
 
     async def credited(self) -> int:
-        """Return how many traders have the credit they asked for: none before the house has its."""
+        """Return how many traders have their credit, or 0 until the liquidity pool has its own."""
         accounts = [self._house, *(trader.account for trader in self.traders)]
         (lent, *_), *given = await self._ask("credit", accounts)
         rpc = self.cluster.chains[self.venue.id].rpc
@@ -257,7 +259,7 @@ class TraderActions:
         )
 
     async def tokens_of(self, traders: Sequence[Trader]) -> list[int]:
-        """Return the hub tokens in these traders' own hands."""
+        """Return these traders' wallet balances on the hub."""
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
         _, token, _ = self._money(hub)
         answers = await self.cluster.hub.rpc.batch(

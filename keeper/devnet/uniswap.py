@@ -1,6 +1,6 @@
-"""Uniswap v3 on a local chain, unmodified, with either router: where seized collateral is sold.
+"""Deploy unmodified Uniswap v3 on a local chain, as a market for seized collateral.
 
-Old chains have `SwapRouter`; newer ones have `SwapRouter02` alone, whose sales carry no deadline.
+Older chains have `SwapRouter`. Newer ones have only `SwapRouter02`, whose swaps have no deadline.
 """
 
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ CORE = "@uniswap/v3-core@1.0.1"
 PERIPHERY = "@uniswap/v3-periphery@1.4.4"
 ROUTERS = "@uniswap/swap-router-contracts@1.3.1"
 EDGE = 887_270
-"""The last tick of pools with a spacing of 10 is the last that all spacings in use share."""
+"""The highest usable tick of a pool with a tick spacing of 10."""
 LATER = 2**40
 
 

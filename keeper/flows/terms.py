@@ -1,9 +1,9 @@
-"""A whole flow before anything is locked: legs in order, terms, id.
+"""A flow's definition before anything is locked: its legs, terms and id.
 
-    legs.json ─▶ draft(times) ─▶ flow.json ─▶ read_flow ─▶ Flow ─▶ id     payers share flow.json,
-                                                                          check it, pledge and lock
+    legs.json ─▶ draft(times) ─▶ flow.json ─▶ read_flow ─▶ Flow ─▶ id
 
-Whoever agrees to a flow computes its id from the file itself; an id that somebody sends is nothing.
+Payers share flow.json, check it, then pledge and lock. Each payer computes the id from the file and
+never trusts an id that it receives.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,13 +18,14 @@ from keeper.contracts.records.escrow import NOWHERE, SIDE_BITS, Flow, FlowLeg, F
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 
 SIDES = {1: "long", -1: "short"}
-"""What a leg may open."""
+"""The sides that a leg can open."""
 MAX_LEGS = 16
 MAX_WAIT_S = 86_400
-"""Both as Escrow.vy says."""
+"""Both limits match Escrow.vy."""
 MIN_LOCK_S = 60
-"""Least time between the last deposit and the last lock: some finalities of a fast chain, so that
-whoever deposits last cannot make the others late."""
+"""Minimum time between the deposit deadline and the lock deadline. It covers several finality
+periods of a fast chain, so that the last depositor cannot make the others late.
+"""
 
 
 def make_flow(
@@ -36,10 +37,10 @@ def make_flow(
         network: 32-byte id.
         terms: its times, epoch and number.
         legs: in order.
-        least_lock_s: seconds between the last deposit and the last lock, at least.
+        least_lock_s: minimum seconds between the deposit deadline and the lock deadline.
 
     Raises:
-        ConfigError: the legs or the terms are not such that the flow could ever commit.
+        ConfigError: a flow with these legs and terms could never commit.
     """
     if not 0 < len(legs) <= MAX_LEGS:
         raise ConfigError(
@@ -85,7 +86,7 @@ def read_flow(spec: NetworkSpec, value: object, where: str) -> Flow:
 
 
 def plain_flow(flow: Flow) -> dict[str, Any]:
-    """Return what `read_flow` reads, for a file that payers share."""
+    """Return a flow as the JSON object that `read_flow` reads."""
     terms = flow.terms
     return {
         "epoch": terms.epoch,
@@ -97,7 +98,7 @@ def plain_flow(flow: Flow) -> dict[str, Any]:
 
 
 def plain_leg(leg: FlowLeg) -> dict[str, Any]:
-    """Return the row of a leg that `read_legs` reads."""
+    """Return a leg as the JSON object that `read_legs` reads."""
     row: dict[str, Any] = {
         "chain": leg.chain,
         "payer": "0x" + leg.payer.hex(),
@@ -172,7 +173,7 @@ def _leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
 
 
 def _contract(chain: ChainSpec, text: str) -> bytes:
-    """Return the address of a contract that the descriptor names, or that is given as itself."""
+    """Return a contract's address, given as an address or as a name in the descriptor."""
     if text.startswith("0x"):
         return read_address(text)
     address = chain.contract(text)
@@ -182,7 +183,7 @@ def _contract(chain: ChainSpec, text: str) -> bytes:
 
 
 def read_token(chain: ChainSpec, text: str) -> bytes:
-    """Return a token's address, given as itself or as a symbol of the chain.
+    """Return a token's address, given as an address or as a symbol.
 
     Raises:
         ValueError: it is neither.

@@ -1,4 +1,4 @@
-"""Copies of real chains on which every account is liquidated once.
+"""Drills: liquidate every account once on local forks of real chains.
 
-Nothing here touches the chains that were copied.
+Nothing is sent to the original chains.
 """

@@ -1,11 +1,11 @@
-"""A drill on a copy of an Aave v3 pool: the collateral falls, and every borrower is liquidated.
+"""A drill on a fork of an Aave v3 pool: lower the collateral's price and liquidate everyone.
 
-    chain ──fork──▶ copy ─▶ price feeds replaced by ones we move ─▶ price falls step by step
-                              each account below 1 ─▶ policy ─▶ executor, live ─▶ report line
+    chain ──fork──▶ local chain ─▶ price feeds replaced ─▶ price falls step by step
+                    each account below 1 ─▶ policy ─▶ live executor ─▶ report line
 
-The copy is a local chain that forks the one given; nothing is ever sent to the original. An account
-counts as liquidated when its transaction succeeded and its health rose or its debt is gone. What
-the policy declined is asked again a step lower, until it acts or the price has no further to fall.
+Nothing is sent to the original chain. An account counts as liquidated when its transaction
+succeeded and its health rose or its debt is gone. An account that the policy skips is offered again
+at the next lower price, until the policy acts or the last step is reached.
 """
 
 from collections.abc import Mapping, Sequence
@@ -44,15 +44,15 @@ from policies.api import Act, MarketView, Skip
 from policies.sandbox.host import PolicyHost, PolicySpec
 
 FALL_PPM = 30_000
-"""One step of the price: 3 %, so an account is met just below 1, as in a real fall."""
+"""One price step is 3 %, so an account is found just below health 1, as in a real fall."""
 MAX_STEPS = 60
-"""0.97**60 is 16 % of the price at the start."""
+"""After 60 steps the price is 16 % of its starting value."""
 ROUNDS = 6
-"""Closes per account and price: a close factor of a half needs several."""
+"""Closes per account and price. A close factor of one half needs several."""
 QUIET_BLOCKS = 6
-"""Empty blocks after a close: a copy has no other senders, so a lane would bid against itself."""
+"""Empty blocks after a close. A fork has no other senders, so the keeper would outbid itself."""
 FUNDS = 10**15
-"""Units of each token the drill's keeper is given on the copy, times its decimals' scale."""
+"""Whole tokens of each kind that the drill's keeper receives on the fork."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ def target_of(
 
 
 class _Floor:
-    """The copy: its feeds move when told, and its keeper has funds."""
+    """The forked chain, with controllable feeds and a funded keeper."""
 
     def __init__(self, anvil: Anvil, chain: EvmChain, target: DrillTarget) -> None:
         self.anvil, self.chain, self.target = anvil, chain, target
@@ -158,7 +158,7 @@ class _Floor:
         await self.anvil.mine()
 
     async def borrowers(self) -> tuple[bytes, ...]:
-        """Return who ever borrowed from the pool and still owes."""
+        """Return the pool's borrowers that still have debt."""
         logs = await self.chain.history(
             [self.market.pool],
             BlockNumber(self.target.first_block),
@@ -183,7 +183,7 @@ class _Floor:
 
 
 class _Session:
-    """One drill: the policy, the executor, and what each account came to."""
+    """Runs the policy and the executor for one drill."""
 
     def __init__(self, floor: _Floor, host: PolicyHost, executor: Executor, store: Store) -> None:
         self.floor, self.host, self.executor = floor, host, executor
@@ -239,7 +239,7 @@ async def drill(
         target: what to copy and whom to liquidate.
         spec: the policy; it needs no swap to act, seized collateral is counted at the price.
         cache: where the local chain's binary is kept.
-        progress: told (label, accounts done).
+        progress: called with a label and the number of accounts done.
 
     Raises:
         LocalError: there is nobody to liquidate, or the copy cannot be made.

@@ -1,10 +1,10 @@
-"""Copies of a network's chains: local forks whose prices we move and whose seals we make.
+"""Local forks of a network's chains, with controllable prices and certificates.
 
-    chain ──fork──▶ anvil ─▶ feeds answer what we say    committee takes every seal
-                          ─▶ a keeper with coin and a bond
+    chain ──fork──▶ anvil ─▶ feeds return the prices we set, the committee accepts every seal
+                          ─▶ a keeper with gas and a bond
 
-Nobody can sign for the real committee, so on the copy its contract is replaced by one that says
-yes; every other contract is the network's own. Nothing is ever sent to the chains that were copied.
+The real committee cannot sign for a drill, so the fork replaces its contract with one that accepts
+everything. All other contracts are unchanged. Nothing is sent to the original chains.
 """
 
 from collections.abc import AsyncIterator, Mapping
@@ -28,7 +28,7 @@ from keeper.transactions.request import FIRST_TIME, passed
 
 FUNDS_WEI = 10**26
 BOND_WEI = 10**25
-"""More than the locks of every award that may be open at once."""
+"""Exceeds the total locked by all awards that can be open at once."""
 INDEX_S = 60.0
 DECIMALS = 8
 
@@ -39,7 +39,7 @@ def constant_code(answer: int) -> str:
 
 
 def feed_code(price_e8: int) -> str:
-    """Return code of an aggregator whose round is always new.
+    """Return the code of a price aggregator whose round is always fresh.
 
     selector == decimals()? ─▶ 8        else ─▶ (1, price, now, now, 1)
     """
@@ -53,7 +53,7 @@ def feed_code(price_e8: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ChainFork:
-    """One copied chain."""
+    """One forked chain."""
 
     spec: ChainSpec
     anvil: Anvil
@@ -65,7 +65,7 @@ class ChainFork:
         await self.anvil.rpc.call("anvil_setCode", ["0x" + address.hex(), code])
 
     async def publish(self, prices: Mapping[bytes, int]) -> None:
-        """Let every feed of these markets answer a price, from the next block on."""
+        """Set the prices of these markets' feeds, from the next block on."""
         for feed in self.spec.feeds:
             if feed.market in prices:
                 await self.set_code(feed.address, feed_code(prices[feed.market]))
@@ -82,7 +82,7 @@ class ChainFork:
             await self.anvil.mine()
 
     async def indexed(self) -> None:
-        """Mine until everything so far is final, and wait until the watcher holds it."""
+        """Mine until all blocks so far are final, and wait until the watcher has indexed them."""
         head = (await self.chain.head()).ref.number
         await self.anvil.mine(self.spec.finality_depth + 1)
         self.chain.poke()
@@ -107,13 +107,13 @@ class ChainForks:
     by_chain: Mapping[ChainId, ChainFork]
 
     async def indexed(self) -> None:
-        """Let every chain's watcher catch up with every chain."""
+        """Wait until every chain's watcher has caught up."""
         async with trio.open_nursery() as nursery:
             for copy in self.by_chain.values():
                 nursery.start_soon(copy.indexed)
 
     async def prices(self) -> tuple[SeenPrice, ...]:
-        """Return what all feeds say."""
+        """Return the prices of all feeds."""
         found: list[SeenPrice] = []
         for copy in self.by_chain.values():
             await copy.watcher.refresh()
@@ -121,14 +121,14 @@ class ChainForks:
         return tuple(sorted(found))
 
     async def publish(self, prices: Mapping[bytes, int]) -> None:
-        """Let the feeds of every chain answer these prices."""
+        """Set these prices on the feeds of every chain."""
         for copy in self.by_chain.values():
             await copy.publish(prices)
 
     async def hire(self, secret: bytes) -> None:
-        """Give a keeper coin on every chain, and a bond on the hub.
+        """Give a keeper gas on every chain and a bond on the hub.
 
-        From then on blocks are mined by hand, so that all awards of a view fit into one.
+        Automatic mining is then turned off, so that all awards of a view fit into one block.
         """
         for copy in self.by_chain.values():
             wallet = BatchSender(copy.anvil.rpc, copy.spec.id, secret)
@@ -147,7 +147,7 @@ class ChainForks:
 async def copies_of(
     network: NetworkSpec, endpoints: Mapping[ChainId, str], cache: Path
 ) -> AsyncIterator[ChainForks]:
-    """Fork every chain of a network for the length of the block, its committee replaced."""
+    """Fork every chain of a network inside the context, and replace its committee contract."""
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     made: dict[ChainId, ChainFork] = {}
     async with AsyncExitStack() as stack:

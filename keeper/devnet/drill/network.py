@@ -1,12 +1,12 @@
-"""A drill on copies of a network's chains: prices move both ways until every position was closed.
+"""A drill on forks of a network's chains: move prices until every position has been closed.
 
-    prices ─▶ one-member council: observe, derive ─▶ tasks ─▶ policy ─▶ bids ─▶ award ─▶ executor
-      ▲ a step further while nobody is left to close                              │
-      └──────────────────────── tables of the copies ◀────────────────────────────┘
+    prices ─▶ one-member committee ─▶ tasks ─▶ policy ─▶ bids ─▶ award ─▶ executor
+      ▲ next step once nothing is left to close                             │
+      └────────────────────── account tables of the forks ◀─────────────────┘
 
-The rules, the policy's process, the executor and the contracts are those of the node; only the
-agreement has one member. Longs are met on the way down, shorts on the way up. An account counts as
-liquidated when a close succeeded and it is healthy again, or holds no position any more.
+The rules, policy process, executor and contracts are the node's own. Only consensus is replaced.
+Prices fall to reach longs, then rise to reach shorts. An account counts as liquidated when a close
+succeeded and it is healthy again or has no position left.
 """
 
 from collections.abc import Mapping
@@ -49,18 +49,18 @@ from policies.api import Act, Skip
 from policies.sandbox.host import PolicyHost, PolicySpec
 
 STEP_PPM = 30_000
-"""One step of the prices: 3 %, so an account is met just below its limit, as in a real fall."""
+"""One price step is 3 %, so an account is found just below its limit, as in a real fall."""
 DOWN, UP = 60, 60
-"""Steps each way: to 16 % of the start, and to six times of it."""
+"""Steps in each direction: down to 16 % of the starting price, and up to six times it."""
 VIEWS = 40
-"""Views at one price: a round takes three, and a market's window may hold closes back."""
+"""Views per price. An auction takes three, and a market's liquidation limit may delay closes."""
 ROUND_S = 60.0
 PAUSE_S = 0.02
 
 
 @dataclass(slots=True)
 class Tally:
-    """What one account came to."""
+    """The result for one account."""
 
     closes: int = 0
     predicted: int = 0
@@ -73,7 +73,7 @@ class Tally:
 
 
 class DrillSession:
-    """One drill: the council, the policy, the executor, and what each account came to."""
+    """Runs the committee, policy and executor for one drill, and records each account's result."""
 
     def __init__(
         self,
@@ -99,13 +99,13 @@ class DrillSession:
         self.bonuses: dict[Place, int] = {}
 
     async def learn(self) -> None:
-        """Read what the venues pay."""
+        """Read the venues' liquidation bonuses."""
         markets = [market.symbol for market in self.council.setting.parameters.margin.markets]
         for copy in self.council.copies.by_chain.values():
             self.bonuses |= await bonuses_of(self.network, copy.chain, markets)
 
     def find_people(self) -> None:
-        """Take down everybody who holds a position."""
+        """Record every account that holds a position."""
         for account, legs in self.council.snapshot.legs.items():
             if account not in self._apart and any(_is_open(leg) for leg in legs):
                 self.tallies[account] = Tally()
@@ -116,7 +116,7 @@ class DrillSession:
         return sum(not tally.done for tally in self.tallies.values())
 
     async def at_price(self, price_ppm: int) -> None:
-        """Let the network work at the present prices until nothing is open any more."""
+        """Derive views at the current prices until no task is open."""
         for _ in range(VIEWS):
             state = await self.council.view()
             self._note(price_ppm)
@@ -126,10 +126,10 @@ class DrillSession:
             if state.collecting and state.tasks:
                 await self._bid(state)
             if not (self.council.commits or state.awards or state.revealing):
-                return  # nothing to close here, or the policy declines: ask again a step further
+                return  # nothing to close, or the policy skips: retry at the next price
 
     def _note(self, price_ppm: int) -> None:
-        """Look at how everybody is now."""
+        """Update each account's health and result."""
         snapshot = self.council.snapshot
         for account, tally in self.tallies.items():
             margin = snapshot.margins.get(account)
@@ -144,7 +144,7 @@ class DrillSession:
         self.progress("accounts", len(self.tallies) - self.left)
 
     async def _bid(self, state: AwardState) -> None:
-        """Ask the policy, and commit to what it wants."""
+        """Run the policy and commit to its bids."""
         council = self.council
         view = market_view(
             council.setting,
@@ -206,7 +206,7 @@ class DrillSession:
                 done.set()
 
     async def _mine(self, copy: ChainFork, done: trio.Event) -> None:
-        """Mine a block whenever everything that can be sent has been, until all is done."""
+        """Mine a block whenever all sendable transactions are sent, until `done` is set."""
         while not done.is_set():
             await trio.sleep(PAUSE_S)
             open_tasks = self._ledger.open_tasks(copy.spec.id, SenderRole.URGENT)
@@ -246,7 +246,7 @@ class DrillSession:
         tally.realised += earned(award, 0, receipt, 0 if price is None else price.price_e8)
 
     def report(self) -> Drill:
-        """Return one line an account."""
+        """Return a report with one line per account."""
         lines = tuple(
             Line(
                 "0x" + account.hex(),
@@ -269,7 +269,7 @@ def _is_open(leg: Leg) -> bool:
 
 
 def coin_market(parameters: Parameters) -> bytes:
-    """Return the market whose price stands for the native coin's: the default's, else the first."""
+    """Return the market that prices the native token: the default one, or else the first."""
     markets = [market.symbol for market in parameters.margin.markets]
     usual = symbol(ChainSection(()).coin)
     return usual if usual in markets else markets[0]
@@ -287,11 +287,11 @@ async def drill(
 
     Args:
         network: the descriptor.
-        endpoints: of the chains to copy.
+        endpoints: the endpoints of the chains to fork.
         spec: the policy.
         cache: where the local chains' binary is kept.
-        parent: a node's newest snapshot, from whose book it goes on; None: nothing was cleared yet.
-        progress: told (label, accounts liquidated).
+        parent: a node's newest snapshot, whose book is the starting state; None for an empty book.
+        progress: called with a label and the number of accounts liquidated.
 
     Raises:
         LocalError: nobody holds a position, or a copy cannot be made or read.
@@ -343,9 +343,9 @@ def newest_of(store_file: Path) -> Snapshot | None:
 
 
 def _begin(setting: Setting, parent: Snapshot | None) -> Snapshot:
-    """Return the state to go on from: a node's book without its competition, or an empty one.
+    """Return the starting state: a node's book without its auctions, or an empty book.
 
-    Its cut is left behind: a copy's blocks are its own from the fork on.
+    The block cut is dropped, because a fork's blocks differ from the original's.
     """
     empty = genesis(setting)
     if parent is None:

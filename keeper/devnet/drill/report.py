@@ -1,4 +1,4 @@
-"""What a drill reports: one line an account, and whether every one was liquidated."""
+"""A drill's report: one line per account, and whether all were liquidated."""
 
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
@@ -8,7 +8,7 @@ Progress = Callable[[str, int], None]
 
 
 def silent(_label: str, _done: int) -> None:
-    """Tell nobody."""
+    """Ignore progress."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,11 +18,11 @@ class Line:
     Args:
         account: in hex.
         liquidated: whether a close succeeded and left it healthier, or with nothing open.
-        price_ppm: of the start, at which it was last tried.
-        closes: that succeeded.
+        price_ppm: the price of the last attempt, relative to the starting price.
+        closes: the number of successful closes.
         predicted, realised: µUSD over all closes, after gas.
-        health_before_ppm, health_after_ppm: around them.
-        why: of the last decision, or what went wrong.
+        health_before_ppm, health_after_ppm: health before and after the closes.
+        why: the reason for the last decision, or the error.
     """
 
     account: str

@@ -1,7 +1,7 @@
-"""A committee of one on the copies: it observes them, derives views, and certifies decisions.
+"""A one-member committee that observes the forks, derives views and certifies decisions.
 
-tables and feeds of the copies ─▶ observation ─▶ derive ─▶ snapshot ─▶ seal that a copy takes
-commitments and bodies it heard ──────┘
+account tables and feeds ─▶ observation ─▶ derive ─▶ snapshot ─▶ seal that a fork accepts
+bid commitments and bodies ──────┘
 """
 
 from dataclasses import dataclass, field, replace
@@ -18,14 +18,15 @@ from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive
 
 SIGNATURE = (1, 1, 1)
-"""What the copy's committee takes for a signature."""
+"""A placeholder signature, which the fork's committee contract accepts."""
 
 
 @dataclass(slots=True)
 class SoloCommittee:
-    """A committee of one: observes the copies, derives views, and remembers what it heard.
+    """Observes the forks, derives views and stores bids.
 
-    Invariants: views and ticks grow by at least one; the book is handed on from view to view.
+    Invariant: the view and the tick grow by at least one, and each view starts from the previous
+    book.
     """
 
     copies: ChainForks
@@ -40,7 +41,7 @@ class SoloCommittee:
         return index.at(ref.number, ref.hash, ref.account_root)
 
     async def view(self) -> AwardState:
-        """Derive the next view; return its competition."""
+        """Derive the next view and return its auction state."""
         await self.derive()
         state = decode(self.snapshot.book.rules["award"])
         open_views = {state.collecting, *state.late, *(round_.view for round_ in state.revealing)}
@@ -48,7 +49,7 @@ class SoloCommittee:
         return state
 
     async def derive(self) -> Snapshot:
-        """Derive the next snapshot from what the copies hold now."""
+        """Derive the next snapshot from the forks' current state."""
         await self.copies.indexed()
         network, header = self.setting.network, self.snapshot.header
         heads: list[SeenHead] = []
@@ -80,7 +81,7 @@ class SoloCommittee:
         return self.snapshot
 
     def certified(self, decision: Decision) -> tuple[SealTuple, tuple[bytes, ...]]:
-        """Return (seal, proof) of a decision of the newest view, as the copies take it."""
+        """Return the seal and Merkle proof of a decision in the newest view."""
         header, leaves = self.snapshot.header, self.snapshot.leaves(self.setting)
         proof = merkle_proof(leaves, leaves.index(decision.leaf))
         return (header.epoch, header.view, self.snapshot.root, *SIGNATURE), tuple(proof)

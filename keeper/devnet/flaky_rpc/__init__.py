@@ -1,4 +1,4 @@
-"""A provider between keepers and local chains: late, limited, and now and then wrong.
+"""A simulated RPC provider between keepers and local chains, with latency, limits and faults.
 
-`profiles/` has a file for each kind of chain; `provider.py` behaves as it says.
+`profiles/` has one file per chain or provider plan, and `provider.py` applies it.
 """

@@ -1,7 +1,7 @@
-"""The same provider over a websocket: it tells new heads, and hangs up now and then.
+"""The simulated provider over a websocket. It announces new heads and disconnects periodically.
 
 message ─▶ eth_subscribe? an id, and a notification for every block      after `drop_s`: closed
-        └▶ anything else ─▶ `Provider.answer`, whose refusals come as errors without a status
+        └▶ anything else ─▶ `Provider.answer`, whose errors are sent without an HTTP status
 """
 
 import json
@@ -24,7 +24,7 @@ _SUBSCRIPTION = "0x1"
 
 @asynccontextmanager
 async def serve_socket(provider: Provider) -> AsyncIterator[str]:
-    """Serve a provider's websocket on loopback for the length of the block; yield its address."""
+    """Serve a provider's websocket on loopback inside the context, and yield its address."""
     async with trio.open_nursery() as nursery:
         handle = partial(_talk, provider)
         listen = partial(trio_websocket.serve_websocket, handle, "127.0.0.1", 0, None)
@@ -34,7 +34,7 @@ async def serve_socket(provider: Provider) -> AsyncIterator[str]:
 
 
 def provided(profile: Profile, chain: Rpc) -> AbstractAsyncContextManager[str]:
-    """Serve a chain's provider as its profile speaks, for the length of the block."""
+    """Serve a chain's provider over the profile's transport, inside the context."""
     provider = Provider(profile, chain)
     return serve_socket(provider) if profile.drop_s else serve(provider)
 
@@ -58,7 +58,7 @@ async def _answer(provider: Provider, connection: Any, nursery: trio.Nursery, bo
         nursery.start_soon(_tell_heads, provider, connection)
     else:
         _, answer = await provider.answer(body)
-        if answer is None:  # a gateway's error page has no place here: it hangs up
+        if answer is None:  # a websocket has no error page, so disconnect instead
             await connection.aclose(1011)
             return
     if isinstance(answer, dict) and answer.get("id") is None and isinstance(body, dict):

@@ -1,4 +1,4 @@
-"""What happens on a devnet, and what must be true afterwards.
+"""Devnet scenarios and the assertions that must hold afterwards.
 
-How its processes start and end is in the folder above.
+The parent package starts and stops the processes.
 """

@@ -1,10 +1,10 @@
-"""Coins of their own ledger as collateral: from the deposit to the way back, while keepers change.
+"""Scenario: UTXO coins as collateral, from deposit to withdrawal, across a committee change.
 
-an owner's key on the hub ─▶ address ─▶ coins ─▶ certified credit ─▶ a position at the venue
-one more keeper joins ─▶ another committee, another key: coins move under it, payments go on
-prices fall ─▶ liquidation ─▶ the loss is paid in coins ─▶ the rest is asked for and paid out
+owner's key on the hub ─▶ address ─▶ coins ─▶ certified credit ─▶ a position at the venue
+a keeper joins ─▶ new committee and key: the coins move to it while payments continue
+prices fall ─▶ liquidation ─▶ the loss is paid in coins ─▶ the rest is withdrawn
 
-The sums are those of the daemons and the chains, not what a keeper says.
+The reported amounts come from the daemons and the chains.
 """
 
 from collections.abc import Callable, Mapping
@@ -51,15 +51,15 @@ Say = Callable[[str], None]
 
 DEPOSIT = 200 * COIN
 LEVERAGE_PPM = 5_000_000
-"""Of the coins' whole value: their haircut leaves room for no more than six."""
+"""Leverage on the coins' full value. Their haircut allows at most six."""
 SHOCK_PPM = -140_000
 BLOCK_S = 2.0
-"""A block every so often; the ledger's own rules would take 150 s."""
+"""The block interval. On the real chain it is 150 s."""
 
 
 @dataclass(frozen=True, slots=True)
 class VaultMovements:
-    """What the daemon's blocks say of the vault's coins, in units."""
+    """The vault's coin movements according to the daemon's blocks, in base units."""
 
     paid_in: int
     paid_out: int
@@ -68,7 +68,7 @@ class VaultMovements:
 
 
 async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
-    """Play the scenario on a running cluster with a ledger of coins; return its report."""
+    """Run the scenario on a cluster with a UTXO chain and return its report."""
     async with telling(cluster) as (feeds, nursery):
         nursery.start_soon(_mine, cluster)
         return await _Play(cluster, feeds, say).play()
@@ -81,7 +81,7 @@ async def _mine(cluster: Cluster) -> None:
 
 
 class _Play:
-    """One owner, `trader`, who has nothing but coins."""
+    """The scenario's steps for one trader whose only collateral is coins."""
 
     def __init__(self, cluster: Cluster, feeds: Feeds, say: Say) -> None:
         self.cluster, self.feeds, self.say = cluster, feeds, say
@@ -96,7 +96,7 @@ class _Play:
         self.members, self.begin = list(cluster.keepers), 0
 
     async def play(self) -> dict[str, Any]:
-        """Tell the whole story."""
+        """Run all steps and return the report."""
         cluster, say = self.cluster, self.say
         await cluster.wait("a sealed view", all_sealed, 90)
         self.begin = await self.daemon.ask("getblockcount")
@@ -164,7 +164,7 @@ class _Play:
         while True:
             try:
                 return await trio.to_thread.run_sync(load_state, home_)
-            except RemoteFault:  # a view may be newer than what its own chains show yet
+            except RemoteFault:  # a view may be ahead of the keeper's own chain endpoints
                 tries -= 1
                 if not tries:
                     raise
@@ -190,7 +190,7 @@ class _Play:
         return decode_coins(table.get(self.vault, COINS, account) or b"")
 
     async def _one_more(self) -> None:
-        """Start another keeper, as `keeper join` does: the next committee has it."""
+        """Start another keeper, as `keeper join` does, so that the next committee includes it."""
         cluster = self.cluster
         one = KeeperProcess(
             len(cluster.keepers),
@@ -206,7 +206,7 @@ class _Play:
         cluster.keepers.append(one)
 
     async def _swept(self) -> None:
-        """Wait until a later committee's key is installed and all coins lie under it."""
+        """Wait until a later committee's key is installed and holds all coins."""
 
         async def moved() -> bool:
             table = (await self._state()).tables[self.spec.id]
@@ -218,7 +218,7 @@ class _Play:
         await until("coins under the next key", moved, 300)
 
     async def _leave(self, share: int) -> int:
-        """Ask for a share of what the trader has, wait until it is paid, return the units."""
+        """Withdraw 1/`share` of the trader's balance and return the amount once it is paid."""
         payee = await self.daemon.ask("getnewaddress", "", "bech32")
         token = self.spec.tokens[0].address
 
@@ -233,7 +233,7 @@ class _Play:
         async def paid() -> bool:
             return await self.daemon.received(payee) >= amount
 
-        await until(f"{amount} units paid out", paid, 300)  # the credit has to run out first
+        await until(f"{amount} units paid out", paid, 300)  # the credit must expire first
         assert await self.daemon.received(payee) == amount, "more than was asked for"
 
         async def seen() -> bool:

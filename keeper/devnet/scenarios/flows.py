@@ -1,14 +1,14 @@
-"""Collateral moves by atomic flows over three chains, on the route that is best at that moment.
+"""Scenario: atomic flows move collateral across three chains, each on the best current route.
 
-price falls ─▶ an account nears liquidation ─▶ its owner takes reserve out of a vault ─▶ flows:
+price falls ─▶ an account nears liquidation ─▶ its owner withdraws a reserve ─▶ flows:
 1  the cheapest maker's lane                    hub ─▶ venue
-   somebody lets that maker lock and does not   (a deposit is at stake)
-2  that lane is full now: over the third chain  hub ─▶ third ─▶ venue
+   a griefer makes that maker lock, then does not lock and loses its deposit
+2  that lane is full: via the third chain       hub ─▶ third ─▶ venue
    a breaker stops that maker
-3  that lane is cursed: the next best           hub ─▶ venue
-an order says what else must arrive, and by when: a keeper's filling policy delivers it
-a long at one venue and a short at another are reduced by one flow, both or none
-price falls on ─▶ the same position without flows is liquidated, this one is not
+3  that lane is stopped: the next best          hub ─▶ venue
+an order requests more collateral by a deadline, and a keeper's filling policy delivers it
+one flow reduces a long at one venue and a short at another, both or neither
+price falls further ─▶ an identical position without flows is liquidated, and this one is not
 """
 
 from collections.abc import Callable, Mapping
@@ -50,15 +50,15 @@ from keeper.transactions.request import SenderRole
 COLLATERAL, RESERVE, INVENTORY = 10_000 * USD, 40_000 * USD, 30_000 * USD
 LEVERAGE_PPM = 6 * PPM
 NEAR_PPM = 1_800_000
-"""Health at which the owner acts: there is still time for the slowest route."""
+"""The health at which the owner acts. It leaves enough time for the slowest route."""
 TARGETS_PPM = (2_000_000, 2_300_000, 2_600_000)
 STEP_PPM, MOST_STEPS = -10_000, 20
 DEPOSIT_PPM = 10_000
 ARM_S, LOCK_S = 60, 180
 GRIEF_ARM_S, GRIEF_LOCK_S = 10, 30
-"""Short times, for chains of one-second blocks whose third block back is final."""
+"""Short deadlines, for chains with one-second blocks that are final three blocks deep."""
 GAP_PPB = 1_000_000
-"""How far from the bound a peer lets a route be: fixed fees and whole units."""
+"""The gap from the bound that a peer accepts in a route, to allow for fixed fees and rounding."""
 GIVEN, ASKED = 2_000 * USD, 1_990 * USD
 """What the order gives on the hub, and asks for at the venue."""
 ASSET = symbol("USDC")
@@ -74,7 +74,7 @@ async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
 
 @dataclass
 class _Stage:
-    """The cast, and the steps of the story."""
+    """The scenario's participants and steps."""
 
     cluster: Cluster
     feeds: Feeds
@@ -105,7 +105,7 @@ class _Stage:
         )
 
     async def play(self) -> dict[str, Any]:
-        """Play it all."""
+        """Run all steps and return the report."""
         cluster = self.cluster
         await cluster.wait("a sealed view", all_sealed, 90)
         await self._open_positions()
@@ -174,7 +174,7 @@ class _Stage:
             await self.cluster.wait("a cut with all", cut_passed(chain, last), 60)
 
     async def _fund_keepers(self) -> None:
-        """Give every keeper's settlement account something to deliver from."""
+        """Fund every keeper's settlement account, so that it can fill orders."""
         token, wallet = self.floor.token(self.venue), self.cluster.wallets[self.venue]
         self.fillers = [
             lane_address(keeper.keys.operator, SenderRole.SETTLEMENT)
@@ -206,7 +206,7 @@ class _Stage:
         raise LocalError("the account never came near its limit")
 
     async def _take_reserve(self) -> None:
-        """Ask the reserve back, and wait for the keepers' certificate and the vault's limits."""
+        """Withdraw the reserve, and wait until the certified release is paid."""
         vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
         owner = self.owner.owner
         data = encode_call("Vault", "request_withdraw", 1, token, RESERVE, owner)
@@ -221,7 +221,7 @@ class _Stage:
     # flows
 
     async def _migrate(self, why: str, target_ppm: int, *, kill: bool = False) -> Played:
-        """Bring what lifts the account to a health, over the route that is best now."""
+        """Move enough collateral to reach a target health, over the best current route."""
         facts = await read_chains(self.cluster)
         margin = self._margin(facts, self.owner)
         wanted = units_of(need(margin.equity, margin.requirement, target_ppm), 10**8, 6, 0)
@@ -253,7 +253,7 @@ class _Stage:
         return played
 
     async def _kill(self) -> None:
-        """End a keeper as a power loss would, and start it again: the flow does not need it."""
+        """Kill a keeper and restart it, to show that the flow does not depend on it."""
         victim = self.cluster.keepers[-1]
         victim.kill()
         if victim.process is not None:
@@ -282,7 +282,7 @@ class _Stage:
         return make_flow(self.cluster.spec.id, terms, legs, least_lock_s=lock_s - arm_s)
 
     async def _finish(self, played: Played, outcome: int, seconds: float) -> None:
-        """Wait for a flow's outcome on every chain; then anyone pays what it says."""
+        """Wait for a flow's outcome on every chain, then send the resulting payments."""
         flow = played.flow
 
         async def settled() -> bool:
@@ -296,7 +296,7 @@ class _Stage:
         await self.floor.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
 
     async def _conditions(self, facts: Mapping[ChainId, ChainFacts]) -> dict[MakerOffer, Condition]:
-        """Read what every lane is like now."""
+        """Read the current condition of every lane."""
         tables = {chain: one.table for chain, one in facts.items()}
         promised = owed(self.cluster.spec, tables)
         limit = units_of(self.cluster.parameters.breakers.lane_capacity, 10**8, 6, 0)
@@ -318,7 +318,7 @@ class _Stage:
         }
 
     async def _grief(self) -> Played:
-        """Let somebody place a deposit, have a maker lock all it has, and then not lock."""
+        """Let a griefer pledge, make a maker lock its whole inventory, and then not lock."""
         near, griefer, spec = self.near.address, self.griefer.address, self.cluster.spec
         rest = await self.floor.held(self.venue, near)
         amount = rest * PPM // (PPM + DEPOSIT_PPM) - 1
@@ -353,7 +353,7 @@ class _Stage:
         self.say(f"the breaker of chain {self.third} stops the maker of the second route")
 
     async def _order(self) -> Ordered:
-        """Say what must arrive before the health can fall too low; keepers do the rest."""
+        """Open an order for collateral that is due before the health can fall too low."""
         facts = await read_chains(self.cluster)
         seconds = self._seconds(facts, self._margin(facts, self.owner))
         spec, owner = self.cluster.spec, self.owner.owner
@@ -399,7 +399,7 @@ class _Stage:
         raise LocalError("the position without flows never fell below maintenance")
 
     def _engine(self, facts: Mapping[ChainId, ChainFacts]) -> Engine:
-        """Return the margin model by the chains' own records and the published prices."""
+        """Return the margin model for the chains' records and the published prices."""
         tables = {chain: one.table for chain, one in facts.items()}
         prices = {symbol(name): price for name, price in self.feeds.prices.items()}
         parameters = self.cluster.parameters.margin

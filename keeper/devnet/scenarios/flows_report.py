@@ -2,7 +2,7 @@
 
 escrows' logs, block times, receipts ─┐
 keepers' archives ────────────────────┼─▶ outcomes, routes, sums, times ─▶ assertions ─▶ ok
-tokens' own words ────────────────────┘
+token balances ───────────────────────┘
 """
 
 from collections import defaultdict
@@ -36,14 +36,14 @@ COMPENSATED = topic("Escrow", "Compensated")
 
 @dataclass(frozen=True, slots=True)
 class Played:
-    """A flow of the story.
+    """A flow of the scenario.
 
     Args:
-        why: in words.
+        why: its description.
         flow: its terms.
-        outcome, late: what must become of it.
+        outcome, late: the expected result.
         route: what it carries out, or None.
-        health_ppm: of the account before it.
+        health_ppm: the account's health before the flow.
     """
 
     why: str
@@ -55,14 +55,14 @@ class Played:
 
     @property
     def makers(self) -> tuple[bytes, ...]:
-        """Whose lanes the route takes, in order."""
+        """The makers on the route, in order."""
         hops = self.route.hops if self.route is not None else ()
         return tuple(hop.edge.way.bridge for hop in hops if isinstance(hop.edge.way, Lane))
 
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """The order of the story: what it gives for what, and who may deliver it."""
+    """The scenario's order: its amounts, and who may fill it."""
 
     id: bytes
     given: int
@@ -215,7 +215,7 @@ def _events(facts: ChainFacts, wanted: bytes, flow: bytes) -> list[ChainLog]:
 
 
 def _outcomes(facts: Facts, played: Played) -> dict[str, int]:
-    """Return chain → the outcome it has settled; -1 where it was told more than once."""
+    """Return chain → its settled outcome, or -1 if it settled more than once."""
     found = {}
     for chain, one in facts.items():
         logs = _events(one, SETTLED, played.flow.id)
@@ -282,7 +282,7 @@ def _signed(leg: Leg, size: int) -> int:
 
 
 def _reduced(facts: Facts, story: FlowStory) -> dict[str, Any]:
-    """Return what the pair's flow closed by the escrows' own words, and what is left of it."""
+    """Return what the pair's flow closed according to the escrows, and what remains open."""
     logs = [log for chain in facts.values() for log in _events(chain, PAID, story.pair.flow.id)]
     return {
         "venues": len({leg.chain for leg in story.left}),
@@ -293,7 +293,7 @@ def _reduced(facts: Facts, story: FlowStory) -> dict[str, Any]:
 
 
 def _off_by(floor: FlowActors, story: FlowStory) -> dict[str, int]:
-    """Return who holds more or less than the flows say, on which chain and by how much."""
+    """Return each balance that differs from what the flows imply, with the difference."""
     due: dict[tuple[ChainId, bytes], int] = defaultdict(int, story.minted)
     for run in story.committed:
         for leg in run.flow.legs:

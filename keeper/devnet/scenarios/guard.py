@@ -46,10 +46,10 @@ FIRST = 31501
 USD, ETHER, E8 = 10**6, 10**18, 10**8
 START = 2_000
 STEPS = (1900, 1800, 1700, 1600, 1500, 1400, 1300, 1200, 1130, 1070, 1020, 970, 930, 900, 875, 850)
-"""Dollars for an ether: the whole fall is more than any fund here could pay for."""
+"""Ether prices in dollars. The full fall costs more than the guard's funds can cover."""
 PAUSE_S = 3.0
 FUNDS = 5_000
-"""Dollars that the guard may bring: for two rescues."""
+"""Dollars available to the guard, enough for two rescues."""
 COIN_WEI = 100 * ETHER
 DEBT = 12_000
 GUARDED, TWIN = 1, 2
@@ -67,7 +67,7 @@ Say = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """What is played; amounts are whole dollars.
+    """The scenario's inputs. Amounts are whole dollars.
 
     Args:
         steps: the prices of ether.
@@ -112,7 +112,7 @@ class GuardStage:
         return self.shop.anvil
 
     async def price(self, dollars: int) -> None:
-        """Let the swap pool fall, and then the oracle, as markets do."""
+        """Move the swap pool's price first and the oracle's second, as in a real market."""
         await self.dex.move(self.weth, self.usdc, (ETHER, dollars * USD))
         await self.feed.tx("set_answer", dollars * E8)
 
@@ -134,7 +134,7 @@ sales = "all"
 
 
 async def town_of(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
-    """Return a chain with a lending market whose borrowers stand at the first price."""
+    """Set up a chain with a lending market and borrowers at the starting price."""
     shop = ContractHarness(anvil)
     async with mining_at_once(anvil):
         weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)
@@ -155,7 +155,7 @@ async def town_of(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> G
 
 
 async def _join(towns: Sequence[GuardStage]) -> None:
-    """Let the issuer's contracts know each other."""
+    """Register the CCTP contracts with each other."""
     for town in towns:
         for other in towns:
             if other is not town:
@@ -201,7 +201,7 @@ async def command(home: Path, *words: str) -> str:
 
 
 async def _order(home: Path, town: GuardStage) -> None:
-    """Let the guarded account's owner order that it may be unwound at the last."""
+    """Sign the owner's order that allows unwinding the guarded account as a last resort."""
     owner = town.shop.people[GUARDED]
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
     words = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
@@ -225,7 +225,7 @@ async def _keeper(
     guard: Any,
     script: Script,
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
-    """Run one keeper, alone, with its funds on the second chain."""
+    """Run one standalone keeper, with its funds on the second chain."""
     home, (here, there) = folder / "keeper-0", towns
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
@@ -277,8 +277,8 @@ async def run(
     Args:
         folder: where the keeper's home goes.
         cache: where programs and contracts are kept.
-        say: told what happens now.
-        weather: what stands between the keeper and each chain; nothing by default.
+        say: receives progress messages.
+        weather: a simulated RPC provider's profile for each chain; none by default.
         script: what is played; the built-in fall by default.
         keep: gets the report while the chains and the keeper still run.
     """
@@ -436,7 +436,7 @@ async def _unwound(town: GuardStage) -> list[dict[str, Any]]:
 
 
 async def _earned(town: GuardStage, account: str, price: int) -> int:
-    """Return µUSD that liquidations brought on a chain: what is held now against the start."""
+    """Return the µUSD earned by liquidations on a chain: current holdings less initial ones."""
     held = await town.usdc.call("balanceOf", account)
     coin = int(await town.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
     ether = await town.weth.call("balanceOf", account) + coin

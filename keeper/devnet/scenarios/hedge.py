@@ -21,7 +21,7 @@ from keeper.margin.engine import Engine
 
 COLLATERAL, LEVERAGE_PPM = 10_000 * USD, 3 * PPM
 TARGET_PPM = 1_500_000
-"""What the reduction must make of the health, in parts of what it was."""
+"""The health that the reduction must reach, relative to the health before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class HedgedOwner:
         }
 
     def positions(self, facts: Mapping[ChainId, ChainFacts]) -> list[Leg]:
-        """Return what is open now, by the chains' own records."""
+        """Return the open positions according to the chains' records."""
         return reducible(self._cluster.spec, self._legs(facts))
 
     def _legs(self, facts: Mapping[ChainId, ChainFacts]) -> tuple[Leg, ...]:

@@ -1,4 +1,4 @@
-"""The main job: collateral on one chain secures positions on another, prices fall, keepers clear.
+"""Scenario: collateral on one chain backs positions on another, and keepers liquidate them.
 
 deposits on the hub ─▶ certified credit ─▶ positions at the venue
 shock ─▶ tasks ─▶ bids ─▶ awards ─▶ liquidations ─▶ transfers on the hub     (a keeper is killed)
@@ -25,8 +25,9 @@ WITHDRAW_PPM = 200_000
 QUIET_POLLS = 4
 POLL_S = 0.5
 AT_ONCE = 600
-"""Traders that get credit before positions are opened: the first one's has ended when thousands
-have theirs."""
+"""Traders per batch of credit requests. With thousands at once, the first credit would expire
+before the last is granted.
+"""
 
 Say = Callable[[str], None]
 Seen = Mapping[int, dict[str, Any]]
@@ -34,9 +35,9 @@ Seen = Mapping[int, dict[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What varies: seed, traders, shock in ppm, a recorded series, whether a keeper is killed.
+    """The scenario's options: seed, traders, price shock or series, and whether to kill a keeper.
 
-    Who leaves closes its position first, or withdraws beside it.
+    With `close`, a leaving trader closes its position before it withdraws.
     """
 
     seed: int = 1
@@ -46,10 +47,10 @@ class Options:
     kill: bool = True
     close: bool = True
     final_s: int = 0
-    """How much later than usual blocks are final; a task waits for that several times."""
+    """Extra finality delay. A task waits for finality several times."""
 
     def patience(self, seconds: float) -> float:
-        """Return how long to wait for what takes the usual 60 traders less than `seconds`."""
+        """Return a timeout for 60 traders, scaled to this run's traders and finality."""
         return (seconds + 10 * self.final_s) * max(1.0, self.traders / 60)
 
 
@@ -95,7 +96,7 @@ async def take_positions(
 async def fall_and_clear(
     cluster: Cluster, desk: TraderActions, feeds: Feeds, options: Options, say: Say
 ) -> dict[str, Any]:
-    """Move the price, wait until all that follows is done, let some leave, and report."""
+    """Move the price, wait for the liquidations, let some traders withdraw, and report."""
     story = await _shock(cluster, feeds, options, say)
     story = await _settle_down(cluster, options, story, say)
     leaving = _leaving(desk.traders, story, options)
@@ -114,7 +115,7 @@ def all_sealed(seen: Seen) -> bool:
 
 
 def cut_passed(chain: int, block: int) -> Callable[[Seen], bool]:
-    """Return what asks whether every keeper's cut of a chain has passed a block."""
+    """Return a predicate: every keeper's cut of a chain has reached a block."""
     return lambda seen: all(
         value.get("cut", {}).get(str(chain), 0) >= block for value in seen.values()
     )
@@ -145,7 +146,7 @@ async def until(what: str, holds: Callable[[], Any], seconds: float) -> None:
 
 
 async def _shock(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> RunStory:
-    """Move the price; return what the scenario itself expects of it."""
+    """Move the price and return the expected results."""
     if options.prices:
         say(f"replaying {len(options.prices)} prices")
         for price in options.prices:
@@ -176,7 +177,7 @@ async def _settle_down(cluster: Cluster, options: Options, story: RunStory, say:
         await victim.start()
         story = replace(story, restarts=story.restarts + 1)
         say(f"keeper {victim.index} is started again; work went on")
-    # who has credit may still win: losses beyond collateral are shared when it ends, in 120 blocks
+    # an account with credit may still gain, so bad debt is shared only when the credit expires
     await quiet(cluster, "liquidations and claims", options.patience(180))
     return story
 
@@ -199,7 +200,7 @@ async def quiet(cluster: Cluster, what: str, seconds: float) -> None:
 
 
 def _leaving(traders: Sequence[Trader], story: RunStory, options: Options) -> list[Trader]:
-    """Return a few traders that nothing happened to: those who keep their positions are winners."""
+    """Return a few unaffected traders. If they keep their positions, only shorts qualify."""
     well = [
         trader for trader in traders if trader.account not in story.liquidatable and trader.on_hub
     ]
@@ -215,7 +216,7 @@ async def _leave(
     story: RunStory,
     options: Options,
 ) -> RunStory:
-    """Close, wait until the result is cleared, ask back a part of the deposit and get it."""
+    """Close positions, wait for settlement, then withdraw part of each deposit."""
     before = await desk.tokens_of(leaving)
     if options.close:
         last = await desk.close(leaving)

@@ -1,7 +1,7 @@
-"""A keeper's own basis stays neutral while its owner trades; its twin, with no policy, drifts.
+"""Scenario: a hedging policy keeps a basis position neutral, while an unhedged twin drifts.
 
 long here, short there ─▶ the long grows in steps ─┬▶ hedged: the short grows, or the long closes
-one venue's chain is slow, then stands still       └▶ twin: nobody does anything
+one venue's chain slows down, then halts           └▶ twin: no action
 prices fall by 30 % ─────────────────────────────────▶ the twin is liquidated, the keeper is not
 """
 
@@ -22,9 +22,9 @@ from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 COLLATERAL, CREDIT = 11_000 * USD, 3_000 * USD
 BASIS, STEP, STEPS = 8_000, 3_000, 12
-"""Dollars of ether on both sides at first, and what the owner adds to the long, so many times."""
+"""Initial dollars of ether on each side, dollars added to the long per step, and step count."""
 BAND = 18_000
-"""Dollars; the policy acts at half of it, so there is room until it has traded."""
+"""In dollars. The policy acts at half the band, which leaves it time to trade."""
 SECTIONS = f"""
 [policy.hedging]
 band = {BAND * USD}
@@ -32,9 +32,9 @@ start_ppm = 500_000
 target_ppm = 0
 """
 SLOW_S, STILL_S = 15, 10
-"""How long the second venue's chain takes six times as long for a block, and stands still."""
+"""Seconds for which the second venue's chain is six times slower, and then halted."""
 SETTLED_S = 5
-"""Until a trade that waited for the chain is made: two blocks and their finality."""
+"""Time for a delayed trade to complete: two blocks and their finality."""
 FALL_PPM, FALLS = -12_000, 30
 """By 30 %, in steps of 1.2 %."""
 LEAST_INSIDE_PPM = 990_000
@@ -44,18 +44,18 @@ Say = Callable[[str], None]
 
 @dataclass
 class Watch:
-    """Looks at the positions of both accounts twice a second."""
+    """Samples both accounts' positions twice per second."""
 
     cluster: Cluster
     feeds: Feeds
     venues: tuple[ChainSpec, ...]
     accounts: tuple[bytes, ...]
     stopped: bool = False
-    """Whether a chain stands still, as announced: then nobody can trade there."""
+    """Whether a chain is deliberately halted, so that nobody can trade on it."""
     looks: int = 0
     inside: int = 0
     most: list[int] = field(default_factory=lambda: [0, 0])
-    """Dollars that each account's net was worth at most."""
+    """Each account's largest net exposure, in dollars."""
 
     async def sizes(self, account: bytes) -> list[int]:
         """Return what an account holds at each venue."""
@@ -69,7 +69,7 @@ class Watch:
         return found
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Sample until cancelled."""
         while True:
             price = self.feeds.prices[MARKET]
             nets = [sum(await self.sizes(one)) * price // 10**16 for one in self.accounts]
@@ -173,7 +173,7 @@ async def _view(cluster: Cluster) -> int:
 
 
 async def _open(desk: TraderActions, feeds: Feeds) -> None:
-    """Open what a desk's traders want, while the feed tells its price every other second."""
+    """Open the traders' positions while the feed publishes every two seconds."""
     async with trio.open_nursery() as nursery:
 
         async def tell() -> None:
@@ -196,7 +196,7 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
 
 
 async def _disturb(cluster: Cluster, chain: ChainId, watch: Watch, say: Say) -> None:
-    """Slow a chain down, then let it stand still for a while."""
+    """Slow a chain down, then halt it for a while."""
     rpc = cluster.chains[chain].rpc
     for seconds, block_s, what in ((SLOW_S, 6, "slow"), (STILL_S, 0, "still")):
         say(f"chain {chain} is {what} for {seconds} s")

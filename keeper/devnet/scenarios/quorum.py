@@ -1,6 +1,6 @@
-"""Quorum lost and found: with too few keepers nothing is sealed and nothing is executed.
+"""Scenario: without a quorum nothing is sealed or executed, and work resumes when it returns.
 
-q − 1 keepers left ─▶ no new seal, readiness false with its reason ─▶ they return ─▶ work goes on
+q − 1 keepers left ─▶ no new seal, not ready with a reason ─▶ the others return ─▶ work resumes
 """
 
 from collections.abc import Callable, Mapping
@@ -15,7 +15,7 @@ from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
 from p2p.consensus.quorum import quorum
 
 SILENCE_S = 15.0
-"""Watched for so long: three readiness limits, thirty ticks."""
+"""How long the outage is observed: three readiness limits, or thirty ticks."""
 
 Say = Callable[[str], None]
 

@@ -30,7 +30,7 @@ from keeper.snapshot.clearing.conservation import clearing_sums
 
 HEADED = topic("Snapshots", "Headed")
 AGES_S = 5
-"""Age of the agreed state when the scenario judges health by itself: a few blocks."""
+"""The state age, a few blocks, that the scenario assumes when it computes health itself."""
 
 UNEXPLAINED = "the chain shows no cause"
 
@@ -138,7 +138,7 @@ def _failed(report: Mapping[str, Any], story: RunStory) -> list[str]:
 
 
 def _with_seal(facts: ChainFacts) -> set[str]:
-    """Return the transactions that showed this chain a seal it verified."""
+    """Return the transactions in which this chain verified a seal."""
     return {log.transaction for log in facts.logs if log.topics[0] in (LEAF_USED, HEADED)}
 
 

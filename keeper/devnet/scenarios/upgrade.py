@@ -1,12 +1,12 @@
-"""Another vault takes over on every chain, and nobody loses a unit.
+"""Scenario: a new vault takes over on every chain, and no balance changes.
 
-positions are open, a big withdrawal waits in the queue, one request is refused
-    new vaults ─▶ members vote ─▶ delay ─▶ keepers move every balance, one chain stands still
-    every view: the same equity                 before = after, for everybody
-then prices fall: liquidations, claims and withdrawals as always, out of the new vaults
+positions are open, a large withdrawal is queued, one request is refused
+   new vaults ─▶ members vote ─▶ delay ─▶ keepers move every balance while one chain is halted
+   total equity is the same in every view, and every account owns the same afterwards
+then prices fall: liquidations, claims and withdrawals work from the new vaults
 
-On the hub, members and whoever deploys type the commands that operators type; elsewhere they send
-the same transactions.
+On the hub, the members and the deployer use the operator commands. On other chains they send the
+same transactions directly.
 """
 
 import json
@@ -34,14 +34,14 @@ from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 from p2p.consensus.quorum import quorum
 
 HOURLY = 300_000 * USD
-"""What a vault here lets out in an hour without waiting: some traders' losses fit in."""
+"""A vault's hourly limit in this scenario. It covers some traders' losses."""
 SAVINGS = 400_000 * USD
 ASKED_PPM = 900_000
-"""Of the savings, more than an hour's sum: it waits in the old vault's queue."""
+"""The share of the savings to withdraw. It exceeds the hourly limit, so the old vault queues it."""
 STILL_S = 5.0
-"""How long a chain stands still beside one whose balances move."""
+"""How long one chain is halted while balances move on another."""
 DEPLOYER = 5
-"""Mnemonic account that deploys the new vaults: anybody's."""
+"""The mnemonic account that deploys the new vaults. Any account can."""
 
 Place = tuple[ChainId, bytes, bytes]
 """Chain, account, token."""
@@ -49,7 +49,7 @@ Place = tuple[ChainId, bytes, bytes]
 
 @dataclass(frozen=True, slots=True)
 class Owned:
-    """What everybody has, by the contracts' own words.
+    """Every account's holdings according to the contracts.
 
     Args:
         of: (chain, account, token) → in vaults, in their queues, and in the owner's hands.
@@ -177,7 +177,7 @@ async def _elsewhere(cluster: Cluster, spec: ChainSpec, voters: Sequence[KeeperP
 
 
 async def _keeper(one: KeeperProcess, *words: str) -> dict[str, Any]:
-    """Run a command in a keeper's home and return what it says to machines."""
+    """Run a command in a keeper's home and return its JSON output."""
     command = [*keeper_command(), *words, "--home", str(one.home), "--json"]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode:
@@ -187,7 +187,7 @@ async def _keeper(one: KeeperProcess, *words: str) -> dict[str, Any]:
 
 
 async def _held(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> dict[ChainId, int]:
-    """Return what the first token of each chain says that a vault holds."""
+    """Return each vault's balance of its chain's first token."""
     found = {}
     for chain, vault in vaults.items():
         token = cluster.spec.chain(chain).tokens[0].address
@@ -207,7 +207,7 @@ async def _less(cluster: Cluster, chain: ChainSpec, before: int) -> bool:
 async def _owned(
     cluster: Cluster, lines: Sequence[Mapping[ChainId, bytes]], traders: Sequence[Trader]
 ) -> Owned:
-    """Read what everybody has in some vaults, in their queues, and in their own hands."""
+    """Read every account's holdings in the vaults, their queues and the owners' wallets."""
     of: dict[Place, int] = {}
     held: dict[tuple[ChainId, bytes], int] = {}
     for vaults in lines:
