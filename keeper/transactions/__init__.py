@@ -1,4 +1,4 @@
-"""Gets a transaction into a chain exactly once, and knows what became of it.
+"""Execute each transaction exactly once, and track its outcome.
 
-Why something is sent is known to whoever asks for it.
+The callers decide which transactions to send.
 """

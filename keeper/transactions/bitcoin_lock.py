@@ -1,12 +1,12 @@
-"""The lock on coins: one decision never has two payouts, whenever a keeper dies.
+"""Lock UTXOs to decisions, so that no decision is paid twice, even after a crash.
 
-    acquire((decision, coins, payout), …)
-        coin → decision             a coin serves one decision until it is spent and buried
-        decision → coins, payout    a dearer version keeps both, so that only one can be mined
+    acquire((decision, UTXOs, payout), …)
+        UTXO → decision             a UTXO serves one decision until its spend is deeply confirmed
+        decision → UTXOs, payout    a fee bump keeps both, so that only one version can be mined
 
-It is on disk before a share of a signature leaves. A decision gets other coins only once one of its
-own is gone from the agreed state: then the first payment can never be mined any more. A keeper that
-lost its lock signs nothing that spends a coin of before.
+The lock is on disk before a signature share is sent. A decision gets other UTXOs only after one of
+its own has left the agreed state, because the first payment can then never be mined. A keeper that
+has lost its lock signs no payment that spends a UTXO from before the loss.
 """
 
 import sqlite3
@@ -18,17 +18,18 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 
 MARKER = "coins.signed"
-"""Beside the keys: says that they have signed payments, whatever became of the database."""
+"""A file beside the keys. It records that they have signed payments, even if the database is lost.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A payment that is to be signed.
+    """A payment to be signed.
 
     Args:
-        decision: its leaf.
-        coins: what it spends.
-        payout: what it pays, the rest of it left out.
+        decision: the decision's Merkle leaf.
+        coins: the UTXOs that it spends.
+        payout: the payout, without the rest of the transaction.
     """
 
     decision: bytes
@@ -57,11 +58,11 @@ class BitcoinLock:
         self._began = bool(store.read("SELECT one FROM coin_lock_began"))
 
     def acquire(self, wanted: Sequence[Claim], unspent: Collection[bytes]) -> tuple[bool, ...]:
-        """Lock coins to decisions; return for each whether its payment may be signed.
+        """Lock UTXOs to decisions; return for each claim whether its payment may be signed.
 
         Args:
-            wanted: the payments of one view: they cost one write to the disk.
-            unspent: every coin that the agreed state has, on any ledger.
+            wanted: the payments of one view, which are stored in one disk write.
+            unspent: all UTXOs in the agreed state, on any ledger.
         """
         if not self._began:
             self._begin(unspent)
@@ -69,7 +70,7 @@ class BitcoinLock:
             return tuple([_lock(rows, claim, unspent) for claim in wanted])
 
     def _begin(self, unspent: Collection[bytes]) -> None:
-        """Begin; after an earlier lock was lost, freeze every coin that it may have held."""
+        """Initialise the lock. If an earlier one was lost, freeze all UTXOs it may have held."""
         lost = self._marker.exists()
         if not lost:
             self._marker.write_text(
@@ -85,10 +86,10 @@ class BitcoinLock:
         self._began = True
 
     def forget(self, unspent: Collection[bytes]) -> None:
-        """Drop what is locked of coins that are spent and buried, and what was to go with them.
+        """Delete the locks of UTXOs whose spend is deeply confirmed, and their related locks.
 
         Args:
-            unspent: every coin that the agreed state has, on any ledger.
+            unspent: all UTXOs in the agreed state, on any ledger.
         """
         held = self._store.read("SELECT coin, decision FROM coin_lock")
         gone = {coin: decision for coin, decision in held if coin not in unspent}

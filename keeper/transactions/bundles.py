@@ -1,13 +1,12 @@
-"""Bids: a transaction that stands right behind somebody else's in a block, or nowhere.
+"""Backrun bids: transactions that are mined directly after a target transaction, or not at all.
 
-    call ─▶ signed with the account's next nonce ─▶ on disk ─▶ relay: [hash of theirs, ours]
-    mined? won        its last block has passed? lost, and the nonce is as free as before
+    call ─▶ signed with the account's next nonce ─▶ on disk ─▶ relay: [target's hash, our bid]
+    mined: won        its last block has passed: lost, and the nonce is still free
 
-Bids have an account of their own, from which no lane sends. Each takes the nonce that the chain
-shows, so of all that are out one at most is ever mined, and a lost one needs no cancellation.
-
-The relay speaks `mev_sendBundle`: github.com/flashbots/mev-share, specs/bundles/v0.1.md. Whatever
-it answers, the chain alone tells whether a bid won.
+Bids use a dedicated account that no other sender uses. Each bid takes the current on-chain nonce,
+so at most one open bid is mined, and a lost bid needs no cancellation. The relay implements
+`mev_sendBundle`: github.com/flashbots/mev-share, specs/bundles/v0.1.md. The outcome of a bid is
+read from the chain, never from the relay's response.
 """
 
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ from keeper.common.store import Store
 from keeper.transactions.signer import Signer
 
 BLOCKS = 2
-"""A bid is for the next block and the one after: the price may miss the first."""
+"""A bid is valid for the next two blocks, because the price update may miss the first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,8 +30,8 @@ class BundleBid:
     Args:
         transaction: its hash.
         raw: its bytes.
-        last: number of the last block that it may stand in.
-        tip: wei that it pays to the block's maker, besides gas.
+        last: the last block that may include it.
+        tip: wei paid to the block builder, in addition to gas.
     """
 
     transaction: bytes
@@ -42,7 +41,7 @@ class BundleBid:
 
 
 class BidStore:
-    """Bids of one venue of which it is not known yet how they ended."""
+    """The bids on one venue whose outcome is not known yet."""
 
     def __init__(self, store: Store, venue: str) -> None:
         store.table(
@@ -54,28 +53,28 @@ class BidStore:
         self._store, self._venue = store, venue
 
     def add(self, bid: BundleBid) -> None:
-        """Write a bid down, before anybody sees it."""
+        """Store a bid before it is sent."""
         row = (bid.transaction, self._venue, bid.raw, bid.last, str(bid.tip))
         with self._store.durable() as rows:
             rows.execute("INSERT OR IGNORE INTO price_bids VALUES (?, ?, ?, ?, ?)", row)
 
     def open(self) -> list[BundleBid]:
-        """Return all."""
+        """Return all open bids."""
         query = "SELECT hash, raw, last, tip FROM price_bids WHERE venue = ?"
         found = self._store.read(query, (self._venue,))
         return [BundleBid(name, raw, last, int(tip)) for name, raw, last, tip in found]
 
     def end(self, bid: BundleBid) -> None:
-        """Forget one."""
+        """Delete a bid whose outcome is known."""
         with self._store.durable() as rows:
             rows.execute("DELETE FROM price_bids WHERE hash = ?", (bid.transaction,))
 
 
 def relay_of(url: str, signer: Signer) -> HttpRpc:
-    """Return a relay that is told by whom each request is, as Flashbots' relays ask for.
+    """Return a relay client that signs each request, as Flashbots relays require.
 
     Raises:
-        ConfigError: the address is no http(s) one.
+        ConfigError: the URL is not http(s).
     """
 
     def seal(body: bytes) -> tuple[str, str]:
@@ -89,7 +88,7 @@ def relay_of(url: str, signer: Signer) -> HttpRpc:
 
 
 def bundle(behind: bytes, bid: BundleBid) -> dict[str, Any]:
-    """Return the bundle that puts a bid right behind a transaction known by its hash only."""
+    """Return the bundle that places a bid directly after the transaction with the given hash."""
     return {
         "version": "v0.1",
         "inclusion": {"block": hex(bid.last - BLOCKS + 1), "maxBlock": hex(bid.last)},

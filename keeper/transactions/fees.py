@@ -1,11 +1,11 @@
-"""What to offer for a block's space, and how to outbid oneself.
+"""Compute EIP-1559 fee offers for new and replacement transactions.
 
-    first     max fee = base · headroom + tip        tip = market · lane factor, at least 1 wei
-    bump      both fields ≥ old · 113 %, and ≥ what `first` would offer now
+    first     max fee = base · headroom + tip        tip = market · sender's factor, at least 1 wei
+    bump      both fields ≥ old · 113 %, and ≥ the current `first` offer
     cap       gas · max fee ≤ the task's fee cap, at every attempt
 
-Nodes replace a pending transaction only if both fields rise by 10 %; 13 % survives rounding and
-clients that ask 12.5 %. EIP-1559.
+Nodes replace a pending transaction only if both fields rise by 10 %. A rise of 13 % allows for
+rounding and for clients that require 12.5 %.
 """
 
 from dataclasses import dataclass, replace
@@ -27,14 +27,14 @@ class FeeOffer:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """How eager a lane is.
+    """The fee settings of a sender.
 
     Args:
-        tip_ppm: share of the market's median tip offered first.
-        tip_floor: least tip offered, wei per gas; nodes keep nothing that offers none.
-        headroom_ppm: of the base fee; 2,000,000 survives six full blocks in a row.
-        bump_ppm: raise of each replacement.
-        patience: blocks without progress until an attempt is replaced, and as many seconds.
+        tip_ppm: the first tip, as a share of the market's median tip.
+        tip_floor: the minimum tip in wei per gas; nodes drop transactions without a tip.
+        headroom_ppm: multiplier of the base fee; 2,000,000 covers six full blocks in a row.
+        bump_ppm: the fee increase of each replacement.
+        patience: an attempt is replaced after this many blocks, and seconds, without progress.
         gas_ppm: gas limit as a share of the estimate.
     """
 
@@ -58,7 +58,7 @@ def gas_limit(estimate: int, wanted: int) -> int:
 
 
 def cautious(hint: Fees, head_base: Wei) -> Fees:
-    """Return the market, its base fee not below that of the agreed head: endpoints only hint."""
+    """Return the endpoints' fee suggestion, with a base fee of at least the agreed head's."""
     return replace(hint, base=max(hint.base, head_base))
 
 
@@ -84,10 +84,10 @@ def least_bump(schedule: Schedule, last: FeeOffer) -> FeeOffer:
 
 
 def within(offer: FeeOffer, gas: int, cap: int, market: Fees) -> FeeOffer | None:
-    """Return the offer lowered to the cap, or None if the cap could not be mined now.
+    """Return the offer lowered to the cap, or None if the cap is too low to be mined now.
 
-    A transaction below the base fee would only hold its nonce, and everything behind it. What a
-    rollup takes for publishing comes out of the cap too.
+    A transaction below the base fee would block its nonce and all later ones. A rollup's data fee
+    also counts toward the cap.
     """
     limit = max(0, cap - market.data) // gas
     if limit < market.base + offer.tip:

@@ -1,10 +1,10 @@
-"""The one writer of the ledger: what has gathered meanwhile is one durable transaction.
+"""The ledger's only writer, which commits all queued changes in one durable transaction.
 
     write(changes) ─┐
-    write(changes) ─┼─▶ gathered ─▶ Ledger.apply, one thread ─▶ on disk ─▶ each writer goes on
-    write(changes) ─┘                                                  └─▶ who waits looks
+    write(changes) ─┼─▶ queue ─▶ Ledger.apply, one thread ─▶ on disk ─▶ each writer resumes
+    write(changes) ─┘                                               └─▶ waiters are woken
 
-Nobody goes on before his write is on disk. A change that the ledger refuses fails its writer alone.
+`write` returns only after its changes are on disk. A rejected change fails only its own writer.
 """
 
 import time
@@ -27,11 +27,11 @@ _Write = tuple[Sequence[Change], trio.Event, list[LocalError]]
 
 
 class GroupCommit:
-    """Group commit, and the news of what was committed.
+    """Commits changes in groups and notifies waiters.
 
     Args:
-        ledger: where it is written.
-        clock: tells unix seconds, for the story of each task.
+        ledger: the ledger to write.
+        clock: returns unix seconds, for each task's history.
     """
 
     def __init__(self, ledger: TransactionLedger, clock: Callable[[], float] = time.time) -> None:
@@ -83,14 +83,14 @@ class GroupCommit:
         return await trio.to_thread.run_sync(self._ledger.task, key)
 
     async def look(self, key: bytes) -> LedgerTask | None:
-        """Return a task as it is on disk; who still asks for one keeps it from being forgotten."""
+        """Return a task as it is on disk, and postpone its pruning."""
         task = await self.task(key)
         if task is not None and not task.open and self._clock() - task.told >= ASKED_S:
             await self.write(Planned(task.intent))
         return task
 
     async def until(self, key: bytes, holds: Callable[[LedgerTask], bool]) -> LedgerTask:
-        """Return a task once something holds of it; it is looked at whenever it moves.
+        """Return a task once it satisfies a predicate, which is checked after every change.
 
         Raises:
             LocalError: there is no such task.
@@ -106,7 +106,7 @@ class GroupCommit:
             await moved.wait()
 
     def _tell(self, key: bytes) -> None:
-        """Wake whoever waits for a task; each looks for himself."""
+        """Wake all waiters of a task, so that each checks its own predicate."""
         event = self._news.pop(key, None)
         if event is not None:
             event.set()

@@ -1,6 +1,6 @@
-"""One account a lane, all from the operator's key, so an operator backs up one secret.
+"""Derive each sender role's key from the operator's key, so that one backup covers all.
 
-urgent        the operator's own account: awards name it
+urgent        the operator's own account, which awards refer to
 settlement    keccak("flowkeeper lane settlement" ‖ operator secret)
 housekeeping  likewise
 """
@@ -11,12 +11,12 @@ from keeper.transactions.request import SenderRole
 
 
 def lane_key(operator: bytes, lane: SenderRole) -> bytes:
-    """Return the secret of a lane: the operator's own for urgent work, derived for the others."""
+    """Return a role's private key: the operator's own for urgent work, otherwise a derived one."""
     if lane is SenderRole.URGENT:
         return operator
     return keccak(b"flowkeeper lane " + lane.value.encode() + operator)
 
 
 def lane_address(operator: bytes, lane: SenderRole) -> bytes:
-    """Return the address that a lane sends from."""
+    """Return the address of a sender role."""
     return address_of(lane_key(operator, lane))

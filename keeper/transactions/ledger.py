@@ -1,20 +1,20 @@
-"""The durable ledger: what this keeper wants done, signed, and saw done. Written before sending.
+"""The durable record of planned, signed and mined transactions. It is written before sending.
 
     planned ──▶ signed ──▶ sent ──▶ mined ──▶ final
        │          │  └──────┼────────▲ │
        │          │         ◀── reorg ─┘
        ▼          ▼         ▼
-    dropped     superseded (its nonce went to a cancellation or to a stranger)
+    dropped     superseded (a cancellation or an unrelated transaction used its nonce)
 
-A task owns at most one nonce; all transactions signed for it are its lineage (`tx_attempt`), and at
-most one of them can be mined. A change that no arrow allows raises, so a bug stops the keeper
-before it sends anything twice. A task that has released its nonce has no `sender`, so that another
-task can use the nonce. It stays open, because its transaction may still be mined.
+A task owns at most one nonce. All transactions signed for it are its attempts (`tx_attempt`), and
+at most one of them can be mined. A transition that is not in the diagram raises, so a bug stops the
+keeper before it sends anything twice. A task that has released its nonce has no `sender`, so that
+another task can use the nonce. It stays open, because its transaction may still be mined.
 
-A closed task is forgotten after two days, once its deadline is behind: the same intent again would
-then be dropped, not done. It stays while somebody asks for it, who goes on from what it did: a sale
-may be tried for weeks after what was seized. Of each account the newest nonce stays, and of all
-that is forgotten what it cost.
+A closed task is pruned after two days if its deadline has passed, since a repeat of its intent
+would then be dropped. A task is kept while callers still look it up, because later steps depend on
+its result: the sale of seized collateral may be retried for weeks. Pruning preserves each account's
+newest nonce and the total fees.
 """
 
 import sqlite3
@@ -41,7 +41,7 @@ from keeper.transactions.request import (
 _VERSION = 2
 _PAID = """CREATE TABLE tx_paid (
     chain INTEGER PRIMARY KEY, times INTEGER NOT NULL, gwei INTEGER NOT NULL)"""
-"""What forgotten tasks paid for gas."""
+"""The gas fees of pruned tasks."""
 _TABLES = (
     """CREATE TABLE tx_task (
         key BLOB PRIMARY KEY, digest BLOB NOT NULL, chain INTEGER NOT NULL, lane TEXT NOT NULL,
@@ -66,13 +66,13 @@ _TABLES = (
 )
 
 KEPT_S = 2 * 24 * 3600
-"""How long a closed task can be looked up: over a weekend's morning after."""
+"""How long a closed task can be looked up: long enough to investigate after a weekend."""
 ASKED_S = KEPT_S // 2
-"""How often it is written down that somebody still asks for a closed task."""
+"""How often a lookup of a closed task is recorded, which postpones its pruning."""
 SETTLED_S = 3600
-"""For so long after a start nothing is forgotten: who needs a task has asked for it by then."""
+"""Nothing is pruned for this long after a start, so that callers can look up their tasks first."""
 FORGOTTEN_AT_ONCE = 4
-"""More than one for each new task, so an old ledger shrinks, and little enough not to be felt."""
+"""Tasks pruned per new task: enough to shrink an old ledger, and too few to delay a write."""
 _FORGETTABLE = """
     SELECT DISTINCT task.key FROM (SELECT * FROM tx_event ORDER BY id LIMIT 1000) old
     JOIN tx_task task ON task.key = old.key
@@ -86,7 +86,7 @@ _FORGETTABLE = """
             THEN later.block > task.deadline ELSE task.deadline < :before END))
     ORDER BY old.id LIMIT :most"""
 _GWEI = "(CAST(fee AS INTEGER) + 999999999) / 1000000000"
-"""Of a task's fee, rounded up."""
+"""A task's fee in gwei, rounded up."""
 
 _PENDING = (TaskState.SIGNED, TaskState.SENT)
 _ARROWS: dict[TaskState | None, frozenset[TaskState]] = {
@@ -169,11 +169,11 @@ class LedgerTask:
     attempts: tuple[Attempt, ...]
     outcome: TaskOutcome
     told: int = 0
-    """Unix seconds of the newest line of its story."""
+    """Unix seconds of the newest entry in its history."""
 
     @property
     def open(self) -> bool:
-        """Return whether something can still happen."""
+        """Return whether the task's state can still change."""
         return self.state not in CLOSED
 
     @property
@@ -184,7 +184,7 @@ class LedgerTask:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One line of a task's story."""
+    """One entry in a task's history."""
 
     at: int
     state: str
@@ -199,28 +199,28 @@ _COLUMNS = (
 
 
 class TransactionLedger:
-    """The tables of the execution room.
+    """The database tables of tasks and their transactions.
 
-    Invariants: a task's state follows the drawing; (chain, sender, nonce) belongs to one task; a
-    transaction's bytes are on disk before anybody can send them.
+    Invariants: a task's state follows the module's diagram; (chain, sender, nonce) belongs to one
+    task; a transaction's bytes are on disk before they can be sent.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._began: int | None = None
-        """When this life wrote first."""
+        """The time of this process's first write."""
         steps = {(1, 2): lambda rows: rows.execute(_PAID)}
         store.table("execution", _VERSION, *_TABLES, steps=steps)
 
     def apply(self, changes: Iterable[Change], at: int) -> None:
-        """Write changes in order, on disk when this returns.
+        """Write changes in order; they are on disk when this returns.
 
         Args:
-            changes: one durable transaction: all or none.
-            at: unix seconds, for the story.
+            changes: applied atomically, in one durable transaction.
+            at: unix seconds, for the history.
 
         Raises:
-            LocalError: no arrow leads there, or another intent has this key.
+            LocalError: the state transition is not allowed, or another intent has this key.
         """
         with self._store.durable() as rows:
             for change in changes:
@@ -357,7 +357,7 @@ class TransactionLedger:
         return self._task(rows[0]) if rows else None
 
     def open_tasks(self, chain: ChainId, lane: SenderRole) -> list[LedgerTask]:
-        """Return what is not closed, by nonce, unsigned last in the order of arrival."""
+        """Return the open tasks by nonce, followed by the unsigned ones in order of arrival."""
         rows = self._store.read(
             f"SELECT {_COLUMNS} FROM tx_task WHERE chain = ? AND lane = ?"  # noqa: S608 constant columns
             " AND state IN ('planned', 'signed', 'sent', 'mined') ORDER BY nonce IS NULL, nonce,"
@@ -404,7 +404,7 @@ class TransactionLedger:
         return {ChainId(chain): (count, gwei) for chain, count, gwei in rows}
 
     def story(self, key: bytes) -> list[Event]:
-        """Return what happened to a task, oldest first."""
+        """Return a task's history, oldest first."""
         rows = self._store.read(
             "SELECT at, state, text FROM tx_event WHERE key = ? ORDER BY id", (key,)
         )
@@ -457,9 +457,9 @@ class TransactionLedger:
 
 
 def _status(state: TaskState, success: object, reason: object) -> Status:
-    """Return what a submitter is told: only a receipt that says so is a success.
+    """Return the status reported to the submitter. Success requires a successful receipt.
 
-    What is mined of a task past its deadline is the cancellation.
+    For a task past its deadline, the mined transaction is the cancellation.
     """
     match state:
         case TaskState.MINED if reason == Reason.PAST_DEADLINE.value:

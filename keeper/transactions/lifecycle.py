@@ -21,7 +21,7 @@ from keeper.transactions.ledger import Attempt, LedgerTask, NonceReleased, State
 from keeper.transactions.request import TaskState, passed
 
 MAX_IN_FLIGHT = 16
-"""Signed but not mined, per lane: what reth keeps for one account, the least of all clients."""
+"""Unmined transactions per sender. This is reth's limit per account, the lowest of all clients."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,10 +168,10 @@ def _outbid(task: LedgerTask, facts: Facts, schedule: Schedule) -> Replace | Non
 
 
 def _outbid_cancel(task: LedgerTask, facts: Facts, schedule: Schedule) -> Cancel | None:
-    """Return a higher offer for the cancellation: up to the cap, or to what the market asks.
+    """Return a higher offer for the cancellation, up to the cap or to the market price.
 
-    A nonce that is never freed stops its lane, and an action past its deadline must not be mined
-    later; but outbidding oneself at every block has to end somewhere.
+    A nonce that is never freed blocks its sender, and an expired action must not be mined later.
+    The limit keeps repeated fee bumps from growing without bound.
     """
     offer = bump(schedule, facts.market, task.attempts[-1].offer)
     market = first(schedule, facts.market).max_fee

@@ -1,12 +1,12 @@
-"""How far this keeper goes, decided in one function.
+"""The capabilities of each execution mode.
 
-              takes intents   rehearses   signs and sends
+             takes intents   simulates   signs and sends
     off             –             –              –
     shadow          ✓             –              –
     dry             ✓             ✓              –
     live            ✓             ✓              ✓
 
-`equip` is the only place that reads a mode and the only place that makes a signer.
+`equip` is the only function that interprets a mode, and the only one that creates a signer.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,12 +19,12 @@ from keeper.transactions.signer import Sender, sender_of
 
 Account = tuple[ChainId, SenderRole]
 KeySource = Callable[[], bytes | Sender]
-"""Returns a private key, or an account whose key is elsewhere; called in live mode only."""
+"""Returns a private key or a remote signer; called in live mode only."""
 
 
 @dataclass(frozen=True, slots=True)
 class Equipment:
-    """What a mode allows. Without signers nothing can be sent."""
+    """The capabilities of a mode. Without signers nothing can be sent."""
 
     accepts: bool = False
     rehearses: bool = False
@@ -37,10 +37,10 @@ class Equipment:
 
 
 def equip(mode: Mode, keys: Mapping[Account, KeySource]) -> Equipment:
-    """Return what the mode allows; signers exist in live mode only.
+    """Return the capabilities of a mode; signers exist in live mode only.
 
     Raises:
-        ConfigError: live without keys, or two lanes of a chain share an account.
+        ConfigError: live mode has no keys, or two senders on a chain share an account.
     """
     match mode:
         case Mode.OFF:

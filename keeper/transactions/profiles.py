@@ -1,8 +1,8 @@
-"""What a keeper sends, and how: whose account, how long it may take, what it may cost at most.
+"""The sender, lifetime and fee cap of each kind of transaction.
 
-An errand's life is counted by the chain's own clock. Its fee cap keeps a bug or a gas price from
-emptying an account. It is in dollars, as coins are worth between a cent and thousands; where an act
-has a value of its own, the cap follows from that value instead.
+Lifetimes are measured in block time. The fee cap keeps a bug or a gas price spike from emptying an
+account. It is in dollars, because native tokens are worth between a cent and thousands of dollars.
+If an action has a value of its own, the cap is derived from that value instead.
 """
 
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.transactions.request import Intent, SenderRole
 
 UNPRICED_WEI = 10**18 // 3_000
-"""What a dollar is where no feed tells the coin's price."""
+"""The wei per dollar that is assumed when no feed has the native token's price."""
 
 
 class Sending(Protocol):
@@ -20,12 +20,12 @@ class Sending(Protocol):
 
     @property
     def chain(self) -> ChainId:
-        """Where."""
+        """The chain to send on."""
         ...
 
     @property
     def to(self) -> bytes:
-        """Contract."""
+        """The target contract."""
         ...
 
     @property
@@ -39,9 +39,9 @@ class TransactionProfile:
     """One kind of transaction.
 
     Args:
-        lane: whose account sends it.
-        life_s: seconds until it must be mined.
-        cap_usd: most that it may cost in gas, in dollars.
+        lane: the sender role whose account sends it.
+        life_s: seconds within which it must be mined.
+        cap_usd: the maximum gas cost in dollars.
     """
 
     lane: SenderRole
@@ -51,14 +51,14 @@ class TransactionProfile:
     def intent(
         self, key: bytes, call: Sending, deadline: int, why: str, *, value: int = 0
     ) -> Intent:
-        """Return what the executor takes.
+        """Return the intent for the executor.
 
         Args:
             key: the task's id.
-            call: what is called.
-            deadline: by the chain's clock; `now + life_s` where nothing else says when it is over.
+            call: the contract call.
+            deadline: in block time; `now + life_s` unless the action has its own expiry.
             why: one sentence for the operator.
-            value: native coin sent along.
+            value: native token sent along.
         """
         return Intent(
             key,
@@ -75,24 +75,24 @@ class TransactionProfile:
 
 
 SETTLE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
-"""Brings a sealed decision; its own expiry ends it, this life a decision that has none."""
+"""Submits a sealed decision. The lifetime applies only to decisions without an expiry."""
 EXECUTE = TransactionProfile(SenderRole.URGENT, 60, 150)
-"""Liquidates; an award ends with its window instead. Later it is another keeper's."""
+"""Liquidates. An award expires with its window instead, and then passes to another keeper."""
 ACTIVATE = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
-"""Ends the timelock of a new committee: it writes every member's seat."""
+"""Activates a new committee after its timelock, which writes every member's seat."""
 REPORT = TransactionProfile(SenderRole.URGENT, 3_600, 150)
-"""Proves a lie: a tenth of the bond is the reward, and it stays true."""
+"""Reports misbehaviour. The reward is a tenth of the bond, and the evidence stays valid."""
 DELIVER = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
-"""Brings a bridge's message: 140,000 gas, of CCIP's tokens 250,000; this is dear at 400 gwei."""
+"""Delivers a bridge message: 140,000 gas, or 250,000 for CCIP tokens. Costly at 400 gwei."""
 FILL = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
 """Delivers an order."""
 TRADE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
 """Fills a trader's order at a venue, for its fee."""
 TEND = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
-"""Ends a big decision that has waited, or moves a balance to the next vault: 110,000 gas."""
+"""Completes a delayed large decision, or moves a balance to the next vault: 110,000 gas."""
 SHIP = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150)
-"""Sends own funds over a bridge: a hundred blocks of the slowest chain."""
+"""Bridges the keeper's own funds. The lifetime is a hundred blocks of the slowest chain."""
 REDUCE = TransactionProfile(SenderRole.URGENT, 300, 150)
-"""Reduces an own position; the next view asks again."""
+"""Reduces one of the keeper's positions. If it expires, the next view requests it again."""
 HEDGE = TransactionProfile(SenderRole.URGENT, 120, 20)
-"""Opens or closes an own position to stay neutral; later another trade is right."""
+"""Opens or closes a hedge. The lifetime is short because the required trade changes."""

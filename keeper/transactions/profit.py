@@ -1,9 +1,9 @@
-"""What a task earned, read from its receipts and nothing else.
+"""Compute a task's profit from its receipts alone.
 
     Σ ERC-20 Transfer to us − Σ from us − Σ gas paid      each valued at an agreed price
 
-A reverted receipt carries no logs and still pays gas. A coin without a price is named, never
-counted as zero. Values in µUSD: gains floored, costs ceiled.
+A reverted transaction has no logs and still pays gas. A token without a price is reported, never
+counted as zero. Values are in µUSD; gains are rounded down and costs up.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +16,7 @@ from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_di
 TRANSFER = type_hash("Transfer(address,address,uint256)")
 NATIVE = b""
 COIN_LOGS = b"\xff" * 19 + b"\xfe"
-"""Where transfers of the native coin are logged from Amsterdam on (EIP-7708)."""
+"""The address that logs native token transfers since the Amsterdam fork (EIP-7708)."""
 
 Coin = tuple[ChainId, bytes]
 """(chain, token contract), or (chain, NATIVE)."""
@@ -24,7 +24,7 @@ Coin = tuple[ChainId, bytes]
 
 @dataclass(frozen=True, slots=True)
 class Price:
-    """10**-8 dollars for one whole coin of 10**decimals units."""
+    """The price of one whole token (10**decimals units), in 10**-8 dollars."""
 
     price_e8: int
     decimals: int
@@ -32,12 +32,12 @@ class Price:
 
 @dataclass(frozen=True, slots=True)
 class Profit:
-    """What a task earned.
+    """The profit of a task.
 
     Args:
-        net: coin → units, gas included, zero entries left out; sorted.
-        usd_e6: value of all priced coins in µUSD.
-        unpriced: coins in `net` that have no price: the value is not known while there are any.
+        net: token → units, including gas, sorted and without zero entries.
+        usd_e6: the value of all priced tokens in µUSD.
+        unpriced: tokens in `net` without a price. If there are any, the total value is unknown.
     """
 
     net: tuple[tuple[Coin, int], ...]
@@ -46,7 +46,7 @@ class Profit:
 
 
 def net_flows(receipts: Iterable[Receipt], holder: bytes) -> dict[Coin, int]:
-    """Return coin → units that came to `holder` minus what left it, gas included."""
+    """Return the net amount of each token that `holder` received, including gas."""
     net: dict[Coin, int] = {}
     topic = holder.rjust(32, b"\0")
     for receipt in receipts:
@@ -64,7 +64,7 @@ def net_flows(receipts: Iterable[Receipt], holder: bytes) -> dict[Coin, int]:
 
 
 def profit(receipts: Iterable[Receipt], holder: bytes, prices: Mapping[Coin, Price]) -> Profit:
-    """Return what `holder` earned by these receipts."""
+    """Return the profit of `holder` from these receipts."""
     net = sorted(net_flows(receipts, holder).items())
     total, unpriced = 0, []
     for coin, units in net:

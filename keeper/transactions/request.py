@@ -1,9 +1,9 @@
-"""What is to be done on a chain, and what became of it.
+"""Transaction requests (intents) and their outcomes.
 
-    Intent ──▶ ledger ──▶ lane ──▶ chain ──▶ Outcome
+    Intent ──▶ ledger ──▶ sender ──▶ chain ──▶ Outcome
 
-An intent holds no nonce, fee or key: its lane owns those. Its key is the task's id: bringing the
-same intent again joins the first one, so nothing is done twice.
+An intent has no nonce, fee offer or private key; its sender supplies those. Its `key` is the task's
+id. Submitting the same intent again joins the first task, so nothing is executed twice.
 """
 
 from dataclasses import dataclass
@@ -14,8 +14,9 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, Wei
 
 FIRST_TIME = 1 << 30
-"""Deadlines from here on are times (2004), smaller ones the numbers of blocks: those that stand in
-ledgers of the first release, and what contracts count in blocks."""
+"""Deadlines from this value (a date in 2004) are unix times, and smaller ones are block numbers.
+Block numbers occur in ledgers of the first release, and where a contract counts in blocks.
+"""
 
 
 def passed(deadline: int, number: int, timestamp: int) -> bool:
@@ -24,7 +25,7 @@ def passed(deadline: int, number: int, timestamp: int) -> bool:
 
 
 class SenderRole(StrEnum):
-    """Each lane has its own account, so a stuck one delays only itself."""
+    """Each role has its own account, so that a stuck transaction delays only that role."""
 
     URGENT = "urgent"
     SETTLEMENT = "settlement"
@@ -32,7 +33,7 @@ class SenderRole(StrEnum):
 
 
 class Mode(StrEnum):
-    """How far an intent may go; `modes.equip` is where it is decided."""
+    """The execution mode; `modes.equip` defines the capabilities of each."""
 
     OFF = "off"
     SHADOW = "shadow"
@@ -42,12 +43,12 @@ class Mode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """A read that shows whether the intent's effect is on the chain already.
+    """A read that shows whether the intent has already taken effect on the chain.
 
     Args:
-        to: contract asked.
+        to: the contract to call.
         data: call data.
-        expect: what it returns once the effect is there.
+        expect: the return data once the intent has taken effect.
     """
 
     to: bytes
@@ -57,23 +58,23 @@ class Effect:
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """One transaction wanted.
+    """A request for one transaction.
 
     Args:
         key: task id and idempotency key, 1 to 64 bytes.
-        chain: where.
-        lane: whose account sends it.
+        chain: the chain to send on.
+        lane: the sender role whose account sends it.
         to: contract, 20 bytes.
         data: call data.
-        deadline: unix seconds by the chain's clock after which it must not be mined any more;
-            fixed once, never moved. One below `FIRST_TIME` is a block's number.
-        fee_cap: the most that may be spent on gas, from the task's value.
-        value: native coin sent along.
+        deadline: the block time, in unix seconds, after which it must not be mined. It never
+            changes. A value below `FIRST_TIME` is a block number.
+        fee_cap: the maximum gas cost, derived from the task's value.
+        value: native token sent along.
         why: one sentence for the operator.
-        effect: shows after a crash whether it was done; None where the hashes are enough.
-        cap_usd: dollars that stand for `fee_cap` where the coin's price is known; 0 for none.
-        sender: who it is rehearsed as in a mode that opens no key.
-        code: what is thought to stand at `to` in such a mode, where the chain has nothing yet.
+        effect: shows after a crash whether it was executed; None if the hashes are enough.
+        cap_usd: replaces `fee_cap` when the native token's price is known; 0 for none.
+        sender: the account to simulate from, in a mode that loads no key.
+        code: a code override for `to` in such a mode, if the contract is not deployed yet.
         gas: the gas limit of a call that depends on an earlier one of `submit_together`, and
             therefore cannot be estimated.
         urgent: offer the fees of the urgent sender, whichever account sends it.
@@ -105,13 +106,13 @@ class Intent:
 
     @property
     def digest(self) -> bytes:
-        """Return what must be equal for two intents of one key to be the same."""
+        """Return a digest that shows whether two intents with the same key are the same."""
         fixed = f"{self.chain}|{self.lane.value}|{self.value}|{self.deadline}|"
         return keccak(fixed.encode() + self.to + self.data)
 
 
 class TaskState(StrEnum):
-    """Where a task is; the arrows are in `ledger.py`."""
+    """The state of a task; `ledger.py` shows the transitions."""
 
     PLANNED = "planned"
     SIGNED = "signed"
@@ -126,7 +127,7 @@ CLOSED = frozenset({TaskState.FINAL, TaskState.DROPPED, TaskState.SUPERSEDED})
 
 
 class Status(StrEnum):
-    """What a submitter is told."""
+    """The result reported to the submitter."""
 
     SUCCEEDED = "succeeded"
     REVERTED = "reverted"
@@ -139,16 +140,16 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TaskOutcome:
-    """The end of a task.
+    """The outcome of a task.
 
     Args:
         status: SUCCEEDED only with a receipt of a transaction that did not revert.
-        reason: why not, where it did not.
-        transaction: hash of the one that was mined, or empty.
+        reason: why the task did not succeed.
+        transaction: hash of the mined transaction, or empty.
         block: number of the block it was mined in, or 0.
         block_hash: its hash, or empty.
-        fee: what was paid for gas, of whichever attempt was mined.
-        detail: the values.
+        fee: the gas cost of the attempt that was mined.
+        detail: the values behind the reason.
     """
 
     key: bytes
@@ -162,5 +163,5 @@ class TaskOutcome:
 
     @property
     def succeeded(self) -> bool:
-        """Return whether the effect happened through us."""
+        """Return whether this keeper's transaction caused the effect."""
         return self.status is Status.SUCCEEDED

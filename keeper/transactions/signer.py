@@ -1,9 +1,9 @@
-"""What can spend: an account and the type 2 transaction it signs (EIP-1559).
+"""Encode and sign type 2 transactions (EIP-1559).
 
     0x02 ‖ rlp([chain, nonce, tip, max fee, gas, to, value, data, access list]) ─▶ keccak ─▶ v, r, s
 
-Nothing here knows when to sign, only how. Libraries that do the same take a second of every start.
-The key is in memory (`Signer`), or with a service that signs (`web3signer.py`).
+Callers decide when to sign. The equivalent libraries would add a second to every start. The key is
+in memory (`Signer`) or held by a signing service (`web3signer.py`).
 """
 
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ TYPE = b"\x02"
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """Everything a type 2 transaction says, but for the signature."""
+    """The fields of an unsigned type 2 transaction."""
 
     chain: ChainId
     nonce: int
@@ -44,13 +44,13 @@ class Sender:
         return f"{type(self).__name__}(0x{self.address.hex()})"
 
     async def run(self) -> None:
-        """Look after what the key needs until cancelled; a key in memory needs nothing."""
+        """Run background checks until cancelled; a key in memory needs none."""
 
     async def signed(self, envelope: Envelope) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
 
         Raises:
-            RemoteFault: whoever keeps the key does not sign now.
+            RemoteFault: the signing service cannot sign now.
         """
         raise NotImplementedError
 
@@ -71,23 +71,23 @@ class Signer(Sender):
         return joined(envelope, ecdsa.sign(self._key, keccak(preimage(envelope))))
 
     def sign_text(self, text: str) -> bytes:
-        """Return the signature of a text, which is never that of a transaction (EIP-191)."""
+        """Return the EIP-191 signature of a text, which is never valid for a transaction."""
         return ecdsa.sign(self._key, keccak(text_preimage(text)))
 
 
 def sender_of(key: bytes | Sender) -> Sender:
-    """Return who signs with a private key; an account whose key is elsewhere is that itself."""
+    """Return a signer for a private key, or the argument itself if it is already a signer."""
     return key if isinstance(key, Sender) else Signer(key)
 
 
 def text_preimage(text: str) -> bytes:
-    """Return what is hashed to sign a text (EIP-191)."""
+    """Return the signing preimage of a text (EIP-191)."""
     plain = text.encode()
     return f"\x19Ethereum Signed Message:\n{len(plain)}".encode() + plain
 
 
 def preimage(envelope: Envelope) -> bytes:
-    """Return what is hashed to sign a transaction."""
+    """Return the signing preimage of a transaction."""
     return TYPE + rlp.encode(_fields(envelope))
 
 

@@ -1,9 +1,9 @@
-"""An account whose key is elsewhere: with web3signer, and the KMS or vault that it speaks to.
+"""Sign remotely through web3signer, which can keep the key in a KMS or a vault.
 
     GET  /api/v1/eth1/publicKeys            ─▶ ["0x" + 64 bytes of a public key, …]
     POST /api/v1/eth1/sign/KEY {"data": …}  ─▶ "0x" + r ‖ s ‖ v over keccak(data)
 
-Whatever speaks these two is as good. What it signs is checked before it is used.
+Any service with these two routes works. Every signature is verified before it is used.
 Source: web3signer, OpenAPI of its eth1 mode.
 """
 
@@ -26,24 +26,24 @@ from keeper.web.client import request
 KEYS = "/api/v1/eth1/publicKeys"
 SIGN = "/api/v1/eth1/sign/"
 ANSWER_S = 5.0
-"""A KMS signs in a tenth of a second; a lane waits no longer, for its blocks go on."""
+"""The request timeout. A KMS signs in about 0.1 s, and a waiting sender misses blocks."""
 LOOK_S = 12.0
-"""Between two looks while nothing is to be signed: a message within half a minute."""
+"""The health check interval while idle, so that an alert is raised within half a minute."""
 TEXT = "Flowkeeper asks whether this key signs."
 _SHOWN = 3
-"""Other accounts that an error names."""
+"""The maximum number of other accounts listed in an error."""
 _MOST_SAID = 200
-"""Bytes of the service's own words."""
+"""The maximum bytes of the service's response quoted in an error."""
 _LOAD = "load that key there, or name an account that it has in [signer] of keeper.toml"
 
 
 class NotSigned(RemoteFault):
-    """The service does not sign.
+    """The service failed to sign.
 
     Args:
-        name: of the service.
-        why: a clause: "it has no key of 0x…".
-        remedy: what a person can do.
+        name: the service's name.
+        why: the cause as a clause, such as "it has no key of 0x…".
+        remedy: how the operator can fix it.
     """
 
     def __init__(self, name: str, why: str, remedy: str) -> None:
@@ -65,13 +65,13 @@ class RemoteSigner(Sender):
         self._key = ""
 
     async def run(self) -> None:
-        """Look whether the service has the key, until cancelled."""
+        """Check periodically that the service has the key, until cancelled."""
         while True:
             await self.look()
             await trio.sleep(LOOK_S)
 
     async def look(self) -> None:
-        """Look whether the service has the key; after trouble, whether it signs."""
+        """Check that the service has the key and, after a failure, that it can sign."""
         with suppress(NotSigned):  # which is noted
             if self.trouble:
                 await self.check()
@@ -79,10 +79,10 @@ class RemoteSigner(Sender):
                 await self._find()
 
     async def check(self) -> None:
-        """Let a text be signed that is no transaction.
+        """Request a test signature of a text that is not a transaction.
 
         Raises:
-            NotSigned: the service does not.
+            NotSigned: the service failed to sign.
         """
         await self._seal(text_preimage(TEXT))
 
@@ -115,7 +115,7 @@ class RemoteSigner(Sender):
         return seal
 
     async def _find(self) -> str:
-        """Return by which name the service knows the key."""
+        """Return the service's identifier for the key."""
         with self._noted():
             status, answer = await self._ask("GET", KEYS)
             if status in (401, 403):
@@ -150,7 +150,7 @@ class RemoteSigner(Sender):
 
     @contextmanager
     def _noted(self) -> Iterator[None]:
-        """Remember why it does not sign."""
+        """Record the cause of a signing failure."""
         try:
             yield
         except NotSigned as fault:
@@ -169,7 +169,7 @@ class RemoteSigner(Sender):
 
 
 def _names(answer: bytes) -> dict[bytes, str] | None:
-    """Return the name of each key by its address; None where the answer is no list of keys."""
+    """Return key identifiers by address, or None if the response is not a list of keys."""
     try:
         raws = [bytes.fromhex(name.removeprefix("0x"))[-64:] for name in json.loads(answer)]
     except (ValueError, TypeError, AttributeError):
@@ -178,7 +178,7 @@ def _names(answer: bytes) -> dict[bytes, str] | None:
 
 
 def _canonical(answer: bytes) -> bytes:
-    """Return r ‖ s ‖ v as chains take it, or nothing: a KMS may give the other s, or v from 0."""
+    """Return canonical r ‖ s ‖ v, or empty bytes. A KMS may return a high s, or v as 0 or 1."""
     try:
         raw = read_bytes(answer.decode().strip().strip('"'), 65)
     except ValueError:

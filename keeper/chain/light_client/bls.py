@@ -17,14 +17,14 @@ _MINUS_ONE = -G1Point()
 
 
 class BadKey(ValueError):
-    """A compressed public key is no point of the right group, or is the point at infinity."""
+    """A compressed public key is not a point of the G1 subgroup, or is the point at infinity."""
 
 
 class DecodedKeys:
-    """The points of one committee.
+    """The decompressed public keys of one sync committee.
 
     Raises:
-        BadKey: one of them is not a valid public key.
+        BadKey: a public key is invalid.
     """
 
     def __init__(self, keys: Sequence[bytes]) -> None:

@@ -1,9 +1,10 @@
-"""A beacon node's REST interface, as far as a light client needs it: four GETs that answer SSZ.
+"""A client for the four light client routes of a beacon node's REST API, which return SSZ.
 
     /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update   optimistic_update
 
-One request a connection: a light client asks a few times an epoch. Nothing here is believed.
-Source: ethereum/beacon-APIs, light client. TLS for https; deadlines belong to the caller.
+Each request opens a connection, because a light client makes only a few per epoch. The caller
+verifies the responses and sets the timeouts. https URLs use TLS.
+Source: ethereum/beacon-APIs, light client.
 """
 
 import math
@@ -25,7 +26,7 @@ from keeper.web.client import request
 
 SSZ = "application/octet-stream"
 MAX_BODY = 4 << 20
-"""128 updates, the most a node answers, are 3.5 MiB."""
+"""A node returns at most 128 updates, which take 3.5 MiB."""
 _LIGHT = "/eth/v1/beacon/light_client"
 _CONTEXT = 4
 """The fork digest before each update. It is skipped, because the length selects the layout."""
@@ -35,7 +36,7 @@ class BeaconRest:
     """One beacon node.
 
     Raises:
-        ConfigError: the address is no http(s) one.
+        ConfigError: the URL is not http(s).
     """
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
@@ -46,7 +47,7 @@ class BeaconRest:
         """Return the bootstrap of a block.
 
         Raises:
-            RemoteFault: the node does not answer, does not have it, or answers nonsense.
+            RemoteFault: the request failed, the node lacks the block, or the data is malformed.
         """
         body = await self._get(f"{_LIGHT}/bootstrap/0x{root.hex()}")
         try:
@@ -58,7 +59,7 @@ class BeaconRest:
         """Return the updates of periods from `first` on, as many as the node has.
 
         Raises:
-            RemoteFault: the node does not answer, or answers nonsense.
+            RemoteFault: the request failed, or the data is malformed.
         """
         body = await self._get(f"{_LIGHT}/updates?start_period={first}&count={count}")
         found: list[Update] = []
@@ -77,7 +78,7 @@ class BeaconRest:
         """Return the newest finality update.
 
         Raises:
-            RemoteFault: the node does not answer, has none, or answers nonsense.
+            RemoteFault: the request failed, the node has no update, or the data is malformed.
         """
         body = await self._get(f"{_LIGHT}/finality_update")
         try:
@@ -89,7 +90,7 @@ class BeaconRest:
         """Return the newest optimistic update.
 
         Raises:
-            RemoteFault: the node does not answer, has none, or answers nonsense.
+            RemoteFault: the request failed, the node has no update, or the data is malformed.
         """
         body = await self._get(f"{_LIGHT}/optimistic_update")
         try:
