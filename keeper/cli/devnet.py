@@ -58,7 +58,7 @@ SCENARIOS = {
     "basis": "a long on Aave v3 and a short on a stand-in Hyperliquid survive a rise and a crash",
     "idle": "start, and do nothing (with --keep)",
 }
-LEAST_CHAINS = {"flows": 3, "neutral": 3}
+MIN_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """Extra policies that a scenario needs besides the bidding policy."""
 STANDALONE = ("guard", "founding", "basis")
@@ -123,7 +123,7 @@ def up(
         made = (directory or Path()).resolve()  # created before the report is written
         if not made.is_relative_to(report.parent.resolve()):
             raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
-    chains = max(chains, LEAST_CHAINS.get(scenario, 2))
+    chains = max(chains, MIN_CHAINS.get(scenario, 2))
     profiles = forecast(weather, chains, faster) if weather else []
     options = liquidation.Options(
         seed=seed,

@@ -36,7 +36,7 @@ FILL_FEE = 100_000
 GAP_PPM = 500_000
 """Default price jump that a liquidity pool must cover. It exceeds what a large market has moved in
 the minutes that it takes to close positions."""
-MOST_GAP_PPM = 10 * PPM
+MAX_GAP_PPM = 10 * PPM
 THRESHOLD_PPM = 5_000
 """Default deviation threshold of a feed."""
 

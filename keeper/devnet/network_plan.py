@@ -28,8 +28,8 @@ from keeper.common.units import PPM, ChainId, ceil_div, symbol, symbol_text
 from keeper.devnet.deploy import (
     FILL_FEE,
     GAP_PPM,
+    MAX_GAP_PPM,
     MIN_BOND_WEI,
-    MOST_GAP_PPM,
     THRESHOLD_PPM,
     Delays,
 )
@@ -74,7 +74,7 @@ hub = {hub}
 {chains}"""
 HEARTBEAT_S = 86_400
 """A feed's default heartbeat: the longest in common use."""
-MOST_HEARTBEAT_S = 2 * 86_400
+MAX_HEARTBEAT_S = 2 * 86_400
 """A venue treats a feed as retired after three days without an update."""
 _CHAIN = """
 [chains.{chain}]
@@ -203,8 +203,8 @@ def _wei(value: object) -> int:
 
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
     found = _whole(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
-    if found > MOST_HEARTBEAT_S:
-        raise ValueError(f"heartbeat_s of {name} is {found}: at most {MOST_HEARTBEAT_S}")
+    if found > MAX_HEARTBEAT_S:
+        raise ValueError(f"heartbeat_s of {name} is {found}: at most {MAX_HEARTBEAT_S}")
     return found
 
 
@@ -215,8 +215,8 @@ def _market(name: str, row: object) -> MarketPlan:
         raise ValueError(f"unknown key {min(odd)!r} of market {name}")
     threshold = _whole(given.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}")
     gap = _whole(given.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
-    if not 0 < gap <= MOST_GAP_PPM:
-        raise ValueError(f"gap_ppm of {name} is {gap}: a jump is from 1 to {MOST_GAP_PPM}")
+    if not 0 < gap <= MAX_GAP_PPM:
+        raise ValueError(f"gap_ppm of {name} is {gap}: a jump is from 1 to {MAX_GAP_PPM}")
     feed = _address(given.get("feed"), f"feed of {name}")
     return MarketPlan(symbol(name), feed, _heartbeat(given, name), threshold, gap)
 

@@ -51,7 +51,7 @@ from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT, Locked
 
-MOST_FLOWS = 1_024
+MAX_FLOWS = 1_024
 """Flows whose block times are fetched, shared equally among the lanes so that one maker cannot
 crowd out the others. Each lane always gets enough for a quantile.
 """
@@ -118,7 +118,7 @@ def passages(
         offers: the lanes that matter.
     """
     lanes = tuple(dict.fromkeys(offers))
-    limit = min(WINDOW, max(MIN_DELIVERIES, MOST_FLOWS // max(len(lanes), 1)))
+    limit = min(WINDOW, max(MIN_DELIVERIES, MAX_FLOWS // max(len(lanes), 1)))
     steps = {chain: _steps(network.chain(chain), rows) for chain, rows in logs.items()}
     found: dict[MakerOffer, list[tuple[int, bytes, Passage]]] = {offer: [] for offer in lanes}
     for flow, legs in _committed(network, tables, frozenset(lane.maker for lane in lanes)):

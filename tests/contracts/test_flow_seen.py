@@ -25,7 +25,7 @@ from keeper.contracts.records.escrow import (
     FlowTerms,
 )
 from keeper.flows import lane_history as flow_seen
-from keeper.flows.lane_statistics import MOST_FLOWS, Passage, deliveries, passages
+from keeper.flows.lane_statistics import MAX_FLOWS, Passage, deliveries, passages
 from keeper.flows.lanes import Condition, MakerOffer, lane_of
 from keeper.flows.payments import payments
 from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
@@ -288,9 +288,9 @@ def test_only_the_newest_count_and_every_lane_has_enough_of_them(
         commit(net, pair(net, 10, 10 - number % 2, number=number))
     whole = seen(net, lane(net))[0]
     assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # one unit of ten is within rounding
-    monkeypatch.setattr("keeper.flows.lane_statistics.MOST_FLOWS", 4)
+    monkeypatch.setattr("keeper.flows.lane_statistics.MAX_FLOWS", 4)
     assert seen(net, lane(net)) == [whole[1:]]
-    assert MOST_FLOWS >= WINDOW
+    assert MAX_FLOWS >= WINDOW
     # With enough deliveries the lane uses the observed figures, but never a fee below the offer.
     now = Condition(10**6, 0, 10**9, deliveries=tuple(whole))
     live = lane_of(net.spec, lane(net), now)

@@ -52,7 +52,7 @@ LEVERAGE_PPM = 6 * PPM
 NEAR_PPM = 1_800_000
 """The health at which the owner acts. It leaves enough time for the slowest route."""
 TARGETS_PPM = (2_000_000, 2_300_000, 2_600_000)
-STEP_PPM, MOST_STEPS = -10_000, 20
+STEP_PPM, MAX_STEPS = -10_000, 20
 DEPOSIT_PPM = 10_000
 ARM_S, LOCK_S = 60, 180
 GRIEF_ARM_S, GRIEF_LOCK_S = 10, 30
@@ -195,7 +195,7 @@ class _Stage:
 
     async def _draw_near(self) -> None:
         """Let the price fall until the account is near its limit."""
-        for _ in range(MOST_STEPS):
+        for _ in range(MAX_STEPS):
             margin = self._margin(await read_chains(self.cluster), self.owner)
             if margin.health_ppm < NEAR_PPM:
                 self.say(
@@ -386,7 +386,7 @@ class _Stage:
 
     async def _fall_on(self) -> None:
         """Let the price fall until the position without flows has to be liquidated."""
-        for _ in range(MOST_STEPS):
+        for _ in range(MAX_STEPS):
             facts = await read_chains(self.cluster)
             prices = {symbol(name): price for name, price in self.feeds.prices.items()}
             sick = unhealthy(self.cluster, facts, prices)

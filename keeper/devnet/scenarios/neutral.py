@@ -37,7 +37,7 @@ SETTLED_S = 5
 """Time for a delayed trade to complete: two blocks and their finality."""
 FALL_PPM, FALLS = -12_000, 30
 """By 30 %, in steps of 1.2 %."""
-LEAST_INSIDE_PPM = 990_000
+MIN_INSIDE_PPM = 990_000
 
 Say = Callable[[str], None]
 
@@ -151,7 +151,7 @@ async def _report(
     trades = (status.get("hedging") or {}).get("trades", [])
     inside = watch.inside * PPM // max(1, watch.looks)
     checks = {
-        "the keeper's net was outside its band": inside >= LEAST_INSIDE_PPM,
+        "the keeper's net was outside its band": inside >= MIN_INSIDE_PPM,
         "the keeper was liquidated": min(map(abs, after)) * 2 > min(map(abs, held)),
         "the keeper did not trade": any(one["state"] == "filled" for one in trades),
         "the twin did not drift": watch.most[1] > BAND,

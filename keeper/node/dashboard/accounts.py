@@ -19,7 +19,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import MOST_HEALTH, chain_name, count, dollars, short, title
+from keeper.node.dashboard.formatting import MAX_HEALTH, chain_name, count, dollars, short, title
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot
@@ -99,7 +99,7 @@ class NetworkAccounts:
         for account, margin in newest.margins.items():
             entry = registry.get(account)
             if entry is not None and account not in self._system_accounts:
-                line[entry.index] = max(0, min(MOST_HEALTH, margin.health_ppm))
+                line[entry.index] = max(0, min(MAX_HEALTH, margin.health_ppm))
                 found.append((margin.health_ppm, account))
         found.sort()
         self._order = ["0x" + account.hex() for _, account in found]
@@ -159,7 +159,7 @@ class NetworkAccounts:
             "where": title(", ".join(map(chain_name, chains))),
             "state": "fine" if margin.healthy else "act",
             "standing": "healthy" if margin.healthy else "too low",
-            "health_ppm": max(0, min(MOST_HEALTH, margin.health_ppm)),
+            "health_ppm": max(0, min(MAX_HEALTH, margin.health_ppm)),
             "floor_ppm": PPM,
             "target_ppm": None,
             "line": self._line(raw),
@@ -188,7 +188,7 @@ class NetworkAccounts:
             rows.append(
                 {
                     "fall_ppm": fall,
-                    "health_ppm": max(0, min(MOST_HEALTH, margin.health_ppm)),
+                    "health_ppm": max(0, min(MAX_HEALTH, margin.health_ppm)),
                     "state": "fine" if margin.healthy else "act",
                     "then": "fine" if margin.healthy else "liquidated",
                 }

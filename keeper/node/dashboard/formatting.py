@@ -2,7 +2,7 @@
 
 from keeper.common.units import PPM
 
-MOST_HEALTH = 10 * PPM
+MAX_HEALTH = 10 * PPM
 """Higher health factors are shown as "> 10"."""
 
 
@@ -19,7 +19,7 @@ def dollars(uusd: int) -> str:
 
 def health(ppm: int) -> str:
     """Return a health factor with two places, rounded down."""
-    return "> 10" if ppm >= MOST_HEALTH else f"{ppm // 10_000 / 100:.2f}"
+    return "> 10" if ppm >= MAX_HEALTH else f"{ppm // 10_000 / 100:.2f}"
 
 
 CHAINS = {

@@ -18,7 +18,7 @@ from keeper.node.dashboard.accounts import LINE
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import (
     CHAINS,
-    MOST_HEALTH,
+    MAX_HEALTH,
     chain_name,
     count,
     dollars,
@@ -348,7 +348,7 @@ def _name(owner: bytes | None) -> str:
 
 
 def _bounded(health_ppm: int) -> int:
-    return max(0, min(MOST_HEALTH, health_ppm))
+    return max(0, min(MAX_HEALTH, health_ppm))
 
 
 def _limit_text(status: AccountStatus) -> str:

@@ -42,7 +42,7 @@ LOOK_S = 3.0
 """The poll interval, which is also the interval of the page's keep-alive events."""
 ROWS = 8
 """History rows per response: one screenful."""
-MOST_ROWS = 50
+MAX_ROWS = 50
 """The maximum number of accounts in one response."""
 MAX_SEARCH_LENGTH = 66
 """The maximum length of a search text: that of an account id."""
@@ -238,13 +238,13 @@ class Overview:
         asked = {name: values[0] for name, values in parse_qs(query).items()}
         text = asked.get("find", "")[:MAX_SEARCH_LENGTH]
         if "ids" in asked:
-            chosen: Sequence[str] = asked["ids"].split(",")[:MOST_ROWS]
+            chosen: Sequence[str] = asked["ids"].split(",")[:MAX_ROWS]
             total = len(chosen)
         else:
             among = self._accounts if text else (self._first(),)
             ids = [one for accounts in among for one in accounts.find(text)]
             first, count = _number(asked, "first", 0), _number(asked, "count", ROWS)
-            chosen, total = ids[first : first + min(count, MOST_ROWS)], len(ids)
+            chosen, total = ids[first : first + min(count, MAX_ROWS)], len(ids)
         rows = [row for one in chosen if (row := self._row(one)) is not None]
         return Response(_json({"total": total, "rows": rows}))
 

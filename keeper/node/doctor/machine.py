@@ -14,7 +14,7 @@ from keeper.node.doctor.finding import Finding, bad, fine, odd
 SYNCS = 21
 SLOW_SYNC_S, DEAD_SYNC_S = 0.02, 0.2
 """A vote costs one fsync. At 20 ms a view still ends within its tick; at 200 ms it does not."""
-LEAST_FREE, FEW_FREE = 256 * 2**20, 2 * 2**30
+MIN_FREE, LOW_FREE = 256 * 2**20, 2 * 2**30
 """Free bytes for a day and for a month of journals."""
 AHEAD_S = 2
 """A block timestamp further in the future means that the local clock is behind."""
@@ -78,13 +78,13 @@ def disk_sync(took: Sequence[float]) -> Finding:
 def disk_space(free: int) -> Finding:
     """Grade the free space on the home's disk."""
     text = f"{free / 2**30:.1f} GiB free"
-    if free < LEAST_FREE:
+    if free < MIN_FREE:
         return bad(
             "disk_space", text, "free some space: a full disk stops the journal and the node"
         )
     return (
         odd("disk_space", text, "free some space soon")
-        if free < FEW_FREE
+        if free < LOW_FREE
         else fine("disk_space", text)
     )
 

@@ -40,7 +40,7 @@ PART = 1 << 20
 """The maximum bytes of a state in one response. The state's registry lists every account that ever
 existed, so it exceeds one response at 14,000 accounts.
 """
-MOST_PARTS = 64
+MAX_PARTS = 64
 """The parts of one state: 900,000 accounts. This bounds the memory that a Byzantine peer can use.
 """
 PARTS_S = 8.0
@@ -266,7 +266,7 @@ class FinalState:
         self._vain |= {peer}  # until all parts have arrived and are verified
         raw = bytearray()
         with trio.fail_after(self._backoff * PARTS_S):
-            for part in range(MOST_PARTS):
+            for part in range(MAX_PARTS):
                 question = digest + part.to_bytes(4, "big")
                 more = await self._network.request(peer, StreamProtocol.STATE_PARTS, question)
                 raw += more

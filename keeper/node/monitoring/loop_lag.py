@@ -27,7 +27,7 @@ READ_S = 1.0
 """The time between two reads of the thread's CPU time. Each is a system call, and one per loop
 iteration took a third of an idle keeper's CPU.
 """
-MOST_HELD = 0.5
+MAX_BLOCKED = 0.5
 """The share of a minute that may be blocked without an alert, to tolerate a briefly busy machine.
 """
 WORK, MACHINE = "work", "machine"
@@ -101,7 +101,7 @@ class LoopLagMonitor(trio.abc.Instrument):
             MACHINE: "other programs, or a slow disk, keep it from working",
         }
         share = sum(self._held.values()) / passed
-        self.why = f"{why[cause]}: {share:.0%} of the last minute" if share > MOST_HELD else ""
+        self.why = f"{why[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""
         self._worst, self._by, self._times, self._reported_at = 0.0, "", 0, now
         self._held = dict.fromkeys(self._held, 0.0)
 

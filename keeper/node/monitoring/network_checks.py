@@ -14,7 +14,7 @@ from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.status import STALE_VIEWS_S
 from keeper.node.components import NodeComponents
 from keeper.node.dashboard.formatting import chain_name, count
-from keeper.node.doctor.machine import FEW_FREE, LEAST_FREE
+from keeper.node.doctor.machine import LOW_FREE, MIN_FREE
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import ending, outdated
@@ -220,10 +220,10 @@ def machine(home: Path) -> Iterator[Alert]:
     except OSError as error:
         yield Alert("unwritten", "", str(error))
         return
-    if free < FEW_FREE:
+    if free < LOW_FREE:
         why = f"{free // 2**20:,} MiB are free on the disk of the keeper's home"
         step = Remedy("Free some space on the disk of", str(home))
-        yield Alert("disk" if free < LEAST_FREE else "little_disk", "", why, (step,))
+        yield Alert("disk" if free < MIN_FREE else "little_disk", "", why, (step,))
 
 
 def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:

@@ -51,7 +51,7 @@ KIND = "routing"
 ROUND_S = 5.0
 """The time between rounds. A transfer takes at least this long, and a round queries every bridge.
 """
-MOST_ACTS = 32
+MAX_ACTS = 32
 """Acts handled per view. A policy needs one per underfunded chain and asset, and there are few."""
 
 
@@ -152,7 +152,7 @@ class RoutingRunner:
         outcome = await self._policy.decide(view)
         refused, unsent = set[bytes](), set[bytes]()
         acts = [decision for decision in outcome.decisions if isinstance(decision, api.Act)]
-        for act in acts[:MOST_ACTS]:
+        for act in acts[:MAX_ACTS]:
             board = self._board(prices, quotes, look, stopped, now_ms)
             found = self._judged(board, shown.view, act)
             if isinstance(found, Permit) and self._executor.mode is Mode.LIVE:
