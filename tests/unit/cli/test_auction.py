@@ -68,7 +68,7 @@ def run(*words: str) -> str:
     return result.stdout
 
 
-def test_account_show_tells_legs_margin_and_certainty(home: Path) -> None:
+def test_account_show_prints_legs_margin_and_certainty(home: Path) -> None:
     out = run("account", "show", "0x" + ALICE.hex(), "--home", str(home), "--json")
     value = json.loads(out)
     assert value["certified"] is True

@@ -38,7 +38,9 @@ def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, 
     ("typed", "units"),
     [("0.5", 50_000_000), (" 1 ", 10**8), ("0.00100000", 100_000), ("1e1", 10**9)],
 )
-def test_amounts_are_coins(sent: list[tuple[object, ...]], typed: str, units: int) -> None:
+def test_amounts_are_parsed_as_coins(
+    sent: list[tuple[object, ...]], typed: str, units: int
+) -> None:
     coins.ask(typed, _payee(), Path("eth.key"))
     assert sent == [(SPEC.chain(CHAIN).tokens[0].address, units, b"\x99" * 20)]
 
@@ -60,7 +62,7 @@ def _payee() -> str:
         ("1", address(NETWORKS[LEDGER], pay_to_taproot(b"\x99" * 32)), "single key"),
     ],
 )
-def test_mistakes_are_named(
+def test_invalid_input_is_named(
     sent: list[tuple[object, ...]], amount: str, to: str, said: str
 ) -> None:
     with pytest.raises(ConfigError, match=said):
@@ -68,7 +70,7 @@ def test_mistakes_are_named(
     assert sent == []
 
 
-def test_a_word_that_is_no_key_is_not_registered(sent: list[tuple[object, ...]]) -> None:
+def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> None:
     for text in ("", "0x12", "ff" * 32, "zz" * 32):  # the third is no point of the curve
         with pytest.raises(ConfigError, match="not a public key"):
             coins.register(text, Path("eth.key"))

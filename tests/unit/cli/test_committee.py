@@ -23,7 +23,7 @@ def run(*words: object) -> str:
     return result.output
 
 
-def test_a_share_comes_back_with_its_public_files(
+def test_a_share_is_restored_with_its_public_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KEEPER_PASSWORD", "word")

@@ -100,14 +100,14 @@ def test_evidence_is_listed_and_verified(home: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", '{"epoch": "x"}', "null"])
-def test_a_file_that_is_no_evidence_is_refused(home: Path, tmp_path: Path, text: str) -> None:
+def test_a_file_without_evidence_is_refused(home: Path, tmp_path: Path, text: str) -> None:
     file = tmp_path / "pair.json"
     file.write_text(text)
     with pytest.raises(ConfigError):
         run(evidence.app, "verify", "--file", file, "--home", home)
 
 
-def test_a_pair_that_does_not_exist_or_hold_is_not_submitted(home: Path) -> None:
+def test_a_missing_or_invalid_pair_is_not_submitted(home: Path) -> None:
     with pytest.raises(ConfigError, match="no pair 3"):
         run(evidence.app, "submit", "3", "--home", home)
     with pytest.raises(ConfigError, match="is not valid for any committee"):
@@ -194,9 +194,7 @@ def test_a_record_is_replayed(tmp_path: Path) -> None:
     assert "final" in text
 
 
-def test_a_record_of_something_else_is_found_out(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_mismatched_record_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "flight"
     fly(path)
     monkeypatch.setattr("p2p.consensus.core._DONE", dict.fromkeys(Kind, "other"))

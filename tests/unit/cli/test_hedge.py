@@ -41,7 +41,9 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         ("explain", ("22:13:20", "filled", "short")),
     ],
 )
-def test_it_tells_what_the_node_says(node: dict[str, Any], verb: str, words: tuple[str]) -> None:
+def test_it_prints_the_nodes_hedging_status(
+    node: dict[str, Any], verb: str, words: tuple[str]
+) -> None:
     done = CliRunner().invoke(hedge.app, [verb])
     assert done.exit_code == 0, done.output
     assert all(word in done.output for word in words)

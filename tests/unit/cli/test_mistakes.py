@@ -52,7 +52,7 @@ def refused(*words: object) -> str:
     return str(result.exception)
 
 
-def test_a_file_that_is_not_there_is_no_traceback(
+def test_a_missing_file_gives_no_traceback(
     home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lost = home / "no" / "folder"
@@ -70,7 +70,7 @@ def test_a_file_that_is_not_there_is_no_traceback(
         assert "No such file or directory; at " + str(lost) in said, words
 
 
-def test_what_may_hold_a_providers_key_is_for_its_owner_alone(home: Path, tmp_path: Path) -> None:
+def test_files_that_may_hold_a_provider_key_are_private(home: Path, tmp_path: Path) -> None:
     assert mode(home / "keeper.toml") == 0o600
     plan = tmp_path / "plan.toml"
     CliRunner().invoke(main.app, ["network", "new", str(plan), "--chain", f"1={URL}"])
@@ -93,7 +93,7 @@ def test_what_may_hold_a_providers_key_is_for_its_owner_alone(home: Path, tmp_pa
     assert mode(alone / "keeper.toml") == 0o640
 
 
-def test_who_is_stopped_while_joining_a_network_repeats_it(
+def test_an_interrupted_join_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alone, file = tmp_path / "alone", tmp_path / "network.json"
@@ -119,14 +119,14 @@ def test_who_is_stopped_while_joining_a_network_repeats_it(
     assert "in a network already" in refused(*words)
 
 
-def test_a_chain_without_an_endpoint_is_no_traceback(home: Path) -> None:
+def test_a_chain_without_an_endpoint_gives_no_traceback(home: Path) -> None:
     first, file = NETWORK.chains[0].id, home / "keeper.toml"
     file.write_text(file.read_text().replace(f"[chains.{first}]", "[chains.7]"))
     said = refused("vault", "show", "--chain", first, "--home", home)
     assert f"no endpoint for chain {first}; at {file}; add [chains.{first}]" in said
 
 
-def test_a_committee_is_made_in_its_home_of_what_can_be(
+def test_committee_setup_validates_its_input_and_uses_the_home(
     home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(home)
@@ -160,7 +160,7 @@ token = "0x{domain:040x}"
 """
 
 
-def test_funds_for_the_guard_are_those_that_a_lane_brings(home: Path) -> None:
+def test_guard_funds_need_a_bridge_lane(home: Path) -> None:
     first, second = (chain.id for chain in NETWORK.chains)
     with pytest.raises(ConfigError, match="keeper bridge add"):
         GuardContext(home).bridged_sources([(first, symbol("USDC"))])
@@ -196,12 +196,12 @@ def test_a_unit_may_be_named_as_systemd_does(home: Path, tmp_path: Path) -> None
     assert (tmp_path / "mine.service").exists()
 
 
-def test_a_level_that_is_none_is_named() -> None:
+def test_an_unknown_level_is_named() -> None:
     with pytest.raises(ConfigError, match="no level 'loud'"):
         start_logging("loud", as_json=False, into=None)  # type: ignore[arg-type]
 
 
-def test_a_keeper_started_again_goes_on_with_another_record(tmp_path: Path) -> None:
+def test_a_restarted_keeper_starts_a_new_record(tmp_path: Path) -> None:
     for names in (["record"], ["record.7"], ["record.7.2"]):
         with ExitStack() as stack:
             made = FlightRecordFiles(tmp_path / "record", stack).open(7)
@@ -236,12 +236,12 @@ def test_a_keeper_without_such_a_page_says_so(port: int) -> None:
         fetch("127.0.0.1", port, "/margins")
 
 
-def test_an_account_is_named_whole_to_be_proven(home: Path) -> None:
+def test_a_proof_needs_the_full_account_id(home: Path) -> None:
     said = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
     assert "is not 32 bytes in hex; at ACCOUNT" in said
 
 
-def test_a_day_in_winter_has_the_clock_of_winter(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_winter_date_uses_the_winter_utc_offset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
     time.tzset()
     try:
@@ -252,7 +252,7 @@ def test_a_day_in_winter_has_the_clock_of_winter(monkeypatch: pytest.MonkeyPatch
         time.tzset()
 
 
-def test_a_joiner_that_was_stopped_before_it_had_a_bond_gets_one(
+def test_a_join_interrupted_before_bonding_still_bonds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     did: list[str] = []

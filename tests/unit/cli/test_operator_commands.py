@@ -29,7 +29,7 @@ rpc = ["http://127.0.0.1:1/secret"]
 RIGHT = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
 
 
-def test_a_typo_in_a_checksummed_address_is_seen() -> None:
+def test_a_typo_in_a_checksummed_address_is_detected() -> None:
     for fine in (RIGHT, RIGHT.lower(), RIGHT.removeprefix("0x").lower()):
         assert address_of(fine, "--admin").hex() == RIGHT.lower()[2:]
     typo = RIGHT.replace("5aAeb6", "5aAe6b")
@@ -40,7 +40,7 @@ def test_a_typo_in_a_checksummed_address_is_seen() -> None:
         account_id(NETWORK, typo, 1)
 
 
-def test_a_comma_is_no_decimal_point_and_never_dropped_for_one() -> None:
+def test_a_decimal_comma_is_never_accepted_or_dropped() -> None:
     for text in ("1,250.5", "1_250.5", "$1250.5"):
         assert number_of(text, "--max", "1", "10000") == 1_250_500_000
     for text in ("1,5", "1,50", "0,500", "1,2,3", "12,34.5"):
@@ -61,7 +61,7 @@ def test_a_promotion_keeps_the_file_whole_and_private(tmp_path: Path, policies: 
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_a_policy_climbs_alone(tmp_path: Path) -> None:
+def test_a_policy_is_promoted_separately(tmp_path: Path) -> None:
     def moved(kind: str, policy: str, to: str) -> tuple[str, str, dict[str, str]]:
         done = promote_home(tmp_path, kind, policy, to, lambda: "")
         found = config.load(tmp_path)
@@ -88,7 +88,7 @@ def test_a_policy_climbs_alone(tmp_path: Path) -> None:
     assert config.load(tmp_path).mode_of("routing") == "off"
 
 
-def test_a_mode_that_is_none_is_named(tmp_path: Path) -> None:
+def test_an_unknown_mode_is_named(tmp_path: Path) -> None:
     (tmp_path / "keeper.toml").write_text(FILE + "[modes]\nrouting = 'wet'\n")
     with pytest.raises(ConfigError, match=r"modes\.routing: 'wet' is not one of off, shadow"):
         config.load(tmp_path)
@@ -124,7 +124,7 @@ def test_a_password_is_the_same_however_it_is_given(
     assert config.password_given(None) == "from systemd"
 
 
-def test_whoever_sits_at_a_terminal_is_asked_for_the_password_once(
+def test_a_terminal_user_is_asked_for_the_password_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "keeper.toml").write_text(FILE)
@@ -164,7 +164,7 @@ def test_peers_can_be_told_apart_in_a_narrow_terminal(
         assert "bbbbbbbb" in out
 
 
-def test_who_stops_a_command_gets_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_command_gives_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     def stopped() -> None:
         raise BaseExceptionGroup("", [BaseExceptionGroup("", [KeyboardInterrupt()])])
 

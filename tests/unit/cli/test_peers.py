@@ -12,7 +12,7 @@ def peer(**changes: Any) -> dict[str, Any]:
     } | changes  # fmt: skip
 
 
-def test_members_come_first_and_drops_are_words() -> None:
+def test_members_come_first_and_drops_are_described() -> None:
     rows = peer_rows(
         [
             peer(peer="c", role="follower", connected=False, round_trip_ms=None),

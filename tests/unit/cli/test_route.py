@@ -141,7 +141,7 @@ def means(state: bytes) -> dict[int, int]:
     return {row.chain: int(row.mean) for row in decoder(Memory)(state).seen}
 
 
-def test_its_own_moves_are_no_demand() -> None:
+def test_its_own_moves_do_not_count_as_demand() -> None:
     policy = Routing(RoutingConfig(floor=10**8, weight_ppm=1_000_000))
     (act,), state = policy.decide(holdings(0, 10**10, 10**6), b"")
     assert isinstance(act, Act)
@@ -157,7 +157,7 @@ def test_its_own_moves_are_no_demand() -> None:
     assert means(spent)[10] == 10**6 * 10**6 // 60_000
 
 
-def test_what_own_transfers_did_is_no_demand_even_where_in_flight_hides_it() -> None:
+def test_own_transfers_do_not_count_as_demand_even_when_in_flight() -> None:
     policy = Routing(RoutingConfig(floor=10**8, weight_ppm=1_000_000))
     _, state = policy.decide(holdings(0, 10**10, 10**6, 500), b"")
 
@@ -179,7 +179,7 @@ def test_what_own_transfers_did_is_no_demand_even_where_in_flight_hides_it() -> 
     assert seen(10**10 - 600, 10**6, (-500, 0))[1] > 0, "what others took is demand"
 
 
-def test_coin_is_a_cost_and_is_not_sent() -> None:
+def test_the_native_token_is_a_cost_and_is_not_sent() -> None:
     policy = Routing(RoutingConfig(floor=10**8))
     (lane,) = view(0).bridges
     cheap, dear = (
@@ -195,7 +195,7 @@ def test_coin_is_a_cost_and_is_not_sent() -> None:
     assert isinstance(skip, Skip)
 
 
-def test_a_memory_that_cannot_be_read_is_none() -> None:
+def test_unreadable_policy_state_is_ignored() -> None:
     policy = Routing(RoutingConfig(floor=10**8))
     fresh = policy.decide(view(0), b"")
     for odd in (b"\x00", b"garbage", encoder().encode([(1, 2, b"x", "3", "4", "5")])):

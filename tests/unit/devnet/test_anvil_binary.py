@@ -45,14 +45,18 @@ def test_it_is_fetched_once_and_checked(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.usefixtures("pinned")
-def test_another_binary_is_never_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_binary_with_the_wrong_digest_is_never_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     fetch(b"something else", monkeypatch)
     with pytest.raises(ConfigError, match="not the pinned one"):
         chains.ensure_anvil(tmp_path)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_without_a_pin_the_path_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_pin_the_binary_on_the_path_is_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("platform.machine", lambda: "riscv")
     monkeypatch.setattr("shutil.which", lambda name: f"/opt/{name}")
     assert chains.ensure_anvil(tmp_path) == Path("/opt/anvil")

@@ -78,7 +78,7 @@ def providers() -> Iterator[list[Provider]]:
         (404, b'{"error":"no such key"}', "404"),
     ],
 )
-async def test_a_start_says_what_a_provider_answers_and_never_its_key(
+async def test_startup_reports_a_providers_answer_but_never_its_key(
     providers: list[Provider], status: int, raw: bytes, said: str
 ) -> None:
     providers.append(Provider(None, status, raw))
@@ -113,7 +113,7 @@ async def test_a_provider_without_finality_is_named(providers: list[Provider]) -
     await chain.aclose()
 
 
-def test_an_owners_verb_goes_on_to_the_next_endpoint(providers: list[Provider]) -> None:
+def test_an_owner_command_fails_over_to_the_next_endpoint(providers: list[Provider]) -> None:
     providers.append(Provider({"timestamp": "0x64"}))
     dead = f"http://127.0.0.1:{free_port()}", f"ws://127.0.0.1:{free_port()}"
     section = ChainSection((*dead, providers[0].url))
@@ -148,7 +148,7 @@ class Picky:
         return [SimpleNamespace(succeeded=True) for _ in hashes]
 
 
-async def test_a_tip_is_what_the_chain_usually_gets(tmp_path: Path) -> None:
+async def test_the_priority_fee_follows_the_chains_usual_fee(tmp_path: Path) -> None:
     chain: Any = Picky()
     owner = CliSender(chain, sender_of(mnemonic_key(0)), Notes(tmp_path / "notes"), lambda _: None)
     assert len(await owner.send([BatchCall(b"\1" * 20)])) == 1

@@ -70,7 +70,7 @@ sizes = st.integers(-50 * E8, 50 * E8)
     st.integers(0, 400_000),
     st.integers(PPM, 3 * PPM),
 )
-def test_the_least_share_of_every_position_reaches_the_health(
+def test_the_smallest_share_of_every_position_reaches_the_target(
     rows: list[tuple[int, bytes, int]], dollars: int, health_ppm: int
 ) -> None:
     unique = {(chain, market): size for chain, market, size in rows}
@@ -107,7 +107,7 @@ def test_a_hedged_pair_stays_hedged() -> None:
     assert margin.health_ppm < 2 * PPM <= found.after.health_ppm
 
 
-def test_what_cannot_be_reached_is_no_plan() -> None:
+def test_an_unreachable_target_gives_no_plan() -> None:
     legs = [cash(0), replace(perp(1, ETH, 10 * E8), quote=-40_000 * 10**6)]
     assert planned(legs, PPM) is None  # closing it all leaves a loss
 

@@ -32,7 +32,7 @@ def seconds(legs: list[Leg], floor: int) -> int:
     return seconds_above(PARAMETERS, PRICES, legs, margin, floor)
 
 
-def test_a_loss_is_the_exposure_times_what_governance_says() -> None:
+def test_a_loss_is_the_exposure_times_the_governed_price_move() -> None:
     exposed = exposures(PARAMETERS, PRICES, [perp(10**8)])
     assert exposed == {symbol("ETH"): 2_000 * USD}
     ethereum = PARAMETERS.underlying_of[symbol("ETH")]

@@ -47,7 +47,7 @@ LEG = {
         '{"market": "ETH-USD", "account": Infinity}',
     ],
 )
-def test_legs_that_are_none_are_refused(change: str) -> None:
+def test_invalid_legs_are_refused(change: str) -> None:
     row: dict[str, Any] = LEG | json.loads(change)
     assert [plain_leg(leg) for leg in read_legs(SPEC, [LEG], "legs")] == [LEG]  # the control
     with pytest.raises(ConfigError, match=r"cannot read the legs|chain 8"):

@@ -82,7 +82,7 @@ def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_p
         restore(file, new)
 
 
-def test_a_restored_member_never_takes_an_epoch_for_new_that_its_former_self_may_know(
+def test_a_restored_member_never_treats_a_possibly_known_epoch_as_new(
     home: Path, tmp_path: Path
 ) -> None:
     save(home, tmp_path / "file")
@@ -124,7 +124,7 @@ def test_a_home_made_of_a_backup_can_be_saved_and_restored_again(
         assert "keeper.tar.gz" not in archive.getnames()
 
 
-def test_what_breaks_off_leaves_no_partial_backup_and_no_partial_home(
+def test_an_interruption_leaves_no_partial_backup_or_home(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "keeper.tar.gz"

@@ -98,7 +98,7 @@ rpc = ["http://127.0.0.1:1"]
 
 
 @pytest.mark.parametrize("module", [standalone, node])
-def test_a_node_that_could_not_be_composed_lets_go_of_its_database(
+def test_a_node_that_fails_to_build_closes_its_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any
 ) -> None:
     """An upgrade adds a table while the disk is full: the next life must not find it locked."""
@@ -145,7 +145,7 @@ def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
     os.close(writer)
 
 
-def test_a_line_that_is_no_text_ends_no_log(tmp_path: Path) -> None:
+def test_an_unencodable_line_does_not_stop_logging(tmp_path: Path) -> None:
     """A file's name may be any bytes; Python keeps those that are no text as lone surrogates."""
     with (tmp_path / "log").open("wb") as file, LogWriter(file.fileno()) as lines:
         lines.write(f"{os.fsdecode(bytes([0xE9]))}\n")
@@ -153,7 +153,7 @@ def test_a_line_that_is_no_text_ends_no_log(tmp_path: Path) -> None:
     assert (tmp_path / "log").read_text() == "\\udce9\ngoes on\n"
 
 
-def test_a_log_tells_what_it_lost_once_it_can(tmp_path: Path) -> None:
+def test_the_log_reports_lost_lines_once_it_can(tmp_path: Path) -> None:
     with (tmp_path / "log").open("wb") as file:
         lines = LogWriter(file.fileno())
         for number in range(QUEUE + 2):  # its thread has not begun

@@ -13,7 +13,7 @@ from keeper.node.systemd import render
 from tests.unit.node.test_backup import FILE
 
 
-def test_systemd_takes_the_unit_and_finds_it_shut_in(tmp_path: Path) -> None:
+def test_systemd_accepts_the_unit_and_rates_it_as_sandboxed(tmp_path: Path) -> None:
     home = tmp_path / "home"
     home.mkdir()
     (home / "keeper.toml").write_text(FILE)
@@ -34,6 +34,6 @@ def test_systemd_takes_the_unit_and_finds_it_shut_in(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["a b", "a%h", 'a"b', "a\nExecStartPre=/bin/true"])
-def test_a_path_that_a_unit_reads_otherwise_is_refused(name: str) -> None:
+def test_a_path_that_systemd_would_misread_is_refused(name: str) -> None:
     with pytest.raises(ConfigError, match="cannot name this path"):
         render(Path("/srv") / name, "keeper")

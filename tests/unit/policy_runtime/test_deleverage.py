@@ -48,6 +48,6 @@ def remembered(mode: Mode, acts: int) -> int:
     return trio.run(main)
 
 
-def test_tasks_that_a_policy_makes_up_fill_no_memory() -> None:
+def test_tasks_invented_by_a_policy_use_no_memory() -> None:
     assert remembered(Mode.SHADOW, 3) == remembered(Mode.LIVE, 3) == 3
     assert remembered(Mode.SHADOW, 3 * TASKS) == remembered(Mode.LIVE, 3 * TASKS) == TASKS

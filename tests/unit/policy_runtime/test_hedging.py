@@ -153,7 +153,7 @@ def orders(executor: Executor) -> list[ChainId]:
     return [one.chain for one in executor.sent if one.data[:4] == ORDER]
 
 
-async def test_an_order_is_asked_once_until_a_cut_shows_it(autojump_clock: object) -> None:
+async def test_an_order_is_placed_once_until_a_cut_shows_it(autojump_clock: object) -> None:
     one, chains, executor, seat = hedger()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
@@ -188,7 +188,7 @@ async def test_a_chain_that_is_silent_is_not_traded_on(autojump_clock: object) -
     assert orders(executor) == [FIRST]
 
 
-async def test_nothing_is_done_while_an_order_of_another_life_waits(
+async def test_nothing_is_done_while_an_order_from_before_a_restart_waits(
     autojump_clock: object,
 ) -> None:
     one, chains, executor, seat = hedger()

@@ -47,7 +47,7 @@ async def ran(one: CompetitionRecorder, *entries: Entry) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_what_is_put_is_written_in_order_also_at_the_end(tmp_path: Path) -> None:
+async def test_entries_are_written_in_order_and_flushed_on_close(tmp_path: Path) -> None:
     await ran(recorder(tmp_path), *(bid(number) for number in range(50)))
     assert written(tmp_path) == [bid(number) for number in range(50)]
 
@@ -103,7 +103,7 @@ async def test_a_slow_disk_loses_entries_and_the_next_view_says_its_state(
     assert [entry.state for entry in views] == [b"one", b"two"]
 
 
-async def test_reveals_are_written_with_their_bidder_and_nonsense_is_not(tmp_path: Path) -> None:
+async def test_reveals_are_written_with_their_bidder_unless_malformed(tmp_path: Path) -> None:
     one = recorder(tmp_path)
     vector = make_vector(7, b"\x05" * 20, [Offer(b"s" * 32, 9)], b"x" * 32)
 

@@ -60,7 +60,7 @@ def test_a_type_we_do_not_know_has_no_key() -> None:
 
 
 @pytest.mark.parametrize("row", [{}, {"type": "0x2"}, [], "0x", {"type": "0x0", "v": None}])
-def test_no_transaction_is_the_endpoints_fault(row: Any) -> None:
+def test_a_missing_transaction_is_an_endpoint_fault(row: Any) -> None:
     with pytest.raises(ValueError, match=r"."):
         signer_key(row)
 

@@ -11,7 +11,7 @@ from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.monitoring.alerts import Urgency
 
 
-def test_what_was_earned_is_known_for_ever_and_kept_singly_for_a_while() -> None:
+def test_totals_are_kept_forever_and_single_entries_for_a_while() -> None:
     store = Store(":memory:")
     diary = EventLog(store)
     for number in range(BOOKED + 100):
@@ -71,7 +71,7 @@ def test_every_earning_kind_has_a_label() -> None:
     assert set(LABELS) == set(EarningKind)
 
 
-def test_a_start_tells_no_old_rescue_as_news() -> None:
+def test_old_rescues_are_not_announced_at_startup() -> None:
     diary = EventLog(Store(":memory:"))
     old, new = (
         Rescue(at.to_bytes(32), b"ward", RescueMethod.REPAY, 10**6, 10**6, "", at, 2).ended(

@@ -27,7 +27,7 @@ def written(folder: Path, max_bytes: int = 1 << 20) -> Path:
 
 
 @pytest.mark.parametrize("max_bytes", [1 << 20, 100], ids=["one file", "many files"])
-def test_a_time_is_told_by_what_was_written_before_it(tmp_path: Path, max_bytes: int) -> None:
+def test_a_time_shows_the_last_record_before_it(tmp_path: Path, max_bytes: int) -> None:
     folder = written(tmp_path, max_bytes)
     quiet = liquidations_at(folder, 20_000)
     assert (quiet["answer"], quiet["positions"]) == (
@@ -42,6 +42,6 @@ def test_a_time_is_told_by_what_was_written_before_it(tmp_path: Path, max_bytes:
     assert after["answer"].endswith("1 award in the minute before.")
 
 
-def test_a_time_without_a_record_is_no_quiet_time(tmp_path: Path) -> None:
+def test_a_gap_in_the_records_is_not_shown_as_quiet(tmp_path: Path) -> None:
     for folder, at_ms in ((tmp_path / "none", 5), (written(tmp_path), 500_000)):
         assert liquidations_at(folder, at_ms) == {"answer": "This keeper wrote nothing down then."}

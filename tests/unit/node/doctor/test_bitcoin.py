@@ -30,7 +30,7 @@ FIRST = NETWORK.genesis_id[::-1].hex()
         (None, {}, Grade.BAD, "does not answer as a daemon"),
     ],
 )
-async def test_a_daemon_is_judged(first: str | None, state: Any, grade: Grade, said: str) -> None:
+async def test_a_daemon_is_checked(first: str | None, state: Any, grade: Grade, said: str) -> None:
     async def ask(url: str, method: str, params: Any) -> Any:
         if first is None:
             raise RemoteFault("daemon", Reason.ENDPOINT_DOWN, "no answer")

@@ -110,7 +110,7 @@ def test_an_address_is_shown_without_its_secrets() -> None:
     assert "key" not in found.says
 
 
-def test_waiting_transactions_are_odd_only_while_no_node_sends_them() -> None:
+def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
     assert chains.nonces(A, "urgent", 5, 5, running=False) is None
     assert chains.nonces(A, "urgent", 5, 7, running=True) is None
     found = chains.nonces(A, "urgent", 5, 7, running=False)
@@ -291,7 +291,7 @@ def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
     assert homes.bootstrap(settings, nobody).grade is ODD
 
 
-def test_what_a_running_node_says_is_judged() -> None:
+def test_a_running_nodes_status_is_checked() -> None:
     good: dict[str, Any] = {"health": {"reasons": []}, "peers": [], "policy_faults": {}}
     assert [one.grade for one in cli.running(good)] == [FINE]
     sick = good | {"health": {"reasons": [["peers", "1 member linked"]]}}
@@ -300,7 +300,7 @@ def test_what_a_running_node_says_is_judged() -> None:
         assert [one.grade for one in cli.running(other)] == [BAD]
 
 
-def test_a_node_that_waits_for_its_restart_is_told(folder: Path) -> None:
+def test_a_pending_restart_is_reported(folder: Path) -> None:
     settings = config.load(folder)
     (kind, now), *_ = settings.rungs.items()
     assert not list(cli.waiting({"policies": settings.rungs}, settings))
@@ -484,7 +484,7 @@ async def test_a_contract_that_answers_garbage_is_no_crash(folder: Path, spec: N
     assert found[f"chain_{A}"].grade is BAD
 
 
-def test_unreachable_endpoints_make_the_verb_fail(folder: Path) -> None:
+def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
     code, rows = checked(folder)
     assert code == 1
     assert rows[f"chain_{A}"]["grade"] == "bad"

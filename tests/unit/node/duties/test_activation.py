@@ -32,7 +32,7 @@ def test_a_change_begins_when_every_chain_can_follow() -> None:
     assert may_begin(NETWORK, {A: seen(A, half), B: seen(B, half)}, EPOCH)
 
 
-def test_a_chain_that_stands_still_holds_it_back() -> None:
+def test_a_halted_chain_delays_the_change() -> None:
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: seen(B, READY_AT // 2 - 1)}, EPOCH)
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: None}, EPOCH)
     unheard = Indexed(10_000, b"h" * 32, 0, EMPTY)

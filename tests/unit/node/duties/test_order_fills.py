@@ -141,7 +141,7 @@ async def test_one_address_on_two_chains_is_two_venues(autojump_clock: object) -
     assert len(venue.sent) == len(venue.keys) == 2
 
 
-async def test_what_a_reorg_brings_back_is_found_again(autojump_clock: object) -> None:
+async def test_an_order_restored_by_a_reorg_is_found_again(autojump_clock: object) -> None:
     venue = Venue(pays={who(0): FEE})
     venue.tell(ORDERED, who(0), 1)
     venue.tell(FILLED, who(0), 1)

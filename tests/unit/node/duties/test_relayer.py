@@ -155,7 +155,7 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
         assert len(ledger.recent()) == known
 
 
-async def test_a_restarted_carrier_goes_on_without_a_search(autojump_clock: object) -> None:
+async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: object) -> None:
     archive, snapshots = world(40, 3)
     for view in range(1, 41):
         archive.add_seal(view, (1, 2, 3), 0)

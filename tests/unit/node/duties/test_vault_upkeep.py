@@ -78,7 +78,7 @@ class Desk:
 
 
 @pytest.mark.parametrize("me", range(4))
-async def test_one_member_after_the_other_tries(me: int) -> None:
+async def test_members_try_in_turn(me: int) -> None:
     desk = Desk(me, holding(bytes(31) + b"\1"))
     assert await desk.begun(0) == (me == 0)
     assert await desk.begun(me * TURN_S) == 1
@@ -91,12 +91,12 @@ async def test_nothing_moves_before_the_delay_is_over() -> None:
     assert await desk.begun(10**6) == 0
 
 
-async def test_what_is_not_worth_a_transfer_stays() -> None:
+async def test_a_balance_below_the_transfer_minimum_stays() -> None:
     desk = Desk(0, holding(bytes(31) + b"\1", amount=9_999))
     assert await desk.begun(10**6) == 0
 
 
-async def test_who_is_to_be_paid_is_paid_first_but_not_for_ever() -> None:
+async def test_pending_payments_come_first_for_a_limited_time() -> None:
     account = bytes(31) + b"\1"
     asked = log(WITHDRAW_REQUESTED, account, TOKEN, data=(USD, 7, 1))
     desk = Desk(0, [*holding(account), asked])
@@ -104,7 +104,7 @@ async def test_who_is_to_be_paid_is_paid_first_but_not_for_ever() -> None:
     assert await desk.begun(LATER * TURN_S) == 1
 
 
-async def test_few_move_at_one_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_moves_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     people = [bytes(4) + n.to_bytes(28, "big") for n in range(AT_ONCE + 5)]
     assert await Desk(0, holding(*people)).begun(0) == AT_ONCE
     monkeypatch.setattr(vault_upkeep, "AT_ONCE", 10**6)
@@ -114,7 +114,7 @@ async def test_few_move_at_one_time(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("made", "now", "calls"), [(LEAF, 50, 1), (LEAF, 49, 0), (bytes(32), 50, 0)]
 )
-async def test_what_the_agreed_state_made_is_finished_when_it_has_waited(
+async def test_queued_decisions_are_finished_after_their_delay(
     made: bytes, now: int, calls: int
 ) -> None:
     queued = log(QUEUED, LEAF, bytes(31) + b"\1", data=(int.from_bytes(TOKEN, "big"), 7, 50))

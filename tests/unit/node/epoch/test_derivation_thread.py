@@ -60,7 +60,7 @@ def _everybody_is_many(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "BACKGROUND_ACCOUNTS", 0)
 
 
-async def test_answers_come_later_and_are_the_same() -> None:
+async def test_results_are_asynchronous_and_unchanged() -> None:
     tables = MemoryTables()
     tables.add(1, [])
     asked = first(tables, 1)
@@ -89,7 +89,7 @@ async def test_answers_come_later_and_are_the_same() -> None:
     assert get_ident() not in seen
 
 
-async def test_a_block_that_is_missing_is_waited_for_without_asking_again_and_again() -> None:
+async def test_a_missing_block_is_awaited_without_repeated_requests() -> None:
     here, there = MemoryTables(), MemoryTables()
     for number in (1, 2):
         there.add(number, [])
@@ -109,7 +109,7 @@ async def test_a_block_that_is_missing_is_waited_for_without_asking_again_and_ag
     await with_apart(here, play)
 
 
-async def test_the_newest_question_comes_first_and_the_oldest_are_forgotten() -> None:
+async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> None:
     apart, order = DerivationThread(), list[int]()
 
     def work(number: int) -> Lacking:

@@ -34,7 +34,7 @@ def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, ow
     assert (calling.named() is not None) is own
 
 
-def test_who_is_called_is_known_after_a_restart_whatever_peers_their_bonds_name_then(
+def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
     tmp_path: Path,
 ) -> None:
     store = Store(":memory:")

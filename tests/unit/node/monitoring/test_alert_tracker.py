@@ -18,28 +18,28 @@ def told(watch: AlertTracker, times: range, wrong: object) -> list[object]:
     return [change for now in times for change in watch.step(now, wrong(now))]  # type: ignore
 
 
-def test_a_fault_is_told_once_and_its_end_once() -> None:
+def test_a_fault_and_its_end_are_each_reported_once() -> None:
     watch = AlertTracker()
     changes = told(watch, range(0, 200, 3), lambda now: [CHAIN] if 30 <= now < 90 else [])
     assert changes == [AlertRaised(CHAIN), AlertResolved(CHAIN)]
 
 
-def test_a_fault_is_told_well_within_half_a_minute() -> None:
+def test_a_fault_is_reported_well_within_half_a_minute() -> None:
     assert all(kind.settle_s + 2 * 3 < 30 for name, kind in KINDS.items() if name != "rescuing")
     assert CALM_S + 2 * 3 < 30
 
 
-def test_a_hiccup_is_not_told() -> None:
+def test_a_brief_fault_is_not_reported() -> None:
     assert told(AlertTracker(), range(0, 60, 3), lambda now: [CHAIN] if now == 3 else []) == []
 
 
-def test_what_comes_and_goes_is_told_ever_less() -> None:
+def test_a_flapping_fault_is_reported_less_and_less_often() -> None:
     watch = AlertTracker()
     changes = told(watch, range(0, 3600, 3), lambda now: [CHAIN] if now % 60 < 30 else [])
     assert sum(isinstance(one, AlertRaised) for one in changes) <= 3
 
 
-def test_a_restart_does_not_tell_it_again_but_tells_its_end() -> None:
+def test_after_a_restart_only_the_end_of_a_fault_is_reported() -> None:
     watch = AlertTracker([CHAIN], now=100.0)
     assert told(watch, range(100, 130, 3), lambda _: [CHAIN]) == []
     assert told(watch, range(130, 200, 3), lambda _: []) == [AlertResolved(CHAIN)]

@@ -37,7 +37,7 @@ async def looked(purse: GasBalanceMonitor) -> list[tuple[str, str]]:
     return [(one.kind, one.why) for one in purse.troubles()]
 
 
-async def test_a_clock_that_is_behind_is_told_in_every_mode(autojump_clock: object) -> None:
+async def test_a_slow_clock_is_reported_in_every_mode(autojump_clock: object) -> None:
     chains: Any = {BASE: Chain()}
     assert await looked(GasBalanceMonitor(chains, {}, lambda: 99.0)) == []
     assert await looked(GasBalanceMonitor(chains, {}, lambda: 80.0)) == [
@@ -53,7 +53,7 @@ async def test_a_clock_that_is_behind_is_told_in_every_mode(autojump_clock: obje
         (0, [("gas", "0 ETH on Base, enough for no transaction")]),
     ],
 )
-async def test_gas_is_told_in_the_chains_coin(
+async def test_gas_is_reported_in_the_chains_native_token(
     wei: int, found: list[tuple[str, str]], autojump_clock: object
 ) -> None:
     chains: Any = {BASE: Chain(wei)}

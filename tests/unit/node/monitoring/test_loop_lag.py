@@ -20,7 +20,9 @@ class Clock:
         return self.worked
 
 
-async def test_long_steps_are_counted_by_cause_and_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_steps_are_counted_by_cause_and_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     clock, metrics = Clock(), Metrics()
     monkeypatch.setattr(loop_lag, "time", clock)
 

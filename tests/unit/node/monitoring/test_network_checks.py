@@ -29,7 +29,7 @@ def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path:
     assert kinds(shop, CATCH_UP_S) == {"stuck"}
 
 
-def test_a_stolen_group_key_is_told_until_the_group_has_another(tmp_path: Path) -> None:
+def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> None:
     shop = Shop(tmp_path)
     newest = shop.shown.newest
     assert newest is not None
@@ -39,7 +39,7 @@ def test_a_stolen_group_key_is_told_until_the_group_has_another(tmp_path: Path) 
         assert ("stolen" in kinds(shop, 0)) is bool(stolen)
 
 
-def test_a_policy_that_fails_is_told_in_every_epoch(tmp_path: Path) -> None:
+def test_a_failing_policy_is_reported_in_every_epoch(tmp_path: Path) -> None:
     shop = Shop(tmp_path)
 
     def told(faults: int) -> bool:

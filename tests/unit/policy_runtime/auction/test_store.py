@@ -28,7 +28,7 @@ def commit(bidder: Bidder, view: int) -> Commit | None:
     return bidder.commit(view, [wish], PLENTY, keccak(b"salt %d" % view), SIGNER.sign)
 
 
-def test_what_was_promised_is_opened_in_the_next_life(tmp_path: Path) -> None:
+def test_a_committed_bid_is_revealed_after_a_restart(tmp_path: Path) -> None:
     store = Store(tmp_path / "keeper.db")
     bidder = life(BidStorage(store))
     made = commit(bidder, 7)
@@ -55,7 +55,7 @@ def test_old_rounds_and_epochs_are_forgotten() -> None:
     assert len(book.load(2)) == 1
 
 
-def test_a_damaged_row_is_no_vector() -> None:
+def test_a_damaged_row_is_ignored() -> None:
     store = Store(":memory:")
     book, bidder = BidStorage(store), life(BidStorage(store))
     assert commit(bidder, 3) is not None

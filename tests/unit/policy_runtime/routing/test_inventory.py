@@ -44,7 +44,7 @@ def test_only_lanes_between_the_networks_own_tokens_are_used() -> None:
         assert inventory.own_lanes(other, [WORLD.route]) == []
 
 
-def test_an_asset_that_counts_differently_somewhere_has_no_price() -> None:
+def test_an_asset_with_differing_decimals_has_no_price() -> None:
     third = ChainId(3)
     here, there = (spec.tokens[0] for spec in WORLD.network.chains)
     odd = network((HOME, here), (AWAY, there), (third, replace(here, decimals=18)))
@@ -53,7 +53,7 @@ def test_an_asset_that_counts_differently_somewhere_has_no_price() -> None:
     assert inventory.decimals_of(odd, places | {(third, USDC)}) == {}
 
 
-def test_a_breaker_stops_everywhere_an_end_or_a_bridge() -> None:
+def test_a_breaker_stops_all_lanes_one_chain_or_one_bridge() -> None:
     def stopped(scope: bytes, level: int = 2) -> bool:
         view = api.MarketView(1, 1, 1, breakers=(api.Breaker(scope, 2, level),))
         return inventory.stops(view)(LANE)
@@ -67,7 +67,7 @@ def test_a_breaker_stops_everywhere_an_end_or_a_bridge() -> None:
     assert not stopped(other)
 
 
-def test_what_a_transfer_costs_in_coin_is_in_the_assets_unit_rounded_up() -> None:
+def test_gas_cost_is_converted_to_the_assets_unit_and_rounded_up() -> None:
     gas, price = api.Gas(HOME, 10**9, 2_000 * 10**8), AssetPrice(10**8, 6)
     assert inventory.coin_cost(gas, price, 0) == 600_000
     assert inventory.coin_cost(gas, price, 1) == 600_001
@@ -75,7 +75,7 @@ def test_what_a_transfer_costs_in_coin_is_in_the_assets_unit_rounded_up() -> Non
     assert inventory.coin_cost(gas, AssetPrice(0, 6), 1) is None
 
 
-def test_what_is_shown_fits_into_a_frame() -> None:
+def test_the_view_fits_into_a_frame() -> None:
     huge = 10**60
     row = inventory.quote_row(replace(LANE, coin_cost=huge), huge)
     assert (row.fee_fixed, row.fee_ppm, row.coin_cost) == (3, 40, (1 << 63) - 1)

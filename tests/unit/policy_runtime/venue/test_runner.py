@@ -135,7 +135,7 @@ def test_acts_of_one_view_are_one_a_task_and_together_within_the_funds() -> None
     assert [fault for _, fault in judged(view, [first, small])] == ["", ""]
 
 
-def test_a_bid_is_for_a_task_there_is_and_from_nothing_to_the_agreed_bonus() -> None:
+def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> None:
     target = Target(ChainId(CHAIN), OWNER, VENUE, USDC)
     task = LiquidationTask(b"i" * 32, target, 1, 10, 1_000, 50, 5, 7)
     tasks = {b"t" * 32: task, b"s" * 32: task}
@@ -167,7 +167,7 @@ def test_a_sale_without_a_seizure_is_refused() -> None:
     assert "nobody seized" in act_fault(VIEW, change(ACT, steps=(plain, SALE)))
 
 
-def test_gas_is_bounded_by_the_bonus_and_not_by_the_policys_word() -> None:
+def test_gas_is_bounded_by_the_bonus_and_not_by_the_policys_estimate() -> None:
     boast = change(ACT, profit=10**30)
     assert most_profit(VIEW, boast) == most_profit(VIEW, ACT) == 1_000 * 10**6 * 50_000 // PPM
 
@@ -176,7 +176,7 @@ def people(count: int) -> list[bytes]:
     return [number.to_bytes(20, "big") for number in range(1, count + 1)]
 
 
-def test_everybody_is_looked_at_in_turn_and_the_near_always() -> None:
+def test_all_accounts_are_polled_in_turn_and_risky_ones_always() -> None:
     store = Store(":memory:")
     roster = BorrowerSet(store, "aave", 10)
     assert (roster.scanned, roster.look()) == (9, [])
@@ -200,7 +200,7 @@ def test_everybody_is_looked_at_in_turn_and_the_near_always() -> None:
     assert len(BorrowerSet(store, "perp", 0)) == 0
 
 
-def test_forgotten_dust_crowds_nobody_out() -> None:
+def test_dust_accounts_do_not_crowd_out_others() -> None:
     """2,000 are below one and owe cents: whoever else falls is seen at once."""
     roster = BorrowerSet(Store(":memory:"), "aave", 0)
     everybody = people(10_000)
