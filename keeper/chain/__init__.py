@@ -1,4 +1,4 @@
-"""Reads ledgers: final blocks, proofs, several endpoints that need not be trusted.
+"""Read chains through untrusted RPC endpoints: final blocks, quorum reads and proofs.
 
-Sending is done in keeper/transactions; what a record means is said in keeper/contracts/records.
+keeper/transactions sends transactions, and keeper/contracts/records interprets contract records.
 """

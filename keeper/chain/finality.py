@@ -1,8 +1,8 @@
-"""When a block counts as final: a rule per chain, chosen by the operator for its risk.
+"""The finality rule of a chain, which the operator chooses according to its risk.
 
-Tag       what the chain's own consensus calls `finalized`: proof-of-stake Ethereum, OP-style
-Depth(n)  n blocks on top: chains without a finality gadget; a bet, not a proof
-Anchored  what a light client proved; the endpoint's word counts for nothing
+Tag       the chain's own `finalized` tag: proof-of-stake Ethereum and OP stack chains
+Depth(n)  n confirmations, for chains without a finality gadget; only probabilistic
+Anchored  the block that a light client has verified; the endpoints are not trusted
 """
 
 from collections.abc import Callable
@@ -13,12 +13,12 @@ from keeper.chain.port import Header
 
 @dataclass(frozen=True, slots=True)
 class Tag:
-    """Final is what the endpoints' quorum calls `finalized`."""
+    """The final block is the one that a quorum of endpoints reports as `finalized`."""
 
 
 @dataclass(frozen=True, slots=True)
 class DepthFinality:
-    """Final is the block this many below the head."""
+    """A block is final after this many confirmations."""
 
     blocks: int
 
@@ -29,7 +29,7 @@ class DepthFinality:
 
 @dataclass(frozen=True, slots=True)
 class Anchored:
-    """Final is what `anchor` returns: the newest header a light client has proven, if any."""
+    """The final block is the newest one verified by a light client, which `anchor` returns."""
 
     anchor: Callable[[], Header | None]
 

@@ -29,23 +29,26 @@ from keeper.common.units import ChainId
 _STRIDE = 64
 """Blocks taken at once when catching up."""
 _LEAST_S = 0.1
-"""From one look to the next, however often we are poked: an endpoint that cries wolf would have us
-ask all the others without end."""
+"""The minimum time between polls, so that one endpoint's false head notifications cannot cause
+unlimited requests to the others.
+"""
 _EARLY = 0.95
-"""Share of the shortest recent time between blocks that passes before we look again."""
+"""The share of the shortest recent block time that passes before the next poll."""
 _LATE = 8
-"""Looks in the time of one block, once it is due."""
+"""Polls per block time, once a block is due."""
 _BACKS = 3
-"""Looks that must agree until an older head means that blocks are gone: behind one address stand
-several nodes, and some lag."""
+"""Polls that must agree before an older head counts as a rollback. An endpoint may balance its load
+over several nodes, some of which lag.
+"""
 _SLOW_S = 1.5
-"""Where blocks come this slowly, what is known of them is worth keeping for others who ask."""
+"""From this block time on, the cached head is served to other callers."""
 UNANSWERED_S = 10.0
-"""When nobody has answered for so long, the chain is silent, however slow its blocks are."""
+"""The chain counts as unreachable after this long without a response, whatever its block time."""
 _FINAL_LAG = 16
-"""The final block is asked for again after this part of the time that the blocks since it took."""
+"""The final block is read again after this fraction of its lag behind the head."""
 FINAL_OLD_S = 3600
-"""Every chain we know makes blocks final within the hour; an older one is worth a person's look."""
+"""All known chains finalize within an hour, so an older final block needs the operator's attention.
+"""
 _MAX_SAMPLE_S = 8.0
 """The longest time between two samples. Prices are read at the head, and this keeps them fresher
 than on Ethereum with its 12 s blocks."""
@@ -73,15 +76,15 @@ class HeaderSource(Protocol):
 
 
 class ChainFollower:
-    """One chain, followed.
+    """Follows the head and the final block of one chain.
 
     Args:
         chain: its id.
-        source: who gives headers.
+        source: provides the headers.
         finality: when a block counts as final.
         window: blocks the tracker keeps.
-        poll_s: the shortest pause between looks when nothing wakes us.
-        stall_s: without a new block for so long, the chain counts as stalled.
+        poll_s: the shortest pause between polls without a notification.
+        stall_s: the chain counts as stalled after this long without a new block.
     """
 
     def __init__(
@@ -102,13 +105,14 @@ class ChainFollower:
         self._window, self._poll_s, self._stall_s = window, poll_s, stall_s
         self._hint = trio.Event()
         self._moved = self._lacked = self._came = 0.0
-        """When a look found a new block, when the last one found none after it, and since when the
-        block may have been there."""
+        """When a poll last found a new block, when a later poll last found none, and the
+        earliest time at which that block may have appeared.
+        """
         self._spacing: deque[float] = deque(maxlen=8)
         self._back = b"", 0
         self._final_due = 0.0
         self._finals: float | None = None
-        """Since when nothing becomes final, while that is so."""
+        """When finality stalled, or None while it advances."""
 
     def allow_sampling(self) -> None:
         """Sample the head instead of fetching every block, if the chain's finality is slow."""
@@ -130,7 +134,7 @@ class ChainFollower:
         return due and isinstance(self._finality, Tag) and self.tracker.head is not None
 
     def known(self, level: Level) -> Header | None:
-        """Return the newest block of a level while no newer one is due: nobody need be asked."""
+        """Return the cached newest block of a level, unless a newer one is due."""
         now = trio.current_time()
         if self.block_s < _SLOW_S:
             return None
@@ -173,10 +177,10 @@ class ChainFollower:
                 await trio.sleep_until(began + _LEAST_S)
 
     def _seen(self, before: Header | None) -> None:
-        """Learn the time between blocks from a head that moved.
+        """Update the block time estimate from a new head.
 
-        We know when we looked, not when a block came. Its timestamp says that better, as far as it
-        agrees with our looks.
+        Polls only bound the time at which a block appeared. Its timestamp is more precise, and is
+        used within those bounds.
         """
         now, head = trio.current_time(), self.tracker.head
         if before is not None and head is not None and head.ref.number > before.ref.number:
@@ -186,12 +190,12 @@ class ChainFollower:
         self._came, self._moved, self._lacked = self._lacked, now, now
 
     def _pause(self) -> float:
-        """Return how long to wait for a hint: until a block is due, then a part of its time."""
+        """Return the poll delay: until a block is due, and then a fraction of the block time."""
         due = self._moved + _EARLY * self.block_s - trio.current_time()
         return max(self._poll_s, due, self.block_s / _LATE)
 
     async def _step(self, emit: Emit) -> bool:
-        """Move to the agreed head and emit what that means; return whether anything moved."""
+        """Move to the agreed head and emit the events; return whether the head changed."""
         head, moved = await self._source.head(), False
         if self._may_sample:
             await self._consider_sampling(head)
@@ -233,7 +237,7 @@ class ChainFollower:
             self.sample_s = max(self._poll_s, min(_MAX_SAMPLE_S, lag_s / _SAMPLES_TO_FINALITY))
 
     def _lags(self, head: Header) -> bool:
-        """Return whether a head that is older than ours may be that of a node which lags."""
+        """Return whether a head that is older than ours may come from a lagging node."""
         at = self.tracker.head
         if at is None or at.ref == head.ref or self.tracker.get(head.ref.hash) is None:
             self._back = b"", 0
@@ -249,7 +253,7 @@ class ChainFollower:
         return bool(events)
 
     async def _offer(self, header: Header) -> tuple[Event, ...] | None:
-        """Offer a header and whatever the tracker wants; None if the branch vanished meanwhile."""
+        """Give the tracker a header and its missing ancestors; None if the branch vanished."""
         answer = self.tracker.offer(header)
         while isinstance(answer, Wants):
             parent = await self._source.block(answer.hash)
@@ -276,7 +280,7 @@ class ChainFollower:
     # finality --------------------------------------------------------------------------------
 
     async def _settle(self, emit: Emit) -> None:
-        """Emit what has become final; say so when nothing does."""
+        """Emit the new final block, or report that finality has stalled."""
         now, head = trio.current_time(), self.tracker.head
         if now < self._final_due or head is None:
             return
@@ -288,7 +292,7 @@ class ChainFollower:
         if final is not None:
             await self._emit(emit, self.tracker.finalize(final))
             lag = head.timestamp - final.timestamp
-            # by blocks: after a chain that stood still, the time between two of them says nothing
+            # Count blocks, because timestamps are misleading after a chain has halted.
             apart = (head.ref.number - final.ref.number) * self.block_s
             self._final_due = now + (apart / _FINAL_LAG if isinstance(self._finality, Tag) else 0)
             why = f"the newest final block is {lag} s older than the head"

@@ -1,4 +1,4 @@
-"""How a chain is doing, as its follower tells it: the newest blocks, and trouble in words."""
+"""A chain's status, derived from its follower's events: the newest blocks and any errors."""
 
 from collections.abc import Callable
 
@@ -20,15 +20,15 @@ from keeper.chain.port import (
 log = structlog.get_logger(__name__)
 
 RETRY_S = 0.5
-"""Pause after an endpoint's fault: half a block of the fastest chain we watch."""
+"""The pause after an endpoint's fault: half a block of the fastest supported chain."""
 
 
 class ChainHealth:
-    """Follows one chain.
+    """Follows one chain and records its status.
 
     Args:
         chain: the chain's port.
-        heard: called after each event, when what it says stands here.
+        heard: called after each event has been applied.
     """
 
     def __init__(self, chain: Chain, heard: Callable[[ChainEvent], None]) -> None:
@@ -39,7 +39,7 @@ class ChainHealth:
         """The chain's clock: unix seconds of the newest block seen."""
         self.final: BlockRef | None = None
         self.stopped, self.unfinal = "", ""
-        """Why the chain cannot be followed, and why nothing of it becomes final; or nothing."""
+        """Why the chain cannot be followed, and why its finality has stalled; or empty strings."""
 
     async def run(self) -> None:
         """Follow the chain until cancelled."""

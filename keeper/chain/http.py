@@ -1,10 +1,10 @@
 """JSON-RPC over HTTP/1.1 on trio: a keep-alive pool of h11 connections, TLS for https.
 
     call ─▶ free connection? ─▶ send, receive ─▶ back to the pool
-                 └ none: connect              └ anything odd: the connection is thrown away
+                └ none: connect              └ any error: the connection is discarded
 
-A kept connection may have been closed by the server meanwhile; then the request goes once more on
-a fresh one, if asking twice is harmless. Deadlines belong to the caller.
+If the server has closed a pooled connection, an idempotent request is retried once on a new one.
+The caller sets the timeouts.
 """
 
 import email.utils
@@ -28,16 +28,16 @@ _CONNECTIONS = 16
 
 _Connection = tuple[trio.abc.Stream, h11.Connection]
 Seal = Callable[[bytes], tuple[str, str]]
-"""Returns a header that says who wrote a body."""
+"""Returns the HTTP header that authenticates a request body."""
 
 
 class _Stale(Exception):
-    """The connection died before a byte of an answer came."""
+    """The connection closed before the first byte of the response."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Answer:
-    """What came back; `rest_s` is how long the server asks to be left alone."""
+    """An HTTP response; `rest_s` is its Retry-After in seconds."""
 
     status: int
     body: bytes
@@ -48,15 +48,14 @@ class HttpRpc:
     """One HTTP endpoint."""
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        """Remember where to connect; nothing is opened yet.
+        """Store the URL; connections are opened on demand.
 
         Args:
-            url: http or https; what a provider wants to know of us may stand in it
-                (`endpoint_url.py`).
+            url: http or https; it may contain the provider's credentials (`endpoint_url.py`).
             tls: trusted certificates; the system's by default.
 
         Raises:
-            ConfigError: the address is no http(s) one.
+            ConfigError: the URL is not http(s).
         """
         self.seal: Seal | None = None
         """Signs every body, where the server asks for that."""
@@ -71,7 +70,7 @@ class HttpRpc:
         self._ids = itertools.count(1)
 
     async def run(self) -> None:
-        """Return: nothing to keep alive."""
+        """Return at once; HTTP needs no background task."""
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
@@ -95,7 +94,7 @@ class HttpRpc:
         return rpc.About(answer.status, answer.rest_s, self._at.hide)
 
     def _decoded(self, answer: _Answer) -> Any:
-        """Return the JSON of an answer; a page that is none is judged by its status."""
+        """Return the JSON of a response. A body that is not JSON is classified by its status."""
         if answer.status == 200 or answer.body.startswith((b"{", b"[")):
             return rpc.decode(self.name, answer.body)
         said = rpc.refused(self.name, answer.status, "HTTP status", None, self._about(answer))
@@ -181,10 +180,10 @@ class HttpRpc:
 
 
 async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio.abc.Stream:
-    """Return an open connection to an address.
+    """Return an open connection to a URL.
 
     Raises:
-        RemoteFault: nobody answers there, or its certificate is not trusted.
+        RemoteFault: the connection failed, or the certificate is not trusted.
     """
     stream: trio.abc.Stream
     try:

@@ -1,4 +1,4 @@
-"""What the rest of the keeper knows of a chain: heads that can be taken back, and proven reads.
+"""The interface to a chain: head events that reflect reorgs, and reads pinned to a block.
 
     run(emit):   Advance(3) Advance(4) Retract(4) Advance(4') Finalized(2) ...
                  a Retract always comes before the Advance that replaces it, newest block first
@@ -18,7 +18,7 @@ from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 
 
 class Level(StrEnum):
-    """How sure a head is."""
+    """The confirmation level of a head."""
 
     UNSAFE = "unsafe"
     SAFE = "safe"
@@ -65,10 +65,10 @@ class Log:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A message to a contract, to be read or simulated, never sent.
+    """A contract call that is read or simulated, never sent.
 
-    `code` stands at `to` for this message alone, as if it were deployed; empty leaves what is
-    there. A chain that cannot do that refuses, or answers as if nothing were there.
+    `code` overrides the code at `to` for this call only; empty means no override. A chain without
+    state overrides returns an error or ignores it.
     """
 
     to: bytes
@@ -80,9 +80,9 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Simulation:
-    """What a call would do at a block: its return data, or the data and text of its revert.
+    """The result of a call at a block: its return data, or the data and text of its revert.
 
-    Clients word a revert differently and estimate gas differently; neither takes part in `==`.
+    Revert texts and gas estimates differ between clients, so `==` ignores both.
     """
 
     ok: bool
@@ -93,9 +93,9 @@ class Simulation:
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """What a mined transaction did. `succeeded` is False for a reverted one, which still pays.
+    """The result of a mined transaction. `succeeded` is False for a revert, which still pays gas.
 
-    `data_fee` is what a rollup of the OP stack takes for publishing it, beside the price of gas.
+    `data_fee` is the L1 data fee of an OP stack rollup, which is paid in addition to gas.
     """
 
     transaction: bytes
@@ -108,15 +108,15 @@ class Receipt:
 
     @property
     def fee(self) -> Wei:
-        """Return what was paid to have it mined."""
+        """Return the total fee paid."""
         return Wei(self.gas_used * self.gas_price + self.data_fee)
 
 
 @dataclass(frozen=True, slots=True)
 class Fees:
-    """What the market for block space looks like now, per gas.
+    """The current market fees per gas.
 
-    `data` is what a rollup of the OP stack takes on top for publishing one transaction of ours.
+    `data` is the additional L1 data fee for one of our transactions on an OP stack rollup.
     """
 
     base: Wei
@@ -170,7 +170,7 @@ class Finalized:
 
 @dataclass(frozen=True, slots=True)
 class Stalled:
-    """No new block for longer than the chain's limit, or nobody can be asked."""
+    """No new block arrived within the chain's limit, or no endpoint responds."""
 
     chain: ChainId
     seconds: int
@@ -179,7 +179,7 @@ class Stalled:
 
 @dataclass(frozen=True, slots=True)
 class Unfinal:
-    """Heads come, and nothing becomes final: said once, until something does."""
+    """New blocks arrive but none becomes final. Emitted once, until finality resumes."""
 
     chain: ChainId
     why: str
@@ -187,11 +187,11 @@ class Unfinal:
 
 @dataclass(frozen=True, slots=True)
 class DeepReorg:
-    """The chain broke its own finality, or went back beyond the window: trip the breaker.
+    """A reorg reverted a final block or exceeded the window; the circuit breaker must trip.
 
     Args:
-        ref: the new head that does not descend from what was final or tracked.
-        tracked: False where the fork lies beyond the window, so that state must be rebuilt.
+        ref: the new head, which does not descend from the final or tracked blocks.
+        tracked: False if the fork lies beyond the window, so that state must be rebuilt.
     """
 
     ref: BlockRef
@@ -224,7 +224,7 @@ class Chain(Protocol):
         ...
 
     def poke(self) -> None:
-        """Look for a new head now: a hint, never the judge."""
+        """Poll for a new head now. This is only a hint and changes no state by itself."""
         ...
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
@@ -262,9 +262,9 @@ class Chain(Protocol):
         last: BlockRef,
         topics: Sequence[bytes] = (),
     ) -> tuple[int, tuple[Log, ...]]:
-        """Return the logs from `first` on, and the block up to which one answer had room for them.
+        """Return the last block that fitted into one response, and the logs from `first` to it.
 
-        Whoever wants a long history asks again from the next block, and keeps what it has.
+        To read a long history, keep the results and call again from the next block.
         """
         ...
 
@@ -283,7 +283,7 @@ class Chain(Protocol):
         ...
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        """Return what a contract answers at a block.
+        """Return the result of a contract call at a block.
 
         Raises:
             RemoteFault: with reason REVERTED, when the call reverts.
@@ -307,14 +307,14 @@ class Chain(Protocol):
         ...
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Return how much native coin each account has at the head."""
+        """Return each account's native token balance at the head."""
         ...
 
     async def submit(self, raw: bytes) -> bytes:
         """Broadcast a signed transaction to every endpoint and return its hash.
 
-        Bringing the same bytes again is harmless. Raises RemoteFault with reason TX_REFUSED when
-        no endpoint takes it.
+        Submitting the same bytes again is harmless. Raises RemoteFault with reason TX_REFUSED when
+        no endpoint accepts it.
         """
         ...
 
@@ -331,5 +331,5 @@ class Chain(Protocol):
         ...
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the public key that signed each, as one endpoint says; whoever asks checks it."""
+        """Return the public key that signed each, from one endpoint. The caller must verify it."""
         ...

@@ -1,11 +1,11 @@
-"""Why an endpoint refuses: its own limits are no answer, no lie and no vote.
+"""Classify errors that come from a provider's limits. They count neither as votes nor as faults.
 
-    status, code, text ─▶ Refusal ─┬ RATE QUOTA KEY       the endpoint rests
-                                   ├ BATCH RANGE RESULTS  ask for less at once
-                                   └ the others           somebody else may know
+    status, code, text ─▶ Refusal ─┬ RATE QUOTA KEY       the endpoint gets a cooldown
+                                   ├ BATCH RANGE RESULTS  make a smaller request
+                                   └ the others           try another endpoint
 
-JSON-RPC has no codes for these; what is recognised here are the words that geth, reth, Nethermind,
-Erigon, anvil and the large providers use. Unknown words are an ordinary error, and have a vote.
+JSON-RPC has no codes for these, so this module matches the messages of geth, reth, Nethermind,
+Erigon, anvil and the large providers. An unknown message is an ordinary error and counts as a vote.
 """
 
 import re
@@ -13,7 +13,7 @@ from enum import StrEnum
 
 
 class EndpointRefusal(StrEnum):
-    """What stands between a request and its answer; the value is a phrase for an operator."""
+    """Why an endpoint refused a request; the value is a phrase for the operator."""
 
     RATE = "too many requests"
     QUOTA = "the plan's requests are used up"
@@ -28,11 +28,11 @@ class EndpointRefusal(StrEnum):
 
 
 RESTS = frozenset({EndpointRefusal.RATE, EndpointRefusal.QUOTA, EndpointRefusal.KEY})
-"""After these every further request is refused too, and may cost."""
+"""These need a cooldown, because further requests would be refused too and may be billed."""
 SMALLER = frozenset({EndpointRefusal.RANGE, EndpointRefusal.RESULTS})
-"""Fewer blocks at once will do."""
+"""A request for fewer blocks can succeed."""
 PASSING = frozenset({EndpointRefusal.RATE, EndpointRefusal.NO_BLOCK})
-"""The same question will do a little later."""
+"""The same request can succeed a little later."""
 
 _CODES = {
     401: EndpointRefusal.KEY,
@@ -42,7 +42,7 @@ _CODES = {
     429: EndpointRefusal.RATE,
     -32005: EndpointRefusal.RATE,
 }
-"""By HTTP's status, which some repeat as the error's code; -32005 is EIP-1474's limit exceeded."""
+"""By HTTP status, which some providers repeat as the code; -32005 is EIP-1474's limit exceeded."""
 _WORDS = (
     (EndpointRefusal.PROOF_WINDOW, r"proof window"),
     (
@@ -85,13 +85,13 @@ _PATTERNS = tuple((refusal, re.compile(words, re.IGNORECASE)) for refusal, words
 
 
 def refusal_of(code: int, text: str, status: int = 200) -> EndpointRefusal | None:
-    """Return why an endpoint refused, or None where its error is about the question itself.
+    """Return why an endpoint refused, or None if the error concerns the request itself.
 
     Args:
-        code: of the JSON-RPC error.
+        code: the JSON-RPC error code.
         text: its message.
-        status: of HTTP, where there is one. Some providers send 400 with everything, so that words
-            count before it.
+        status: the HTTP status, if any. The message takes precedence, because some providers
+            send 400 with every error.
     """
     found = next((refusal for refusal, words in _PATTERNS if words.search(text)), None)
     if status == 429 and found not in RESTS:

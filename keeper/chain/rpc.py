@@ -1,10 +1,10 @@
-"""JSON-RPC 2.0 frames: what every transport shares.
+"""JSON-RPC 2.0 framing and errors, shared by all transports.
 
     call ──▶ {"id": 7, "method", "params"} ──▶ transport ──▶ {"id": 7, "result" | "error"}
 
-A transport that does not answer raises RemoteFault(ENDPOINT_DOWN); an answer that is no JSON-RPC
-raises RemoteFault(MALFORMED); an error the endpoint reports raises `RpcError`, which knows whether
-it is about the question or about the endpoint's own limits.
+A transport failure raises RemoteFault(ENDPOINT_DOWN), and a response that is not JSON-RPC raises
+RemoteFault(MALFORMED). An error response raises `RpcError`, which records whether it concerns the
+request or the endpoint's own limits.
 """
 
 import re
@@ -22,7 +22,7 @@ from keeper.common.text import printable
 Request = tuple[str, Sequence[Any]]
 
 MAX_BODY = 64 << 20
-"""Bytes of one answer: a full block of logs is a few MiB; more is an attack on memory."""
+"""The maximum response size, which bounds memory. A full block of logs takes a few MiB."""
 
 _REVERTED = 3
 """The JSON-RPC code geth, reth and anvil give an execution that reverted."""
@@ -39,10 +39,10 @@ class RpcError(RemoteFault):
     """The endpoint answered with an error.
 
     Args:
-        endpoint: its address without credentials.
-        code, message, data: of the error object.
-        status: of HTTP, where there is one.
-        rest_s: how long it asked to be left alone, if it did.
+        endpoint: its URL without credentials.
+        code, message, data: the fields of the error object.
+        status: the HTTP status, if any.
+        rest_s: its Retry-After in seconds, if any.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Rpc(Protocol):
 
     @property
     def name(self) -> str:
-        """The address without credentials: fit for a log line."""
+        """The URL without credentials, which is safe to log."""
         ...
 
     async def run(self) -> None:
@@ -91,7 +91,7 @@ class Rpc(Protocol):
 
 
 class Subscriber(Protocol):
-    """An endpoint that can push: a mere hint that something happened."""
+    """An endpoint that can push notifications, which are used only as hints."""
 
     async def follow_heads(self, poke: "Poke") -> None:
         """Call `poke` for every new head until the connection ends."""
@@ -99,10 +99,10 @@ class Subscriber(Protocol):
 
 
 class Poke(Protocol):
-    """Wakes whoever polls."""
+    """A callback that triggers an immediate poll."""
 
     def __call__(self) -> None:
-        """Wake it."""
+        """Trigger the poll."""
         ...
 
 
@@ -112,7 +112,7 @@ def down(endpoint: str, why: str) -> RemoteFault:
 
 
 def malformed(endpoint: str, why: str) -> RemoteFault:
-    """Return the fault of an endpoint that answers nonsense."""
+    """Return the fault of an endpoint whose response is malformed."""
     return RemoteFault(endpoint, Reason.MALFORMED, why)
 
 
@@ -128,7 +128,7 @@ def decode(endpoint: str, raw: bytes | str) -> Any:
     """Return the JSON value.
 
     Raises:
-        RemoteFault: it is no JSON, or nested so deeply that it can only be an attack.
+        RemoteFault: it is not JSON, or is nested too deeply.
     """
     try:
         return msgspec.json.decode(raw)
@@ -138,12 +138,12 @@ def decode(endpoint: str, raw: bytes | str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """What the transport knows of an answer beside its JSON.
+    """Transport metadata of a response.
 
     Args:
-        status: of HTTP.
-        rest_s: how long the server asked to be left alone.
-        hide: takes keys out of a text that the server wrote.
+        status: the HTTP status.
+        rest_s: the Retry-After in seconds.
+        hide: redacts credentials from the server's text.
     """
 
     status: int = 200
@@ -155,16 +155,16 @@ PLAIN = About()
 
 
 def refused(endpoint: str, code: int, text: str, data: Any, about: About) -> RpcError:
-    """Return an error that an endpoint reported, as it may be shown."""
+    """Return an endpoint's error with its text redacted and safe to display."""
     said = printable(about.hide(text)[:500])  # hide first: a cut-off key would not be recognised
     return RpcError(endpoint, code, said, data, status=about.status, rest_s=about.rest_s)
 
 
 def outcome(endpoint: str, answer: Any, about: About = PLAIN) -> Any:
-    """Return the result of an answer, or its RpcError as a value.
+    """Return the result of a response, or its RpcError as a value.
 
     Raises:
-        RemoteFault: it is no JSON-RPC answer, or that of a gateway without a node.
+        RemoteFault: it is not a JSON-RPC response, or a gateway could not reach its node.
     """
     if not isinstance(answer, dict):
         raise malformed(endpoint, "the answer is no object")
@@ -187,11 +187,11 @@ def outcome(endpoint: str, answer: Any, about: About = PLAIN) -> Any:
 
 
 def result(endpoint: str, answer: Any, about: About = PLAIN) -> Any:
-    """Return the result of an answer.
+    """Return the result of a response.
 
     Raises:
         RpcError: the endpoint reports an error.
-        RemoteFault: it is no JSON-RPC answer.
+        RemoteFault: it is not a JSON-RPC response.
     """
     found = outcome(endpoint, answer, about)
     if isinstance(found, RpcError):
@@ -225,6 +225,6 @@ def outcomes(
 
 
 def retryable(method: str) -> bool:
-    """Return whether asking again cannot do it twice (a signed transaction counts by its hash)."""
+    """Return whether a method is idempotent. Signed transactions are deduplicated by hash."""
     reads = ("eth_", "net_", "web3_", "debug_trace", "get")  # "get…" is Bitcoin's family
     return method.startswith(reads) or method == "sendrawtransaction"

@@ -40,7 +40,7 @@ _GENESIS_TIME = 1_700_000_000
 
 
 class Reverted(Exception):
-    """A contract refuses."""
+    """A contract call reverted."""
 
     def __init__(self, output: bytes = b"") -> None:
         super().__init__(output.hex())
@@ -69,7 +69,7 @@ class ChainState:
 
 @dataclass(slots=True)
 class CallFrame:
-    """What a contract sees of a call; it writes to `world` and appends (topics, data) to `logs`."""
+    """A contract's call context. It writes to `world` and appends (topics, data) to `logs`."""
 
     world: ChainState
     address: bytes
@@ -145,7 +145,7 @@ class SimulatedChain:
         self.contracts = contracts or {}
         self.base_fee, self.tip = Wei(10**9), Wei(10**9)
         self.broken: RemoteFault | None = None
-        """Set it, and every question ends in this fault."""
+        """If set, every request raises this fault."""
         self.tracker = Tracker(window)
         self._stall_s, self._salt = stall_s, 0
         self._moved = trio.Event()
@@ -156,7 +156,7 @@ class SimulatedChain:
 
     @property
     def calls_a_day(self) -> int:
-        """Return 0: nobody is asked."""
+        """Return 0, because there are no endpoints."""
         return 0
 
     # knobs -----------------------------------------------------------------------------------
@@ -224,7 +224,7 @@ class SimulatedChain:
         )
 
     def _chosen(self) -> tuple[_Transaction, ...]:
-        """Return what a miner takes: by nonce, each paying the base fee."""
+        """Return the transactions for the next block: in nonce order, each paying the base fee."""
         nonces = dict(self._blocks[-1].world.nonces)
         chosen: list[_Transaction] = []
         for transaction in sorted(self._pool.values(), key=lambda t: (t.sender, t.nonce)):
@@ -266,7 +266,7 @@ class SimulatedChain:
     def _execute(
         self, world: ChainState, call: Call
     ) -> tuple[bool, bytes, int, list[tuple[bytes, tuple[bytes, ...], bytes]]]:
-        """Return (succeeded, output, gas, logs); a revert leaves the world as it was."""
+        """Return (succeeded, output, gas, logs); a revert leaves the state unchanged."""
         gas = _INTRINSIC_GAS + 16 * len(call.data)
         before = world.copy()
         if world.balances.get(call.sender, 0) < call.value:
@@ -433,7 +433,7 @@ class SimulatedChain:
         return Simulation(ok, output, gas if ok else 0, "" if ok else "execution reverted")
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        """Return what a contract answers at a block; a revert raises REVERTED."""
+        """Return the result of a contract call at a block; a revert raises REVERTED."""
         (found,) = await self.calls([Call(to, data)], at)
         if not found.ok:
             raise RemoteFault("0x" + to.hex(), Reason.REVERTED, found.reason)
@@ -469,7 +469,7 @@ class SimulatedChain:
         return self._at(at).world.nonces.get(account, 0)
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Return how much native coin each account has at the head."""
+        """Return each account's native token balance at the head."""
         await self._asked()
         held = self._blocks[-1].world.balances
         return tuple([Wei(held.get(account, 0)) for account in accounts])

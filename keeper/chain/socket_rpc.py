@@ -1,13 +1,13 @@
-"""JSON-RPC over one connection, many calls at once: websocket, and IPC (a unix socket).
+"""Concurrent JSON-RPC calls over one websocket or IPC (unix socket) connection.
 
-    call(7) call(8) ──▶ one stream ──▶ answers in any order, matched by id
-                                  └──▶ eth_subscription: newHeads pokes the tracker
+    call(7) call(8) ──▶ one stream ──▶ responses in any order, matched by id
+                                  └──▶ eth_subscription: newHeads wakes the tracker
 
-`run` connects, reads, and connects again after a pause; calls made meanwhile wait for it, as long
-as their caller's deadline lets them. A subscription may be notified before its own reply arrives.
+`run` connects, reads, and reconnects after a pause. Calls made meanwhile wait until their caller's
+timeout. A subscription's first notification may arrive before its own reply.
 
-Networks drop connections without a word. One on which nothing comes though something was asked is
-given up, and so is one that is not open in time.
+Networks can drop a connection silently. A connection is therefore closed if it does not open in
+time, or if nothing arrives for too long after a request.
 """
 
 import itertools
@@ -33,9 +33,9 @@ from keeper.common.text import printable
 _PAUSE_S = 0.2
 _MAX_PAUSE_S = 5.0
 _OPEN_S = 10.0
-"""Until a websocket is open: TLS and one request, over any distance."""
+"""The timeout for opening a websocket, enough for TLS and one request over any distance."""
 _SILENT_S = 20.0
-"""More than the slowest answer takes, while heads are asked for every few seconds."""
+"""The read timeout. It exceeds the slowest response, and heads are polled every few seconds."""
 _MESSAGES = 64
 """Messages the websocket library may queue before it stops reading from the network."""
 
@@ -109,10 +109,10 @@ class IpcLink:
 
 @asynccontextmanager
 async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterator[MessageSocket]:
-    """Open a websocket over our own stream: the library leaves one open that the peer ended.
+    """Open a websocket on our own stream, because the library leaks streams that the peer closed.
 
-    Its reader is a task beside ours. Where the peer refuses or babbles it ends in a group of
-    exceptions; where the peer hangs up before it agreed, it ends, and nobody is told.
+    The library's reader runs as a separate task. It raises an exception group if the peer rejects
+    the handshake or sends invalid data, and ends silently if the peer disconnects before it.
     """
     stream: trio.abc.Stream | None = None
     fault: Exception | None = None
@@ -160,10 +160,10 @@ class SocketRpc:
     """One websocket (ws, wss) or IPC (a path, or ipc://path) endpoint."""
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        """Remember where to connect.
+        """Store the URL; `run` opens the connection.
 
         Raises:
-            ConfigError: the address is neither a websocket nor a path.
+            ConfigError: the URL is neither a websocket nor a path.
         """
         url = endpoint_url.cleaned(url)
         scheme = _scheme(url)
@@ -192,7 +192,7 @@ class SocketRpc:
         self._early: set[str] = set()
         self._why = "not connected"
         self._asked = math.inf
-        """When the first question was sent after the last message that came."""
+        """When the first request after the last received message was sent."""
 
     async def run(self) -> None:
         """Stay connected until cancelled."""
@@ -213,7 +213,7 @@ class SocketRpc:
             pause = min(2 * pause, _MAX_PAUSE_S)
 
     def _drop(self) -> None:
-        """Fail whoever waits: the answers will not come any more."""
+        """Fail all pending calls, because their responses can no longer arrive."""
         self._link, self._asked = None, math.inf
         self._closed.set()
         self._connected, self._closed = trio.Event(), trio.Event()
@@ -253,9 +253,9 @@ class SocketRpc:
                 waiter[0].set()
 
     def _refused(self, message: dict[str, Any]) -> None:
-        """Give an error without a number to every batch under way.
+        """Deliver an error without an id to every pending batch.
 
-        A batch that is refused as a whole has none; those it was not meant for are asked again.
+        The refusal of a whole batch has no id. Batches that it did not concern are retried.
         """
         for number in self._batches & self._waiting.keys():
             event, box = self._waiting.pop(number)
@@ -313,7 +313,7 @@ class SocketRpc:
         return rpc.outcomes(self.name, answers, numbers[0], len(requests), about)
 
     async def follow_heads(self, poke: Poke) -> None:
-        """Call `poke` at every new head, through reconnections; return if it offers none."""
+        """Call `poke` at every new head, across reconnects; return if that is not supported."""
         while True:
             await self._connected.wait()
             closed = self._closed
@@ -337,13 +337,13 @@ class SocketRpc:
 
 
 def _number(message: dict[str, Any]) -> int:
-    """Return the id of an answer; no call of ours has the number of one that is no integer."""
+    """Return the id of a response. A non-integer id maps to a number that no call uses."""
     found = message.get("id")
     return found if isinstance(found, int) else -1
 
 
 def is_mux(url: str) -> bool:
-    """Return whether the address is one of this module's."""
+    """Return whether the URL is a websocket or IPC endpoint."""
     return _scheme(endpoint_url.cleaned(url)) in ("ws", "wss", "ipc", "")
 
 

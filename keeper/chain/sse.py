@@ -14,11 +14,11 @@ from keeper.web.client import read_body, stream
 MAX_EVENT = 1 << 20
 """Bytes: more than any transaction that a node passes on, with its logs."""
 SILENT_S = 60.0
-"""A server that keeps a stream open says something every 15 s or so, if only a colon."""
+"""The idle timeout. Servers send a keep-alive about every 15 s."""
 
 
 class EventReader:
-    """Cuts what comes in into events, wherever it was torn."""
+    """Parses events from a byte stream that may be split at any point."""
 
     def __init__(self) -> None:
         self._rest, self._data, self._size = b"", list[bytes](), 0
@@ -48,15 +48,15 @@ class EventReader:
 
 
 class EventStream:
-    """One address that tells events."""
+    """A client for one server-sent events URL."""
 
     def __init__(
         self, url: str, tls: ssl.SSLContext | None = None, silent_s: float = SILENT_S
     ) -> None:
-        """Remember where to listen.
+        """Store the URL; `follow` opens the connection.
 
         Raises:
-            ConfigError: the address is no http(s) one.
+            ConfigError: the URL is not http(s).
         """
         self._at = endpoint_url.parse(url, ("http", "https"))
         self._tls, self._silent_s = tls, silent_s

@@ -1,10 +1,10 @@
-"""Where a contract keeps a value, so that an index made from logs can be checked by state proofs.
+"""Compute storage slots, so that an index built from logs can be checked with state proofs.
 
     Vyper     HashMap at slot p:  keccak(p ‖ key), nested: keccak(keccak(p ‖ a) ‖ b)
     Solidity  mapping at slot p:  keccak(key ‖ p)
 
-`audit` proves a few slots at an agreed header and returns those that hold something else than the
-index says: an event that lied, or a log that an endpoint hid.
+`audit` proves a few slots at an agreed header and returns those that differ from the index. A
+difference means that an event was wrong, or that an endpoint omitted a log.
 """
 
 from collections.abc import Mapping
@@ -19,7 +19,7 @@ MAX_SLOTS = 256
 
 @dataclass(frozen=True, slots=True)
 class ProofMismatch:
-    """A slot whose proven value is another one than expected."""
+    """A slot whose proven value differs from the expected one."""
 
     slot: int
     expected: int
@@ -49,16 +49,16 @@ def solidity_slot(position: int, *keys: bytes | int) -> int:
 async def audit(
     chain: Chain, contract: bytes, expected: Mapping[int, int], at: Header
 ) -> tuple[ProofMismatch, ...]:
-    """Return the slots that do not hold what is expected of them at a block.
+    """Return the slots that do not hold their expected values at a block.
 
     Args:
-        chain: whose endpoints are asked; their answers are proven, not believed.
-        contract: whose storage, 20 bytes.
+        chain: the chain to read; its endpoints' proofs are verified.
+        contract: the contract's address, 20 bytes.
         expected: slot → value.
         at: the agreed header.
 
     Raises:
-        RemoteFault: no endpoint gives a proof that holds.
+        RemoteFault: no endpoint returns a valid proof.
     """
     slots = sorted(expected)
     found: list[ProofMismatch] = []

@@ -1,11 +1,11 @@
-"""The only judge of reorgs: a window of headers linked by parent hash.
+"""Detect reorgs with a window of headers linked by parent hash. No other module decides on them.
 
     window   a ── b ── c ── d         new head d'  (parent c')
-                   └── c'── d'        Wants(c') … Wants none: Retract d, Retract c, Advance c', d'
+                  └── c'── d'        Wants(c') … Wants none: Retract d, Retract c, Advance c', d'
 
-Notifications and numbers are hints; a chain that rolls back or reorganises without telling anybody
-is seen the same way, because its head does not link to ours. Pure: the caller fetches what is
-wanted, by hash, and offers it.
+Notifications and block numbers are only hints. An unannounced rollback or reorg is detected too,
+because the new head does not link to the tracked one. The module is pure: the caller fetches each
+wanted header by hash and passes it to `offer`.
 """
 
 from dataclasses import dataclass
@@ -15,8 +15,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
 WINDOW = 256
-"""Blocks kept: no chain in use takes back so many, and an anvil keeps as much history. What is
-final may lie thousands of blocks lower (a rollup's blocks are final with those of its parent)."""
+"""Headers kept. No supported chain has deeper reorgs, and anvil keeps as much history. The final
+block may lie thousands of blocks lower, because a rollup finalizes with its parent chain.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,13 +71,13 @@ class Tracker:
         return self._chain[0].ref.number if self._chain else 0
 
     def offer(self, header: Header) -> Wants | tuple[Event, ...]:
-        """Take a new head, or the ancestor that was wanted.
+        """Process a new head, or an ancestor that was requested.
 
         Returns:
-            What is wanted next, or the events that lead from the old head to the new one.
+            The next header to fetch, or the events that lead from the old head to the new one.
 
         Raises:
-            RemoteFault: a block does not count on from its parent: no chain has it.
+            RemoteFault: a block's number is not its parent's plus one.
         """
         if not self._branch or header.ref.hash != self._branch[-1].parent:
             self._branch = []
@@ -103,7 +104,7 @@ class Tracker:
         return (Advance(header),)
 
     def _follows(self, parent: int, child: Header) -> None:
-        """Refuse a block whose number is not its parent's and one."""
+        """Reject a block whose number is not its parent's plus one."""
         if child.ref.number != parent + 1:
             self._branch = []
             detail = f"{child.ref} names block {parent} as its parent"
@@ -116,7 +117,7 @@ class Tracker:
         return (DeepReorg(ref, tracked=False),)
 
     def _apply(self, keep: int) -> tuple[Event, ...]:
-        """Keep the first `keep` headers, take the rest back, add the branch."""
+        """Keep the first `keep` headers, retract the rest, and append the new branch."""
         events: list[Event] = []
         gone, branch = self._chain[keep:], self._branch[::-1]
         if self.final is not None and any(h.ref.hash == self.final.ref.hash for h in gone):
@@ -136,10 +137,10 @@ class Tracker:
         return tuple(events)
 
     def finalize(self, header: Header) -> tuple[Event, ...]:
-        """Take what the finality rule says is final; only a newer block counts.
+        """Record the block that the finality rule returned, if it is newer than the last one.
 
-        One below the window is believed: whoever gave it agreed on its hash. One that contradicts
-        the tracked chain is a DeepReorg, said once.
+        A block below the window is accepted, because its hash was already agreed. A block that
+        contradicts the tracked chain causes one DeepReorg event.
         """
         if self.final is not None and header.ref.number <= self.final.ref.number:
             return ()

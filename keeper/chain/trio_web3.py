@@ -4,7 +4,7 @@
     await w3.eth.contract(address, abi=abi).functions.f(7).call()
 
 AsyncWeb3 needs asyncio in three places, and each is overridden here: gathering a batch, waiting for
-a receipt, and the HTTP provider. CCIP-read is off: it fetches what a contract tells it to.
+a receipt, and the HTTP provider. CCIP-read is off, because it fetches URLs chosen by a contract.
 """
 
 from collections.abc import Sequence
@@ -58,7 +58,7 @@ class TrioProvider(AsyncJSONBaseProvider):
         return [_response(answer) for answer in await self._rpc.batch(requests)]
 
     async def is_connected(self, show_traceback: bool = False) -> bool:
-        """Return whether somebody answers."""
+        """Return whether an endpoint responds."""
         return "result" in await self.make_request(RPCEndpoint("web3_clientVersion"), [])
 
 

@@ -1,4 +1,4 @@
-"""What only EVM chains have: client, headers, tries, receipts, ABI.
+"""EVM-specific chain access: client, headers, tries, receipts and ABI.
 
-What every ledger has is in the folder above.
+The parent package has the code that all kinds of chain share.
 """

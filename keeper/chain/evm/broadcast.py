@@ -1,8 +1,8 @@
-"""How a signed transaction reaches the miners: by every relay, or else by every endpoint.
+"""Broadcast a signed transaction to all private relays, or to all endpoints if there are none.
 
-    raw ─▶ told to all ─▶ one takes it, or has it ─▶ its hash        all refuse ─▶ TX_REFUSED
+    raw ─▶ sent to all ─▶ one accepts or already has it ─▶ its hash     all refuse ─▶ TX_REFUSED
 
-Endpoints say in their own words that they have it already, and a relay shows it to nobody.
+Each client words "already known" differently. A private relay does not reveal pending transactions.
 """
 
 import math
@@ -19,7 +19,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 
 RELAYED_S = 60.0
-"""For so long a transaction that a relay took counts as known; then it is brought again."""
+"""A transaction that a relay accepted counts as known for this long, and is then sent again."""
 _KNOWN = (
     "already known",
     "already imported",
@@ -30,17 +30,17 @@ _KNOWN = (
 
 
 class Broadcaster:
-    """Hands over transactions, and knows which ones are on their way.
+    """Broadcasts transactions and tracks which ones are pending.
 
     Args:
-        endpoints: who is asked what became of them, and told them where there is no relay.
-        relays: who is told them instead, and shows them to nobody.
+        endpoints: queried for transactions; they also receive them if there is no relay.
+        relays: private relays that receive the transactions instead.
     """
 
     def __init__(self, endpoints: Endpoints, relays: Endpoints | None) -> None:
         self._endpoints, self._relays = endpoints, relays
         self._handed: dict[bytes, float] = {}
-        """Transaction → when a relay took it."""
+        """Transaction → when a relay accepted it."""
 
     @property
     def has_relays(self) -> bool:
@@ -78,7 +78,7 @@ class Broadcaster:
         raise RemoteFault("endpoints", Reason.TX_REFUSED, refusals[0])
 
     def _hand(self, transaction: bytes) -> None:
-        """Remember what a relay took: no endpoint can know it before it is mined."""
+        """Record a transaction that a relay accepted; endpoints cannot see it until it is mined."""
         now = trio.current_time()
         self._handed = {one: at for one, at in self._handed.items() if now - at < RELAYED_S}
         self._handed[transaction] = now

@@ -140,7 +140,7 @@ class EvmChain:
 
     @property
     def calls_a_day(self) -> int:
-        """Return how many calls a day the busiest endpoint gets at this pace."""
+        """Return the calls per day to the busiest endpoint at the current rate."""
         return max(endpoint.rpc.calls_a_day for endpoint in self.endpoints.health)
 
     @property
@@ -224,7 +224,7 @@ class EvmChain:
         return await self.endpoints.agree(lambda rpc: self._numbered(rpc, number))
 
     async def _ruled_final(self) -> Header:
-        """Return the final block of a rule that is not the endpoints' own."""
+        """Return the final block under a depth or light client rule."""
         match self.finality:
             case DepthFinality(blocks):
                 head = await self.head()
@@ -350,7 +350,7 @@ class EvmChain:
         return answer
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
-        """Return what a contract answers at a block; a revert raises REVERTED."""
+        """Return the result of a contract call at a block; a revert raises REVERTED."""
         (found,) = await self.calls([Call(to, data)], at)
         if not found.ok:
             raise RemoteFault(codec.to_hex(to), Reason.REVERTED, found.reason)
@@ -399,7 +399,7 @@ class EvmChain:
         return answer
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Return how much native coin each account has at the head."""
+        """Return each account's native token balance at the head."""
         ref = (await self.head()).ref
         requests = [("eth_getBalance", [codec.to_hex(one), codec.pin(ref)]) for one in accounts]
 
@@ -411,7 +411,7 @@ class EvmChain:
         return answer
 
     async def pending_nonce(self, account: bytes) -> int:
-        """Return the next nonce with what waits in the endpoints' pools; the highest is right."""
+        """Return the highest next nonce of all endpoints, including pending transactions."""
         params = [codec.to_hex(account), "pending"]
         answers = await self.endpoints.hear(
             lambda rpc: rpc.call("eth_getTransactionCount", params), self.endpoints.quorum
@@ -520,7 +520,7 @@ def _dearer(one: Simulation, other: Simulation) -> Simulation:
 
 @contextmanager
 def _missing(at: BlockRef) -> Iterator[None]:
-    """Call it MISSING_BLOCK where too few endpoints have a block."""
+    """Raise MISSING_BLOCK if too few endpoints have a block."""
     try:
         yield
     except (TooFewAnswers, RpcError) as fault:

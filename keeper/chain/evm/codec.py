@@ -1,6 +1,6 @@
-"""JSON-RPC values to ours and back: strict, so a malformed answer is the fault of its endpoint.
+"""Encode and strictly decode JSON-RPC values, so that a malformed one is the endpoint's fault.
 
-A block header's hash is recomputed from its fields, so no endpoint can change one field of it.
+A block header's hash is recomputed from its fields, so that an endpoint cannot alter any of them.
 """
 
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ def quantity(value: Any) -> int:
     """Return the integer of a hex quantity.
 
     Raises:
-        ValueError: it is no "0x…" string, or more than the 256 bits that a chain can count to.
+        ValueError: it is not a "0x…" string, or exceeds 256 bits.
     """
     if not isinstance(value, str) or not value.startswith("0x") or len(value) > 2 + 64:
         raise ValueError(f"expected a hex quantity, got {value!r:.80}")
@@ -25,14 +25,14 @@ def quantity(value: Any) -> int:
 
 
 _COUNT_LIMIT = 1 << 63
-"""Heights, times and gas fit into 63 bits, as databases keep them; more is made up."""
+"""Heights, times and gas must fit into 63 bits, as in the database. Real values always do."""
 
 
 def count(value: Any) -> int:
     """Return a block's number, time or gas.
 
     Raises:
-        ValueError: it is no quantity below 2**63.
+        ValueError: it is not a quantity below 2**63.
     """
     number = quantity(value)
     if number >= _COUNT_LIMIT:
@@ -41,10 +41,10 @@ def count(value: Any) -> int:
 
 
 def data(value: Any, length: int | None = None) -> bytes:
-    """Return the bytes of hex data, of a given length if one is asked for.
+    """Return the bytes of hex data, and check their length if one is given.
 
     Raises:
-        ValueError: it is no "0x…" string of whole bytes, or has another length.
+        ValueError: it is not a "0x…" string of whole bytes, or has the wrong length.
     """
     if not isinstance(value, str) or not value.startswith("0x"):
         raise ValueError(f"expected hex data, got {value!r:.80}")
@@ -75,7 +75,7 @@ _FORKS = (
 """Fields added by London, Shanghai, Cancun, Prague and Amsterdam, a fork a line, in header order;
 length 0 = number (EIP-1559, 4895, 4844, 4788, 7685, 7928, 7843). Osaka added none."""
 NEWEST_FORK, NEWEST_FIELD = "Amsterdam", _FORKS[-1][0]
-"""The last fork whose headers can be read, and how to know one of them."""
+"""The newest fork whose headers can be decoded, and the field that identifies them."""
 
 
 def _field(block: dict[str, Any], name: str, length: int | None) -> bytes:
@@ -95,7 +95,7 @@ def header_rlp(block: dict[str, Any]) -> bytes:
 
 
 def named(block: Any) -> bytes:
-    """Return the hash that a JSON-RPC block says it has, or nothing."""
+    """Return the unverified hash field of a JSON-RPC block, or empty bytes."""
     try:
         return data(block["hash"], 32)
     except (KeyError, TypeError, ValueError):
@@ -103,10 +103,10 @@ def named(block: Any) -> bytes:
 
 
 def header(chain: ChainId, block: Any) -> Header:
-    """Return the header of a JSON-RPC block whose hash is what its fields hash to.
+    """Return the header of a JSON-RPC block after verifying its hash.
 
     Raises:
-        ValueError: a field is missing or malformed, or the hash is another one's.
+        ValueError: a field is missing or malformed, or the hash does not match the fields.
     """
     try:
         claimed = data(block["hash"], 32)
@@ -195,9 +195,9 @@ def receipt(chain: ChainId, entry: Any) -> Receipt:
 
 
 def account_proof(at: Header, address: bytes, slots: Sequence[int], found: Any) -> AccountProof:
-    """Return what `eth_getProof` answered, verified against the header's state root.
+    """Return an `eth_getProof` result, verified against the header's state root.
 
-    Only the proof nodes are believed: the account's fields are read from the proven leaf.
+    Only the proof nodes are used: the account's fields are read from the proven leaf.
 
     Raises:
         BadProof: the nodes do not lead to the state root.
@@ -247,7 +247,7 @@ def execution(call: Call, block: str | dict[str, Any]) -> list[Any]:
 
 
 def log_filter(addresses: Sequence[bytes], topics: Sequence[bytes]) -> dict[str, Any]:
-    """Return a log query, but for its blocks."""
+    """Return a log filter without its block range."""
     query: dict[str, Any] = {"address": [to_hex(address) for address in addresses]}
     if topics:
         query["topics"] = [[to_hex(topic) for topic in topics]]

@@ -20,7 +20,7 @@ def raised(found: Any) -> Any:
 
 
 def decoded(rpc: Rpc, read: Callable[[], T]) -> T:
-    """Return what `read` returns; nonsense is the endpoint's fault."""
+    """Return the result of `read`, and report a decoding error as the endpoint's fault."""
     try:
         return read()
     except ValueError as error:
@@ -48,5 +48,5 @@ def estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation:
 
 
 def absent(rpc: Rpc, at: object) -> RpcError:
-    """Return what an endpoint would say that does not have a block: no vote, and no lie."""
+    """Return the error for a missing block, which counts neither as a vote nor as a fault."""
     return RpcError(rpc.name, 0, f"block not found: {at}")

@@ -1,9 +1,9 @@
-"""Headers of one chain: each proves itself by its hash, and its parents by theirs.
+"""Fetch and cache one chain's headers, verified by their hashes and parent links.
 
-    ref ─▶ known here? ─▶ its parent ─▶ … ─▶ the rest in batches, by number, from one endpoint
-                                              └▶ must link to what is known, or the next is asked
+    ref ─▶ cached? ─▶ its parent ─▶ … ─▶ the rest in batches, by number, from one endpoint
+                                         └▶ must link to a known header, or the next one is tried
 
-So what lies below an agreed block is asked of one endpoint, once, and needs no vote.
+The ancestors of an agreed block therefore need no quorum, and are fetched once from one endpoint.
 """
 
 from collections import OrderedDict
@@ -20,19 +20,19 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 
 KEPT = 8192
-"""Headers kept, 6 MB: the half hour that a rollup of four blocks a second needs to be final."""
+"""Headers cached (6 MB): the half hour until finality on a rollup with four blocks a second."""
 KEPT_S = 3600
-"""Time that they are kept at most: a slower chain is final by then, and needs less memory."""
+"""The maximum age of a cached header. A slower chain is final by then, and needs less memory."""
 _BATCH, _FEW = 100, 10
-"""Headers asked for at once; more than a few may take long, for each names all its transactions."""
+"""Headers per batch. More than a few can be slow, because each block lists its transactions."""
 
 
 class HeaderCache:
-    """Headers that were proven by their hash.
+    """Headers that were verified by their hash.
 
     Args:
         chain: its id.
-        endpoints: whom to ask.
+        endpoints: the endpoints to read from.
     """
 
     def __init__(self, chain: ChainId, endpoints: Endpoints) -> None:
@@ -40,9 +40,9 @@ class HeaderCache:
         self._known: OrderedDict[bytes, Header] = OrderedDict()
 
     def read(self, rpc: Rpc, block: object) -> Header:
-        """Return the header of a JSON-RPC block and keep it; nonsense is the endpoint's fault.
+        """Verify and cache the header of a JSON-RPC block; a bad one is the endpoint's fault.
 
-        One that was proven is not proven again: heads are asked for more often than they change.
+        A cached header is not verified again, since heads are polled more often than they change.
         """
         known = self._known.get(codec.named(block))
         if known is not None:
@@ -98,7 +98,7 @@ class HeaderCache:
         while number >= first:
             known = self._known.get(wanted)
             if known is None:
-                # one request each: what has come is known when a later one fails
+                # One request per batch, so that earlier batches stay cached if one fails.
                 low = max(first, number - min(_BATCH, self._endpoints.batch_size) + 1)
                 below = await self._linked(wanted, range(low, number + 1))
             elif known.ref.number != number:

@@ -1,10 +1,10 @@
-"""Logs of one chain: of one block, of a stretch, and of all history span by span.
+"""Read the logs of one block, of a range of blocks, or of the whole history in spans.
 
     first ──────── span ──────── span ──────── last       one eth_getLogs each, a quorum agrees
-                     └▶ refused: too wide, too much ─▶ half of it        └▶ good ─▶ twice as much
+                     └▶ refused as too wide or too large ─▶ halved    └▶ accepted ─▶ doubled
 
-With proven logs a block's receipts are rebuilt into the trie that its header names (`receipts.py`),
-for as many blocks as an index follows; the history before them stays a quorum's word.
+With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
+covers the blocks that an index follows; older history relies on the endpoints' quorum.
 """
 
 from collections.abc import Sequence
@@ -34,9 +34,9 @@ class Logs:
 
     Args:
         chain: its id.
-        endpoints: whom to ask.
+        endpoints: the endpoints to read from.
         headers: the chain's headers.
-        prove: believe receipts under a header's root instead of a quorum.
+        prove: verify receipts against the header's root instead of trusting a quorum.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Logs:
                     self._narrow(end - first + 1, frozenset())
                 raise
             except RemoteFault as fault:
-                # late, or refused in words we do not know: perhaps because it is so much
+                # A timeout or an unknown error may also mean that the range is too large.
                 if fault.reason in (Reason.NO_QUORUM, Reason.RPC_ERROR):
                     self._narrow(end - first + 1, frozenset())
                 raise
@@ -119,7 +119,7 @@ class Logs:
         topics: Sequence[bytes],
         at: BlockRef | None,
     ) -> tuple[Log, ...]:
-        """Return what a quorum has of blocks first..end, each of it holding `at` where given."""
+        """Return a quorum's logs of first..end. Each endpoint must have block `at`, if given."""
         where: dict[str, str] = {"fromBlock": hex(first), "toBlock": hex(end)}
         check: list[Request] = []
         if at is not None:
@@ -147,7 +147,7 @@ class Logs:
     async def _proven(
         self, addresses: Sequence[bytes], headers: Sequence[Header], topics: Sequence[bytes]
     ) -> tuple[Log, ...]:
-        """Return the logs of these blocks by the receipts that their headers name."""
+        """Return the logs of these blocks from their verified receipts."""
         wanted, first = frozenset(addresses), frozenset(topics)
         logs: list[Log] = []
         at, size = 0, _PROVEN
@@ -194,7 +194,7 @@ class Logs:
 def _wanted(
     rpc: Rpc, logs: tuple[Log, ...], addresses: Sequence[bytes], topics: Sequence[bytes]
 ) -> tuple[Log, ...]:
-    """Return the logs if all of them were asked for."""
+    """Return the logs after checking that all of them match the filter."""
     if any(
         log.address not in addresses or (topics and log.topics[:1] not in [(t,) for t in topics])
         for log in logs

@@ -1,11 +1,11 @@
-"""Strict Merkle-Patricia proofs: an account, a slot, or their absence, under a state root.
+"""Verify Merkle-Patricia proofs of an account, a slot, or their absence, under a state root.
 
     root ─keccak─▶ node ─child by nibble─▶ node ─ ... ─▶ leaf | dead end
 
-Every node given must be used and must hash to what its parent says; a node shorter than 32 bytes
-stands inside its parent; every length, prefix and integer must be canonical. So exactly one proof
-exists for a fact (yellow paper, appendix D), but for the empty trie, which clients prove with no
-node or with the empty node.
+Every node must be used and must match the hash in its parent. A node shorter than 32 bytes is
+embedded in its parent. Every length, prefix and integer must be canonical. Each value therefore has
+exactly one proof (yellow paper, appendix D). The exception is the empty trie, which clients prove
+with no node or with the empty node.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ EMPTY_CODE = keccak(b"")
 
 
 class BadProof(ValueError):
-    """The proof does not lead from the root to the fact."""
+    """The proof is not valid under the root."""
 
 
 def nibbles(raw: bytes) -> bytes:

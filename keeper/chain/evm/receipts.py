@@ -1,10 +1,10 @@
-"""Logs that prove themselves: a block's receipts rebuilt into the trie its header names.
+"""Verify a block's logs by rebuilding its receipts trie and comparing the root with the header.
 
     eth_getBlockReceipts ─▶ RLP of each receipt ─▶ ordered trie ─▶ root == header.receipts_root
 
-So one endpoint suffices: it can neither invent a log, nor hide one, nor change a byte; only the
-transaction a log is said to come from is not under this root. Costs one hash and some encoding per
-receipt (yellow paper §4.4.1, EIP-2718).
+One endpoint is then enough, because it cannot add, omit or alter a log. Only a log's transaction
+hash is not covered by this root. The cost is one hash and some encoding per receipt (yellow paper
+§4.4.1, EIP-2718).
 """
 
 from collections.abc import Sequence
@@ -47,7 +47,7 @@ def _node(pairs: Sequence[tuple[bytes, bytes]], depth: int) -> list[rlp.Item]:
 
 
 def _reference(node: list[rlp.Item]) -> rlp.Item:
-    """Return how a parent names a node: its hash, or itself if that is shorter."""
+    """Return a parent's reference to a node: its hash, or the node itself if that is shorter."""
     raw = rlp.encode(node)
     return keccak(raw) if len(raw) >= 32 else node
 

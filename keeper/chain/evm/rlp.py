@@ -3,7 +3,7 @@
     b < 0x80            itself          0x80+n  n bytes          0xc0+n  a list of n bytes
                                         0xb7+m  m length bytes   0xf7+m  m length bytes
 
-`decode` refuses every second spelling of a value, so two different byte strings never decode alike.
+`decode` rejects every non-canonical encoding, so two different byte strings never decode alike.
 """
 
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ def encode(item: "bytes | Sequence[Item]") -> bytes:
 
 
 def integer(number: int) -> bytes:
-    """Return an integer as RLP wants it: big endian, no leading zero, zero is empty."""
+    """Return an integer in RLP form: big endian, without leading zeros, and empty for zero."""
     return number.to_bytes((number.bit_length() + 7) // 8, "big")
 
 
@@ -47,7 +47,7 @@ def decode(raw: bytes) -> Item:
 
 
 _MAX_DEPTH = 16
-"""A trie node nests at most a few lists; deeper input is an attack on the stack."""
+"""A trie node nests only a few lists. The limit protects the stack from deeper input."""
 
 
 def _item(raw: bytes, at: int, depth: int) -> tuple[Item, int]:

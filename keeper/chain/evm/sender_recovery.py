@@ -1,10 +1,10 @@
-"""Who signed a transaction: the public key, from the fields that a node answers.
+"""Recover the public key that signed a transaction from its JSON-RPC fields.
 
     type 0   rlp(nonce, price, gas, to, value, data[, chain, 0, 0])       EIP-155
     type 1   1 ‖ rlp(chain, nonce, price, gas, to, value, data, access)   EIP-2930
     type 2   2 ‖ rlp(chain, nonce, tip, fee, gas, to, value, data, access)   EIP-1559
 
-An endpoint need not be believed: whoever wants a key knows the address that it must hash to.
+The endpoint need not be trusted, because the caller knows the address that the key must hash to.
 """
 
 from collections.abc import Mapping
@@ -22,10 +22,10 @@ _TYPED = {
 
 
 def signer_key(transaction: Mapping[str, Any]) -> bytes | None:
-    """Return the compressed public key that signed, or None where the type has none we know.
+    """Return the signer's compressed public key, or None for an unsupported transaction type.
 
     Raises:
-        ValueError: it is no transaction as `eth_getTransactionByHash` has it.
+        ValueError: it is not a transaction in the format of `eth_getTransactionByHash`.
     """
     try:
         return _signer_key(transaction)
@@ -49,7 +49,7 @@ def _signer_key(transaction: Mapping[str, Any]) -> bytes | None:
         ]
         fields: list[rlp.Item] = [*_numbers(transaction, _TYPED[kind]), *_call(transaction)]
         fields.append(access)
-        parity = quantity(transaction.get("yParity") or transaction["v"])  # `v` is on its way out
+        parity = quantity(transaction.get("yParity") or transaction["v"])  # `v` is deprecated
         signed = bytes([kind]) + rlp.encode(fields)
     else:
         return None
