@@ -1,13 +1,17 @@
 """Read a home's guard once from another process, for commands. Nothing is stored or sent."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from typing import TypeVar
+
+import trio
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over_all
-from keeper.common.errors import StoreError
+from keeper.chain.port import Chain
+from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -19,10 +23,43 @@ from keeper.guard.venues import LendingVenues
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
-from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Mode
+from keeper.transactions.ledger import LedgerTask, TransactionLedger
+from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
 
 T = TypeVar("T")
+RECEIPT_TIMEOUT_S = 5.0
+"""Bounds the wait for a transfer's origin, so that the position is still read if it is down."""
+
+
+class ReadOnlyExecutor(Executor):
+    """Sends and stores nothing, and looks up the receipts that the ledger lacks.
+
+    A stopped keeper does not record that its transaction was mined. Without the receipt, the amount
+    would be subtracted from a balance that no longer includes it.
+    """
+
+    def __init__(self, ledger: TransactionLedger, chains: Mapping[ChainId, Chain]) -> None:
+        super().__init__(ledger, chains, Mode.SHADOW, {})
+        self._ledger = ledger
+
+    async def look(self, key: bytes) -> LedgerTask | None:
+        """Return a task as the ledger has it, or as mined if its chain has a receipt."""
+        task = self._ledger.task(key)
+        if task is None or task.state not in (TaskState.SIGNED, TaskState.SENT):
+            return task
+        chain = self._chains.get(task.intent.chain)
+        if chain is None:
+            return task
+        hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
+        # The reading of the balances reports a chain that does not answer.
+        with trio.move_on_after(RECEIPT_TIMEOUT_S), suppress(RemoteFault):
+            for receipt in filter(None, await chain.receipts(hashes)):
+                outcome = TaskOutcome(
+                    key, Status.SUCCEEDED if receipt.succeeded else Status.REVERTED, None,
+                    receipt.transaction, receipt.block.number, receipt.block.hash, receipt.fee,
+                )  # fmt: skip
+                return replace(task, state=TaskState.MINED, outcome=outcome)
+        return task
 
 
 async def inspect(
@@ -46,7 +83,7 @@ async def inspect(
     async def read(chains: dict[ChainId, EvmChain]) -> T:
         with ExitStack() as stack:
             store = stack.enter_context(closing(open_store(config)))
-            executor = Executor(_ledger(config, stack), chains, Mode.SHADOW, {})
+            executor = ReadOnlyExecutor(_ledger(config, stack), chains)
             markets, bridges = Markets(config, chains), bridges_of_home(config)
             lending = LendingVenues(chains, markets.get, bridges, executor, funds, store)
             venues = AllVenues(config, lending, MarginStore(store.database), live=False)

@@ -1,0 +1,45 @@
+"""A command reads the funds correctly while the keeper is stopped during a transfer."""
+
+import pytest
+import trio
+
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.guard.formatting import USD
+from keeper.guard.inspection import ReadOnlyExecutor
+from keeper.guard.rescue import reserve_id
+from keeper.guard.service import Guard
+from keeper.guard.venues import LendingVenues
+from keeper.transactions.fees import FeeOffer
+from keeper.transactions.ledger import Attempt, Planned, SignedTransaction, TransactionLedger
+from keeper.transactions.request import Mode
+from tests.support.guard_memory import AWAY, KEEPER, USDC, MemoryBridge, MemoryMarket, World, now
+
+
+@pytest.mark.parametrize("mined", [True, False])
+async def test_a_transfer_of_a_stopped_keeper_is_subtracted_once(autojump_clock, mined):
+    world = World(0, 5_000)
+    world.downtime_s, world.away.congested = 1_000, True
+    async with world.run():
+        world.price = 1_750
+        await trio.sleep(15)
+        world.kill()
+        await trio.sleep(1)
+        world.away.congested = not mined
+        await trio.sleep(4)
+        assert len(world.burns()) == mined
+
+        store = Store(":memory:")
+        ledger = TransactionLedger(store)
+        for nonce, (key, task) in enumerate(world.executor.tasks.items()):
+            signed = SignedTransaction(key, KEEPER, nonce, Attempt(key, b"", FeeOffer(1, 1), 1, 1))
+            ledger.apply([Planned(task.intent), signed], int(now()))
+        market, executor = MemoryMarket(world), ReadOnlyExecutor(ledger, world.chains)
+        venues = LendingVenues(
+            world.chains, lambda _: market, [MemoryBridge()], executor, KEEPER, world.store,
+            clock=now,
+        )  # fmt: skip
+        guard = Guard(world.store, venues, Mode.LIVE, Metrics(), clock=now)
+        await guard.inspect()
+        store.close()
+        assert guard.reserves()[reserve_id(AWAY, USDC)].value // USD == 2_077
