@@ -12,6 +12,7 @@ from itertools import islice
 import trio
 
 from keeper.bridges.known import chain_name
+from keeper.bridges.quotes import SEND_GAS
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
@@ -22,7 +23,14 @@ from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.execution import RescueTracker
 from keeper.guard.formatting import NO_DEBT, dollars, duration
 from keeper.guard.market import LendingMarket
-from keeper.guard.port import AccountReading, Liquidation, Phase, Progress, VenueReading
+from keeper.guard.port import (
+    AccountReading,
+    FundingSource,
+    Liquidation,
+    Phase,
+    Progress,
+    VenueReading,
+)
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import OrderQuotes, RouteQuotes
 from keeper.guard.rehearsal import simulate_in_order
@@ -77,6 +85,25 @@ class LendingChain:
     def has_accounts(self) -> bool:
         """Whether the last reading included a position."""
         return bool(self._positions)
+
+    def chains_without_gas(self, sources: Sequence[FundingSource]) -> list[ChainId]:
+        """Return where the guard's account cannot pay for a rescue from some sources.
+
+        That concerns this chain, and the origin of each transfer that has funds.
+        """
+        balances = self._services.balances
+        needed = {self.chain: funding.REPAY_GAS * balances.gas_price(self.chain)}
+        for source in sources:
+            route = self._services.routes.by_id.get(source.id)
+            if route is not None and route.quote is not None and route.quote.balance:
+                origin = route.crossing.origin
+                wei = SEND_GAS * balances.gas_price(origin) + route.quote.terms.value
+                needed[origin] = max(needed.get(origin, 0), wei)
+        return [
+            chain
+            for chain, wei in needed.items()
+            if not balances.funds[chain].error and balances.funds[chain].native < max(wei, 1)
+        ]
 
     async def read(
         self, accounts: Sequence[GuardedAccount], rescues: Sequence[Rescue], *, urgent: bool

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from eth_utils.address import to_checksum_address
 
+from keeper.bridges.known import chain_name
 from keeper.common.units import PPM
 from keeper.guard.formatting import USD, dollars, duration, percent, ratio
 from keeper.guard.lending import LendingChain
@@ -81,7 +82,13 @@ def _source_text(guard: Guard, source: FundingSource) -> str:
 
 def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     assert status.planned is not None
-    steps = [status.planned.state.advice]
+    steps, venue = [status.planned.state.advice], guard.venues.for_account(status.account)
+    if isinstance(venue, LendingChain):
+        steps += [
+            f"Send gas on {chain_name(chain)} to {guard.venues.funding_address};"
+            " for the amount: keeper wallet balances"
+            for chain in venue.chains_without_gas(status.planned.sources)
+        ]
     remedies = [remedy_of(status, guard.venues.funding_address, live=True)]
     remedies = remedies if status.protection.shortage else []
     if not guard.live:
@@ -89,7 +96,6 @@ def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     steps += [f"{one.text} {one.command}" for one in remedies if "explain" not in one.command]
     if not running:
         steps.append("Start the keeper: keeper run")
-    venue = guard.venues.for_account(status.account)
     if isinstance(venue, LendingChain) and not venue.conditional:
         steps.append(
             "Optional, so that a repayment cannot coincide with your own:"

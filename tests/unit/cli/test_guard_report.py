@@ -1,0 +1,30 @@
+"""The report of `keeper guard add` and `explain` has a step for each chain that lacks gas."""
+
+import pytest
+import trio
+
+from keeper.cli.guard.report import explanation
+from tests.support.guard_memory import AWAY, HOME, World
+
+
+@pytest.mark.parametrize(
+    ("there", "empty", "listed"),
+    [
+        (5_000, [], []),
+        (5_000, [HOME], [HOME]),
+        (5_000, [AWAY], [AWAY]),
+        (5_000, [HOME, AWAY], [HOME, AWAY]),
+        (0, [HOME, AWAY], [HOME]),
+    ],
+)
+async def test_missing_gas_is_a_step(autojump_clock, there, empty, listed):
+    world = World(0, there)
+    for chain in empty:
+        world.chains[chain].native = 0
+    async with world.run():
+        await trio.sleep(10)
+        rows = explanation(world.guard, world.guard.statuses()[0], running=True)
+    steps = [text for name, text in rows if name == "to do" and "gas" in text]
+    assert [step.partition(";")[0] for step in steps] == [
+        f"Send gas on chain {chain} to 0x{'11' * 20}" for chain in listed
+    ]
