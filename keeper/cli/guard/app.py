@@ -115,6 +115,7 @@ def add(
         _check_change(status, stored, exchange=exchange)
         return report.explanation(running, status, running=is_running(guard.settings.home))
 
+    guard.check_endpoints()
     rows = guard.inspect(explain_new, account)
     guard.write_venue()
     with guard.book() as store:

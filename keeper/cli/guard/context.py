@@ -13,6 +13,7 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over_all
+from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.output import address_of, console
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
@@ -208,6 +209,10 @@ class GuardContext:
                 remedy="`keeper guard list` shows the accounts; --venue selects one",
             )
         return found[0]
+
+    def check_endpoints(self) -> None:
+        """Raise a `ConfigError` if an endpoint serves another chain than its section names."""
+        trio.run(over_all, self.settings.endpoints, check_chain_ids)
 
     def inspect(
         self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
