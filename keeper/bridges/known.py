@@ -42,6 +42,11 @@ def chain_ids() -> dict[str, ChainId]:
     return {row["name"]: ChainId(int(chain)) for chain, row in table()["chains"].items()}
 
 
+def native_symbol(chain: ChainId) -> str:
+    """Return the symbol of a built-in chain's gas token, or an empty string."""
+    return str(_chain(chain).get("native", ""))
+
+
 def tokens(chain: ChainId) -> dict[str, bytes]:
     """Return the built-in tokens of a chain by symbol."""
     return {name: bytes.fromhex(at[2:]) for name, at in _chain(chain).get("tokens", {}).items()}

@@ -27,7 +27,7 @@ from keeper.cli.wallet.holdings import (
 )
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
-from keeper.common.units import ppm_ceil
+from keeper.common.units import ChainId, ppm_ceil
 from keeper.settings import config, keys
 from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_of_lane
@@ -73,7 +73,10 @@ def withdraw(
     names = [account_name(account)] if account else list(ACCOUNTS)
     opened = keys.of(settings)
     accounts = {name: account_of(opened, ACCOUNTS[name]) for name in names}
-    accounts = {name: at for name, at in accounts.items() if at != recipient}
+    own = next((name for name, at in accounts.items() if at == recipient), "")
+    accounts.pop(own, None)
+    if not accounts:
+        raise _own_address(own)
     holdings = read_holdings(settings, accounts, chains, extra)
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
@@ -82,7 +85,7 @@ def withdraw(
     for holding in awaited:
         kept = "" if token else " That gas is not withdrawn now; repeat this command afterwards."
         console(err=True).print(holding.incoming_text + kept, markup=False)
-    planned = plan(holdings, token, amount)
+    planned = plan(holdings, token, amount, own)
     if any(recipient == held.address for holding in holdings for held, _ in holding.tokens):
         raise ConfigError(f"{to} is a token contract", where="TO", remedy="give a wallet's address")
     if not yes:
@@ -99,10 +102,11 @@ def withdraw(
         raise typer.Exit(1)
 
 
-def plan(holdings: Sequence[Holding], token: str, amount: str) -> list[Withdrawal]:
+def plan(holdings: Sequence[Holding], token: str, amount: str, own: str = "") -> list[Withdrawal]:
     """Return the selected transfers; an account's native token comes last, because it pays the gas.
 
-    Gas that has to deliver a transfer stays, unless `token` selects it.
+    Gas that has to deliver a transfer stays, unless `token` selects it. `own` names the
+    keeper's account that is the recipient, if it is one.
 
     Raises:
         ConfigError: nothing matches, or an amount does not fit exactly one balance.
@@ -112,9 +116,11 @@ def plan(holdings: Sequence[Holding], token: str, amount: str) -> list[Withdrawa
         Withdrawal(holding, held, units, everything=True)
         for holding in holdings
         for held, units in (*holding.tokens, (NATIVE, holding.native))
-        if units and wanted in ("", held.symbol.lower(), "0x" + held.address.hex())
+        if units and (not wanted or wanted in _names(held, holding.chain))
         if wanted or held is not NATIVE or not holding.incoming
     ]
+    if not found and own:
+        raise _own_address(own)
     if not found:
         raise ConfigError(
             f"the selected accounts hold no {token or 'funds'}",
@@ -139,6 +145,21 @@ def plan(holdings: Sequence[Holding], token: str, amount: str) -> list[Withdrawa
             remedy="leave the option out to withdraw all of it",
         )
     return [Withdrawal(one.holding, one.token, units, everything=False)]
+
+
+def _names(token: Token, chain: ChainId) -> tuple[str, str]:
+    """Return the values of `--token` that select a token, in lower case."""
+    other = known.native_symbol(chain) if token is NATIVE else "0x" + token.address.hex()
+    return token.symbol.lower(), other.lower()
+
+
+def _own_address(name: str) -> ConfigError:
+    return ConfigError(
+        f"the recipient is this keeper's own {name} account,"
+        " and no other selected account has funds to send to it",
+        where="TO",
+        remedy="give the address of your own wallet",
+    )
 
 
 def _row(one: Withdrawal, units: int) -> dict[str, Any]:
