@@ -94,6 +94,10 @@ def root(
 def main() -> None:
     """Run the command; an expected error is one paragraph on stderr and status 1."""
     try:
+        if sys.argv[1:] != ["--version"]:  # it logs nothing, and structlog is slow to import
+            from keeper.cli.common.logs import configure_command_logs
+
+            configure_command_logs()
         app()
     except BaseException as error:
         cause = error
