@@ -10,6 +10,13 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Sender, Signer
 from keeper.transactions.web3signer import RemoteSigner
 
+ACCOUNT_NAMES = {
+    SenderRole.SETTLEMENT: "guard",
+    SenderRole.URGENT: "operator",
+    SenderRole.HOUSEKEEPING: "housekeeping",
+}
+"""The names under which `keeper wallet` and `keeper doctor` show the accounts."""
+
 
 def account_of(keys: Keys, lane: SenderRole) -> bytes:
     """Return the address that a lane sends from."""

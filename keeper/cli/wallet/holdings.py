@@ -26,14 +26,10 @@ from keeper.guard.unwind_quote import GAS as RESCUE_GAS
 from keeper.node.monitoring import gas_balance
 from keeper.settings import network
 from keeper.settings.config import Config
-from keeper.transactions.request import SenderRole
+from keeper.transactions.accounts import ACCOUNT_NAMES
 from keeper.venues.port import outputs
 
-ACCOUNTS = {
-    "guard": SenderRole.SETTLEMENT,
-    "operator": SenderRole.URGENT,
-    "housekeeping": SenderRole.HOUSEKEEPING,
-}
+ACCOUNTS = {name: role for role, name in ACCOUNT_NAMES.items()}
 TRANSFER_GAS = 100_000
 RESERVE = 10
 """The recommended gas balance pays for this many of an account's most expensive actions,

@@ -36,7 +36,7 @@ from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.transactions.accounts import account_of
+from keeper.transactions.accounts import ACCOUNT_NAMES, account_of
 from keeper.transactions.request import SenderRole
 
 ASK_S = 10.0
@@ -442,12 +442,12 @@ async def _contents(
         address = account_of(mine, lane)
         who = to_checksum_address(address)
         balance = int(await call("eth_getBalance", who, "latest"), 16)
-        found.append(gas(chain.id, lane.value, address, balance, price, live))
+        found.append(gas(chain.id, ACCOUNT_NAMES[lane], address, balance, price, live))
         mined, pending = [
             int(await call("eth_getTransactionCount", who, tag), 16)
             for tag in ("latest", "pending")
         ]
-        waiting = nonces(chain.id, lane.value, mined, pending, running)
+        waiting = nonces(chain.id, ACCOUNT_NAMES[lane], mined, pending, running)
         found += [waiting] if waiting is not None else []
     bonds = chain.contract("Bonds")
     if chain.id == spec.hub and bonds is not None and sizes["Bonds"]:
