@@ -300,6 +300,8 @@ def test_a_policy_that_never_ran_begins_in_the_shadow(tmp_path: Path) -> None:
     assert configs.load(home).node.mode == "live"
     found = run("promote", "liquidation", "--home", str(home))
     assert (found["was"], found["mode"]) == ("live", "shadow")
+    assert found["replaces"] == "closer"
+    assert "replaces" not in run("promote", "liquidation", "--home", str(home))
     assert "restart" in found["next"]
 
 

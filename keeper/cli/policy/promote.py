@@ -88,9 +88,11 @@ def promote_home(
             remedy=f'write mode = "{node}" into [node], {kind} = "{policy}" into [policies]{lines}',
         )
     write_settings(path, text)
+    previous = before.rungs.get(kind, {}).get("policy", policy)
     return {
         "kind": kind,
         "policy": policy,
+        **({"replaces": previous} if previous != policy else {}),
         "was": was,
         "mode": to,
         "node": node,
