@@ -167,6 +167,11 @@ async def _check(
         )
         if len(keys) > BATCH:
             console(err=True).print(f"checked {first + len(batch):,} of {len(keys):,}", end="\r")
+    if complete_to is not None and not with_debt:
+        raise ValueError(
+            f"no listed position has debt ({len(keys):,} checked), so --complete-to would hide"
+            " every borrower; check that the file lists this venue's borrowers"
+        )
     borrowers.add((), complete_to)
     return {
         "listed": len(keys),

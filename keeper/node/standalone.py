@@ -215,7 +215,7 @@ class StandaloneNode:
                 nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
 
     def health(self) -> Health:
-        """Return the readiness: every chain must be followed and every venue running."""
+        """Return the readiness: every chain is followed, and every venue runs and has gas."""
         chains = [
             ("chain", f"chain {chain}: {trouble}")
             for chain in self.chains
@@ -226,7 +226,8 @@ class StandaloneNode:
             for row in self._venues()
             if row["trouble"]
         ]
-        return Health((*chains, *desks, *not_ready(self.guard.statuses())))
+        gas = [("gas", why) for why in self.owner.out_of_gas()]
+        return Health((*chains, *desks, *gas, *not_ready(self.guard.statuses())))
 
     def _trouble(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)

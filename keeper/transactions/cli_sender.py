@@ -41,6 +41,7 @@ _TAKEN_S = 20.0
 _NONCE_TRIES = 3
 """A running keeper may use the same account, and take the nonce just before the command."""
 _NONCE_CLASH = re.compile("nonce too low|underpriced", re.IGNORECASE)
+_NO_FUNDS = re.compile("insufficient funds", re.IGNORECASE)
 _EAGER = Schedule()
 
 
@@ -183,6 +184,12 @@ class CliSender:
             try:
                 await self._submit(raw, name)
             except RemoteFault as fault:
+                if fault.reason is Reason.TX_REFUSED and _NO_FUNDS.search(fault.detail):
+                    detail = (
+                        f"{fault.detail}; send more of the native token to"
+                        f" 0x{self.signer.address.hex()} on chain {self.chain.id}, then repeat"
+                    )
+                    raise RemoteFault(fault.culprit, fault.reason, detail) from fault
                 tries += 1
                 clash = fault.reason is Reason.TX_REFUSED and _NONCE_CLASH.search(fault.detail)
                 if not clash or tries == _NONCE_TRIES:

@@ -268,11 +268,11 @@ class IndexedVenue(ABC):
             self._sales.sandbox = not self.helper.outdated and (self.shadow or bool(self.helper))
 
     def _helper_note(self) -> str:
-        """Return what the helper contract lacks; in live mode a missing one is an error instead."""
+        """Return what the helper contract lacks. Live mode warns before the first candidate."""
         if self._sales is not None and self.helper.outdated:
             return close_contract.OUTDATED
-        missing = self._sales is not None and self.shadow and not self.helper
-        return close_contract.MISSING if missing and self._open else ""
+        missing = self._sales is not None and not self.helper
+        return close_contract.MISSING if missing and (self._open or not self.shadow) else ""
 
     async def maintain(self, head: Header) -> None:
         """Refresh slow terms, and quote the collateral of the positions most at risk.

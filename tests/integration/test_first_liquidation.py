@@ -20,7 +20,7 @@ PAGE = (ROOT / "docs/tutorials/first-liquidation.md").read_text(encoding="utf-8"
 
 async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, monkeypatch):
     commands = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
-    init, add, run, status, report, export, *go_live, run_again = commands
+    init, add, run, status, report, export, deploy, go_live, run_again, withdraw = commands
     assert run == run_again == "keeper run --home ~/keeper"
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
@@ -58,11 +58,30 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             found = json.loads(await user.types(export.replace("export", "import") + " --json"))
             assert (found["listed"], found["with_debt"], found["without_debt"]) == (3, 2, 1)
 
+            (tmp_path / "tokens.csv").write_text(made.weth.address)
+            wrong_list = "keeper venue import base ~/tokens.csv --home ~/keeper --complete-to 1"
+            assert "no listed position has debt" in await user.types(wrong_list, fails=True)
+
+            # The user goes live without gas and without the helper contract.
+            assert address.lower() in await user.types(deploy, fails=True)
+            await user.types(go_live)
+            assert 'liquidation = "closer"' in (keeper.home / "keeper.toml").read_text()
+            await keeper.start()
+            await until(lambda venue: "deploy-helper" in venue.get("notes", ""))
+            with fail_after(60):
+                while "gas" not in dict((await keeper.status())["health"]["reasons"]):
+                    await anvil.mine()
+                    await trio.sleep(0.1)
+            await keeper.stop()
+
             await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
-            await user.types(" && ".join(go_live))
+            await user.types(deploy)
             await keeper.start()
             await made.fall(1_790)
             await until(lambda venue: venue.get("acts", {}).get("succeeded"))
         finally:
             await keeper.stop()
-        assert await made.usdc.call("balanceOf", address) > 50 * USD
+        profit, wallet = await made.usdc.call("balanceOf", address), made.shop.people[5]
+        assert profit > 250 * USD
+        await user.types(withdraw.replace("0xYOUR_WALLET", wallet) + " --yes")
+        assert await made.usdc.call("balanceOf", wallet) == profit

@@ -69,6 +69,16 @@ class StandaloneDashboard:
         """Read balances and clocks until cancelled."""
         await self._gas_balances.run()
 
+    def out_of_gas(self) -> list[str]:
+        """Return a message for each chain on which a live liquidator cannot pay for gas."""
+        if self._config.mode_of("liquidation") != "live":
+            return []
+        return [
+            f"{alert.why}; `keeper wallet balances` shows how much to send"
+            for alert in self._gas_balances.troubles()
+            if alert.kind == "gas"
+        ]
+
     def hear(self, entry: Entry) -> None:
         """Log a record entry if it is a receipt, and record its earnings."""
         if isinstance(entry, Received):

@@ -2,6 +2,7 @@
 
 A line holds an address. On Morpho Blue it holds a market id and an address, or a pre-liquidation
 contract and an address. Other columns, quotes, separators, title rows and `#` comments are ignored.
+On Aave every address of a line is taken, because an indexer may put the token before the borrower.
 """
 
 import re
@@ -48,8 +49,10 @@ def parse(text: str, *, with_markets: bool) -> tuple[list[bytes], Origin | None]
         values = [bytes.fromhex(digits) for digits in _HEX.findall(content)]
         ids = [value for value in values if len(value) == 32]
         addresses = [value for value in values if len(value) == 20]
-        parts = [*ids[:1], *addresses][:2] if with_markets else addresses[:1]
-        if len(parts) == 1 + with_markets:
+        parts = [*ids[:1], *addresses][:2]
+        if addresses and not with_markets:
+            keys.update(dict.fromkeys(addresses))
+        elif len(parts) == 2:
             keys[b"".join(parts)] = None
         elif "0x" in content or (keys and content.strip(" \t,;\"'")):
             wanted = "a market id and an address" if with_markets else "an address"

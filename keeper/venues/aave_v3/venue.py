@@ -195,6 +195,8 @@ class AaveVenue(IndexedVenue):
         refusals = list(self._refusals.items())[:3]
         self.refused = "; ".join(f"0x{user.hex()}: {why}" for user, why in refusals)
         self.lacks = self._helper_note()
+        if self.refused and not (self.helper or self.shadow) and self.lacks:
+            self.refused, self.lacks = f"{self.refused}; {self.lacks}", ""
         chain = state.market.chain
         return MarketView(
             head.ref.number,

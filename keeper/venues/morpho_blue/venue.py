@@ -245,6 +245,7 @@ class MorphoVenue(IndexedVenue):
         if not self.helper and not self.shadow:
             tasks = []
             if self._open:
+                self.lacks = ""
                 self.refused = (
                     f"{len(self._open)} positions could be liquidated; {close_contract.MISSING}"
                 )

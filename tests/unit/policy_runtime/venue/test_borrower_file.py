@@ -20,6 +20,10 @@ def test_titles_quotes_columns_case_and_duplicates_are_ignored():
     assert parse(f"0x{A.hex()},0x{MARKET.hex()}", with_markets=True)[0] == [MARKET + A]
 
 
+def test_the_borrower_may_follow_another_address():
+    assert parse(f"asset;user\n0x{A.hex()};0x{B.hex()}", with_markets=False)[0] == [A, B]
+
+
 @pytest.mark.parametrize(
     ("text", "with_markets", "why"),
     [
