@@ -10,6 +10,7 @@ from enum import StrEnum
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, dollars, duration, percent, ratio
 from keeper.guard.history import due_s
+from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Decision, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import Progress
 from keeper.guard.rescue import RescueMethod
@@ -136,12 +137,13 @@ def _at_rest(
         limit = account.settings.daily_limit
         left = dollars(max(limit - account.usage.spent, 0))
         notes.insert(0, f"{left} of the daily limit of {dollars(limit)} is left")
+    move = f"fall of {percent(covered)}"
+    if isinstance(account.state, MarginState):  # a short loses when prices rise
+        move = f"move of {percent(covered)} against it"
     if decision.available < USD and not unwinds:
-        reason = (
-            f"the guard has nothing to rescue it with; a fall of {percent(covered)} liquidates it"
-        )
+        reason = f"the guard has nothing to rescue it with; a {move} liquidates it"
         return ProtectionState.UNPROTECTED, "; ".join((reason, *notes))
-    reason = f"the funds cover a price fall of {percent(covered)}"
+    reason = f"the funds cover a price {move}"
     if unwinds:
         reduces = any(source.wording for source in account.sources)
         reason += (

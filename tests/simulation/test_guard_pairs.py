@@ -7,6 +7,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import MAX_READS
 from keeper.guard.formatting import USD
@@ -151,6 +152,29 @@ async def test_an_expired_approval_is_named_with_its_remedy(autojump_clock, worl
             f"has expired; run `keeper guard key hyperliquid --account {SHORT} --renew`"
             in reasons(guard)
         )
+
+
+async def test_a_refused_order_reveals_a_revoked_approval_at_once(autojump_clock, world):
+    await world.open_pair()
+    async with world.running() as guard:
+        await trio.sleep(10)
+        world.exchange.agents.clear()
+        world.exchange.set_mark("ETH", 2_120)
+        await trio.sleep(15)
+        assert f"run `keeper guard key hyperliquid --account {SHORT}`" in reasons(guard)
+        assert "is not approved" in guard.hedging.statuses[0].weakness
+
+
+async def test_the_key_check_does_not_trust_an_approval_from_minutes_ago(autojump_clock, world):
+    await world.open_pair()
+    async with world.running() as guard:
+        await trio.sleep(10)
+        assert "against it" in reasons(guard)
+        assert "fall" not in reasons(guard), "a short loses when prices rise"
+    world.exchange.agents.clear()
+    await trio.sleep(20)
+    venue = HyperliquidVenue(world.context(), world.wire.client())
+    assert [one.fatal for one in await venue.check_keys(guard.accounts)] == [True, True]
 
 
 async def test_an_isolated_position_of_a_sub_account_gets_margin_in_two_steps(

@@ -63,6 +63,8 @@ from keeper.venues.underlyings import underlying_of
 
 ACTION_S, BALANCE_S, URGENT_BALANCE_S = 2, 60, 10
 ISOLATED = "isolated margin"
+UNKNOWN_SIGNER = "does not exist"
+"""Part of the venue's refusal of an agent wallet that was revoked or has expired."""
 
 
 class HyperliquidSection(TradingSection, frozen=True):
@@ -412,8 +414,13 @@ class HyperliquidVenue(base.MarginVenue):
         await (self._deposits.execute(rescue) if rescue.sends else super().execute(rescue))
 
     async def send(self, action: SignedAction) -> str:
-        """Send a signed request."""
-        return await self.client.exchange(action["request"])
+        """Send a signed request. If the signer is unknown, the next reading checks its approval."""
+        refusal = await self.client.exchange(action["request"])
+        if UNKNOWN_SIGNER in refusal and (
+            stored := self.context.store.agents(self.name).get(action["user"])
+        ):
+            self._users.forget("extraAgents", stored[0])
+        return refusal
 
     async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
         """Find the outcome in the order's status or in the ledger."""

@@ -31,10 +31,10 @@ async def check_approval(
         master: the address that approves.
         agent: the agent wallet's address.
         command: the command that prints an approval.
-        needed: ask even if the rate limit has no headroom.
+        needed: do not trust an old answer, and ask even if the rate limit has no headroom.
     """
     ends: list[int | None] = []
-    for max_age_s in (APPROVAL_S, RECHECK_S):
+    for max_age_s in (RECHECK_S,) if needed else (APPROVAL_S, RECHECK_S):
         listed = await users.cached("extraAgents", max_age_s, master, needed=needed)
         if listed is None:
             return KeyCheck("the approval has not been checked yet")
