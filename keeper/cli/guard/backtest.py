@@ -49,6 +49,7 @@ from policies.data.initial_state import USDC
 from policies.data.sources import Opening, as_record, notes_in, prices_in
 from policies.lib import sizing
 
+LEVERAGE, RESERVE = 10, "10%"
 SPREAD = 0.25
 """Between the lowest and the highest opening health factor."""
 MARGIN_PPM = 10_000
@@ -91,11 +92,21 @@ def backtest(
     ] = False,
     leverage: Annotated[
         int, typer.Option(min=2, max=25, help="Leverage of each leg of a pair.")
-    ] = 10,
-    reserve: Annotated[str, typer.Option(help="A pair's reserve, of one leg's value.")] = "10%",
+    ] = LEVERAGE,
+    reserve: Annotated[str, typer.Option(help="A pair's reserve, of one leg's value.")] = RESERVE,
     as_json: JsonFlag = False,
 ) -> None:
     """Replay past prices for loans with the guard, with a fixed threshold, and with neither."""
+    for_loans = {
+        "--accounts": accounts, "--floor": floor != FLOOR, "--target": target != TARGET,
+        "--max": most != DAILY_LIMIT, "--health": health, "--block-time": block_time != BLOCK_S,
+    }  # fmt: skip
+    for_pairs = {"--leverage": leverage != LEVERAGE, "--reserve": reserve != RESERVE}
+    if unused := [name for name, given in (for_loans if pair else for_pairs).items() if given]:
+        raise ConfigError(
+            f"a backtest of {'pairs' if pair else 'loans'} does not use {', '.join(unused)}",
+            remedy="a pair is described by --leverage and --reserve" if pair else "add --pair",
+        )
     if pair:
         how, terms = (
             reading(market, decimal, dates, skip_bad),

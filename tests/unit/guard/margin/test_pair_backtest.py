@@ -55,3 +55,15 @@ def test_the_command_reports_a_crash_beside_the_twin(tmp_path):
     assert 0 < found["size_kept"] < 1
     assert 0 < found["cost"] < 0.01
     assert "size kept by survivors" in CliRunner().invoke(app, words).stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("--pair --accounts mine.csv --max 100", "pairs does not use --accounts, --max"),
+        ("--leverage 5", "loans does not use --leverage"),
+    ],
+)
+def test_the_command_refuses_options_that_the_backtest_would_ignore(words, message):
+    done = CliRunner().invoke(app, ["guard", "backtest", "prices.csv", *words.split()])
+    assert message in str(done.exception)
