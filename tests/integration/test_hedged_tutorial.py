@@ -66,7 +66,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         values |= {name.upper(): basis.signed(stage, typed[name]) for name in ("order", "permit")}
         values["UNTIL"] = typed["until"]
         await step("guard order")
-        assert "matched" in await step("guard pairs")
+        table = await step("guard pairs")
+        assert "│ matched" in table
+        assert "aave0 can follow a reduction of at most $14,000 of its $20,000" in table
+        assert key["agent"] in (await run("guard", "key", "Hyperliquid")).stdout
 
         assert lines.pop(0) == "keeper run"
         await stage.town.price(2_195)

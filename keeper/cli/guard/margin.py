@@ -35,11 +35,12 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import GuardedVenue
 from keeper.guard.portfolio.view import micro, size_text
-from keeper.guard.rescue import AUTO, GuardSettings
+from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 from keeper.venues.hyperliquid import signing
+from keeper.venues.margin_account import ZERO
 from keeper.venues.underlyings import underlying_of
 
 DEFAULTS = GuardSettings(PPM, AUTO, int(DAILY_LIMIT) * PPM)
@@ -126,6 +127,7 @@ def key(
     and repeat the command with --nonce and --signature. An agent wallet cannot withdraw.
     """
     guard = GuardContext(home)
+    venue = guard.section(venue)
     with guard.book() as store:
         owners = {one.owner for one in store.wards() if one.venue.partition("/")[0] == venue}
     owners = {address_of(account, "--account")} if account else owners
@@ -274,6 +276,28 @@ def pair(
     pairs(home, as_json)
 
 
+def _loan_limits(running: Guard, pair: Pair) -> list[str]:
+    """Describe each loan whose unwind order cannot sell the whole leg."""
+    found = []
+    for leg in pair.legs:
+        status = running.status_of(leg.account)
+        planned = status.planned if status else None
+        margin = margin_account_of(planned.state) if planned else None
+        if planned is None or margin is None or isinstance(planned.state, MarginState):
+            continue
+        value = micro(
+            sum((one.value for one in margin.holdings if one.underlying == pair.underlying), ZERO)
+        )
+        found += [
+            f"{leg.venue} can follow a reduction of at most {dollars(source.capacity)} of its"
+            f" {dollars(value)}, because its unwind order sells collateral only to repay debt."
+            " A larger reduction of the other leg leaves an open delta for you to close."
+            for source in planned.sources
+            if source.method is RescueMethod.UNWIND and 0 < source.capacity < value - pair.band
+        ]
+    return found
+
+
 def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the hedged pairs with their open deltas."""
 
@@ -294,6 +318,7 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 "band_uusd": one.pair.band,
                 "max_reduce_ppm": one.pair.max_reduce_ppm,
                 "state": unread(one.pair) or one.text or one.weakness or "matched",
+                "notes": _loan_limits(running, one.pair),
             }
             for one in running.hedging.statuses
         ]
@@ -312,8 +337,10 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
             for row in rows
         ]  # fmt: skip
         print_table(
-            ("id", "pair", "declared", "size", "band", "may close", "state"), cells, "Pairs"
+            ("id", "pair", "declared", "last matched", "band", "may close", "state"), cells, "Pairs"
         )
+        for note in (note for row in rows for note in row["notes"]):
+            console().print(note, markup=False)
 
 
 def unpair(
