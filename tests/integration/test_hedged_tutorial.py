@@ -46,6 +46,8 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         table = await step("portfolio", "--home", str(keeper.home), "--venue", "aave0")
         for text in ("2,254.90 (+12.7%)", "1,686.75 (-15.7%)", "net delta: +0 ETH"):
             assert text in table
+        untidy = await run("guard", "add", trader, "--venue", "Hyperliquid/Cross")
+        assert "liquidated if the move is sudden" in untidy.stdout, untidy.exception
         assert "12.7% to liquidation" in await step("guard add")
         await step("guard add")
         key = json.loads(await step("guard key"))

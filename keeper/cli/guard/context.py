@@ -50,12 +50,18 @@ class GuardContext:
 
     def is_exchange(self, venue: str) -> bool:
         """Return whether a venue has margin accounts and not loans."""
-        return exchange_section(self.settings, venue) is not None
+        return bool(self._exchange_name(venue))
+
+    def _exchange_name(self, venue: str) -> str:
+        """Return an exchange's name, in lower case unless a section spells it so; else nothing."""
+        place = venue.partition("/")[0]
+        forms = (place,) if place in self.settings.venues else (place, place.lower())
+        return next((one for one in forms if exchange_section(self.settings, one) is not None), "")
 
     def section(self, name: str) -> str:
         """Return the name of a venue's section, followed by its market if one is given."""
-        if self.is_exchange(name):
-            return name.removesuffix("/cross")
+        if exchange := self._exchange_name(name):
+            return "/".join((exchange, *name.split("/")[1:])).removesuffix("/cross")
         place, slash, market = self._spelled(name).partition("/")
         return section_name(place, self.settings.venues) + slash + market.lower()
 

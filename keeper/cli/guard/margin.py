@@ -66,6 +66,7 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
         ConfigError: the owner has no such account, or several and none is named.
     """
     section, _, name = venue.partition("/")
+    section = guard.section(section)
     with guard.book() as store:
         if any((one.owner, one.venue) == (owner, guard.section(venue)) for one in store.wards()):
             return guard.section(venue)

@@ -56,9 +56,10 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         plan = f"margin is added below {start}, and a pair is reduced below {end}"
         rows[3:5] = [("positions", holdings("perp")), ("distance", f"{now} to liquidation; {plan}")]
     rows += [("pair", one.text or one.pair.name) for one in guard.hedging.of(account.key)]
+    move = "move" if isinstance(state, MarginState) else "fall"
     for fall in FALLS_PPM:
         then, choice = guard.after_fall(account.key, fall)
-        sudden = "liquidated if the fall is sudden; " if then.state.health_ppm < PPM else ""
+        sudden = f"liquidated if the {move} is sudden; " if then.state.health_ppm < PPM else ""
         name = (
             f"{percent(fall)} against it" if isinstance(state, MarginState) else f"−{percent(fall)}"
         )
