@@ -5,6 +5,7 @@ ask ─▶ margins.json, sign.json ─ wallet ─▶ prove ─▶ a file ─┬�
 """
 
 import json
+import math
 import os
 import secrets
 import time
@@ -17,12 +18,14 @@ import typer
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.cli.common.wallet import sign_in_browser
 from keeper.cli.status import fetch
+from keeper.common.amounts import units_of
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
 from keeper.common.hashing import keccak
 from keeper.flows.standing import file as files
-from keeper.flows.standing.margin_table import MAX_BYTES, read_sheet
+from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, read_sheet
+from keeper.flows.standing.ring import nonce_point
 from keeper.flows.standing.statement import Statement, typed_data
 from keeper.settings import config
 from keeper.settings import network as descriptor
@@ -32,6 +35,7 @@ app = typer.Typer(
 )
 File = Annotated[Path, typer.Argument(help="A statement of account.")]
 MARGINS, SIGN = "margins.json", "sign.json"
+KEY_DIGITS = 64
 WITHOUT = {
     "holder": "the statement names no holder, so the party that presents it may not have made it",
     "challenge": "the statement has no challenge, so it may be a copy of an earlier one",
@@ -42,7 +46,7 @@ WITHOUT = {
 
 @app.command()
 def ask(
-    equity: Annotated[int, typer.Option(help="Minimum equity to claim, in dollars, like 250000.")],
+    equity: Annotated[str, typer.Option(help="Minimum equity to claim, in dollars, like 250000.")],
     health: Annotated[float, typer.Option(help="Minimum health factor to claim, like 1.3.")],
     reader: Annotated[str, typer.Option(help="The name of the statement's recipient.")],
     folder: Annotated[Path, typer.Argument(help="Folder to make for this statement.")],
@@ -56,6 +60,13 @@ def ask(
     Give --holder and --challenge together; without them the statement is not tied to you.
     The command requests all accounts from the node, so it does not learn which one is yours.
     """
+    equity_usd = _whole_dollars(equity)
+    if not math.isfinite(health * 100):
+        raise ConfigError(
+            f"{health} is not a health factor",
+            where="--health",
+            remedy="write a number such as 1.3",
+        )
     settings = config.load(home.resolve())
     body = fetch(settings.http.host, settings.http.port, "/margins")
     if "error" in body:
@@ -66,7 +77,14 @@ def ask(
         sealed = sheet.sealed
         percent = round(health * 100)
         claim = Statement(
-            sealed.network, sealed.view, equity, percent, reader, keccak(secret), holder, challenge
+            sealed.network,
+            sealed.view,
+            equity_usd,
+            percent,
+            reader,
+            keccak(secret),
+            holder,
+            challenge,
         )
     except ValueError as error:
         raise ConfigError(str(error), where="the statement") from error
@@ -84,6 +102,12 @@ def ask(
         "next": f"keeper standing prove {folder} --browser --out statement.json",
     }
     print_value("Statement to sign", value, as_json=as_json)
+    if count < MIN_OWNERS and not as_json:
+        console(err=True).print(
+            f"warning: {count} accounts meet this claim, and `prove` needs {MIN_OWNERS}"
+            " owners; ask again with a lower --equity or --health",
+            style="yellow",
+        )
 
 
 @app.command()
@@ -149,6 +173,9 @@ def verify(
         wrong = files.fault(made, int(group_key, 16))
     except ValueError as error:
         raise ConfigError("the key is not hexadecimal", where="--group-key") from error
+    digits = len(group_key.strip().lower().removeprefix("0x"))
+    if wrong is not None and digits != KEY_DIGITS:
+        wrong += f"; --group-key has {digits} hex digits, and a group key has {KEY_DIGITS}"
     max_age_s = _max_age_s(max_age, network)
     for name, wanted in (("reader", reader), ("holder", holder), ("challenge", challenge)):
         found = claim.texts.get(name)
@@ -180,6 +207,17 @@ def verify(
             console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
 
 
+def _whole_dollars(text: str) -> int:
+    try:
+        return units_of(text.strip().removeprefix("$"), 0, "--equity")
+    except ConfigError as error:
+        raise ConfigError(
+            f"{text!r} is not a whole number of dollars",
+            where="--equity",
+            remedy="write for example 250000 or 250,000",
+        ) from error
+
+
 def _lacks(claim: Statement) -> list[str]:
     return [] if claim.is_named else ["holder", "challenge"]
 
@@ -203,7 +241,7 @@ def _dated(
         return None, str(error)
     date = datetime.fromtimestamp(sealed_at, UTC).isoformat()
     if max_age_s is not None and time.time() - sealed_at > max_age_s:
-        return date, f"its margins are from {date}, which is older than --max-age"
+        return date, f"its margins are from {date}, which is older than --max-age ({max_age_s:,} s)"
     return date, None
 
 
@@ -247,11 +285,15 @@ def _claim(message: dict[str, str]) -> Statement:
 
 def _signature(path: Path) -> bytes:
     try:
-        return bytes.fromhex(read_text(path).strip().strip('"').removeprefix("0x"))
+        raw = bytes.fromhex(read_text(path).strip().strip('"').lower().removeprefix("0x"))
+        nonce_point(raw)  # rejects a wrong length or recovery byte
     except (OSError, ValueError) as error:
         raise ConfigError(
-            f"cannot read the signature: {error}", where=str(path), remedy="65 bytes in hex"
+            f"cannot read the signature: {error}",
+            where=str(path),
+            remedy="give the wallet's signature of sign.json, 65 bytes in hex",
         ) from error
+    return raw
 
 
 def _private(path: Path, text: str) -> None:

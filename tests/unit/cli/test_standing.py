@@ -62,6 +62,8 @@ def test_bad_input_is_named(tmp_path: Path) -> None:
     for words, says in (
         (("--equity", 251_000), "round equity"),
         (("--health", 1.33), "round health"),
+        (("--health", "inf"), "not a health factor"),
+        (("--equity", "250.000,00"), "not a whole number of dollars"),
         (("--reader", ""), "name the reader"),
     ):
         found = ask(tmp_path / "s", *words)
@@ -114,3 +116,22 @@ def test_a_statement_without_holder_verifies_with_warnings(tmp_path: Path) -> No
     assert (found["valid"], found["lacks"]) == (True, ["holder", "challenge", "date"])
     assert "names no holder" in run("verify", file, "--group-key", KEY).stderr
     assert run("verify", file, "--group-key", KEY, "--holder", "A Fund").exit_code == 1
+
+
+@pytest.mark.usefixtures("node")
+def test_untidy_amounts_signatures_and_keys(tmp_path) -> None:
+    file, signed = proven(tmp_path, "--equity", "$250,000"), tmp_path / "signature"
+    signed.write_text("0X" + signed.read_text().removeprefix("0x").upper())
+    assert run("open", file, "--signature", signed).exit_code == 0
+    signed.write_text("11" * 32)
+    for command in (("open", file), ("prove", tmp_path, "--out", tmp_path / "other")):
+        assert "a signature has 65 bytes" in str(run(*command, "--signature", signed).exception)
+    fault = json.loads(run("verify", file, "--group-key", KEY[:-1], "--json").stdout)["fault"]
+    assert "has 63 hex digits" in fault
+
+
+@pytest.mark.usefixtures("node")
+def test_a_claim_that_too_few_meet_is_reported_before_signing(tmp_path) -> None:
+    claim = ("ask", tmp_path, "--health", 1.3, "--reader", "A Lender", "--equity")
+    assert "0 accounts meet this claim" in run(*claim, 5_000_000).stderr
+    assert not run(*claim, 250_000).stderr
