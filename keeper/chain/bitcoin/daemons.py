@@ -4,6 +4,7 @@ getbestblockhash ─▶ find the fork point ─▶ validate headers in batches �
 getblock         ─▶ verify every transaction against the proven header
 """
 
+import re
 import time
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -235,6 +236,22 @@ async def _all(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[
     return found
 
 
+def checked_pin(height: int, pin: str) -> str:
+    """Return the id of a start block after genesis, in the form that daemons use.
+
+    Raises:
+        ValueError: the height does not start a difficulty period, or the pin is not a block id.
+    """
+    if height % PERIOD:
+        raise ValueError(f"start block {height} is not a multiple of {PERIOD}")
+    plain = pin.strip().lower().removeprefix("0x")
+    if not re.fullmatch("[0-9a-f]{64}", plain):
+        raise ValueError(
+            f"pin must be the id of start block {height} in 64 hex digits, not {pin!r}"
+        )
+    return plain
+
+
 async def trusted_headers(
     network: CoinNetwork, urls: Sequence[str], height: int, pin: str
 ) -> tuple[int, list[BitcoinHeader]]:
@@ -242,12 +259,11 @@ async def trusted_headers(
 
     Raises:
         RemoteFault: no daemon has this block.
-        ValueError: the height is not the start of a difficulty period.
+        ValueError: the height is not the start of a difficulty period, or the pin is malformed.
     """
     if height == 0:
         return 0, [BitcoinHeader.of(network.genesis)]
-    if height % PERIOD:
-        raise ValueError(f"start block {height} is not a multiple of {PERIOD}")
+    pin = checked_pin(height, pin)
     endpoints = Endpoints([HttpRpc(url) for url in urls], attempt_s=ATTEMPT_S)
 
     async def fetch(rpc: Rpc) -> list[BitcoinHeader]:

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from keeper.chain.bitcoin.client import network_of
+from keeper.chain.bitcoin.daemons import checked_pin
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Finding, bad, fine, odd
@@ -13,7 +14,12 @@ Ask = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 
 async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Finding]:
-    """Return one finding for each daemon of a chain."""
+    """Return one finding for each daemon of a chain, or one for an invalid start block."""
+    try:
+        pin = checked_pin(chain.start_block, chain.pin) if chain.start_block else None
+    except ValueError as error:
+        remedy = "correct start_block and pin of this chain in network.json"
+        return [bad(f"chain_{chain.id}_start", str(error), remedy)]
     network, found = network_of(chain), []
     for at, url in enumerate(urls):
         check, name = f"chain_{chain.id}_daemon_{at}", shown(url)
@@ -22,6 +28,9 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Findi
             state = await ask(url, "getblockchaininfo", ())
             behind = state["headers"] - state["blocks"]
             pruned_below = state.get("pruneheight", 0) if state.get("pruned") else None
+            start = pin
+            if pin and state["blocks"] >= chain.start_block:
+                start = await ask(url, "getblockhash", (chain.start_block,))
         except (RemoteFault, KeyError, TypeError) as error:
             remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
             found.append(bad(check, f"{name} does not answer as a daemon: {error}", remedy))
@@ -32,6 +41,9 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Findi
         elif behind > 1:
             text = f"{name} is still reading {behind} blocks"
             found.append(bad(check, text, "wait until it has them"))
+        elif start != pin:
+            text = f"{name} has {start} as block {chain.start_block}, but the pin is {pin}"
+            found.append(bad(check, text, "compare the pin in network.json with a block explorer"))
         elif pruned_below is not None:
             grade, text = odd, f"{name} prunes blocks, so a keeper that was offline may miss some"
             if pruned_below > chain.start_block:

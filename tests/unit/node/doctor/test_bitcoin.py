@@ -40,3 +40,23 @@ async def test_a_daemon_is_checked(first: str | None, state: Any, grade: Grade, 
     assert found.grade is grade
     assert said in found.says
     assert "secret" not in found.says
+
+
+@pytest.mark.parametrize(
+    ("start", "pin", "grade", "said"),
+    [
+        (2_016, "0x" + "AB" * 32, Grade.FINE, "block 5000"),
+        (2_016, "cd" * 32, Grade.BAD, "but the pin is cdcd"),
+        (2_016, "", Grade.BAD, "pin must be the id of start block 2016"),
+        (1_000, "ab" * 32, Grade.BAD, "not a multiple of 2016"),
+    ],
+)
+async def test_the_start_block_and_its_pin_are_checked(start, pin, grade, said) -> None:
+    async def ask(url, method, params):
+        if method == "getblockhash":
+            return {0: FIRST, 2_016: "ab" * 32}[params[0]]
+        return {"headers": 5_000, "blocks": 5_000}
+
+    (found,) = await daemons(replace(SPEC, start_block=start, pin=pin), ["http://127.0.0.1:1"], ask)
+    assert found.grade is grade
+    assert said in found.says
