@@ -322,6 +322,8 @@ def plain(text: str) -> str:
         return f"unknown key {named!r} in [{place}]" if place else f"unknown section [{named}]"
     if message.startswith("Object missing required field"):
         return f"{place + '.' if place else ''}{named} is missing"
+    if in_key and place.endswith(".forks"):
+        return f'each key of {place} must be an epoch in digits, like "411392"'
     if in_key:
         return f"a section of [{place}] must be named by a numeric chain id"
     message = re.sub(

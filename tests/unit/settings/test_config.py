@@ -52,6 +52,7 @@ def test_commented_out_values_equal_the_defaults(tmp_path: Path) -> None:
         ("port = 9640", "", "http.port is missing"),
         ("port = 9640", "port = 1\ntypo = 1", r"unknown key 'typo' in \[http\]"),
         ('mode = "dry"', 'mode = "Live"', "'Live' is not one of off, shadow, dry, live"),
+        ("[policies]", '[light_client.1.forks]\n"1,0" = ""\n[policies]', "must be an epoch"),
         ("[chains.2]", "[chains.two]", "named by a numeric chain id"),
         ('["/run/geth"]', "['/run/geth']\ncoin = ''", "'' is not a symbol"),
         ("[policies]", "[policy]\nleast = 1\n[policies]", "policy.least: expected `table`"),
