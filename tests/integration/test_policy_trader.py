@@ -16,6 +16,7 @@ from keeper.devnet.drill.forks import ChainForks, copies_of
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.node.components import NodeComponents
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
+from keeper.policy_runtime.auction.execution_gas import ExecutionGas
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
@@ -43,6 +44,7 @@ class Road:
     frames: list[bytes] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)
     revealed: list[bytes] = field(default_factory=list)
+    execution_gas: ExecutionGas = field(default_factory=ExecutionGas)
 
     def publish(self, topic: Topic, frame: bytes) -> None:
         assert topic is Topic.BIDS
@@ -116,6 +118,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
                 spec, parameters, b"d" * 32, 1, b"c" * 32, (me,), faults=0, quorum=1, rules=rules
             )
             council, road = SoloCommittee(copies, setting, genesis(setting)), Road()
+            road.execution_gas.note(VENUE, SimpleNamespace(succeeded=True, gas_used=170_000))
             states: list[AwardState] = []
             trader = AuctionRunner(
                 parts_of(copies, secret, road, tmp_path, Mode.LIVE),
@@ -143,6 +146,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
         most = parameters.liquidation.bonus_max_ppm
         assert all(0 < one.terms[0].bonus_ppm <= most for one in shown.tasks), "what awards name"
         assert shown.bond_free > 0
+        assert {one.gas_units for one in shown.tasks} == {170_000}
 
 
 async def wins(council: SoloCommittee, trader: AuctionRunner, road: Road, me: bytes) -> None:

@@ -23,6 +23,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import WORD, unsigned
 from keeper.policy_runtime.auction.bidder import DesiredBid
+from keeper.policy_runtime.auction.execution_gas import ExecutionGas
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
@@ -32,8 +33,6 @@ from policies import api
 
 BONUS_FIELD = 7
 """The field index in the struct `Market` of Perps.vy. Release 0.1.0 has the same index."""
-GAS_UNITS = 400_000
-"""An upper bound for the gas of an execution, for the policy's estimate."""
 LOOK_S = 10.0
 """The poll interval for a chain's fees: about one Ethereum block, in which the base fee rises by
 at most an eighth.
@@ -157,6 +156,7 @@ def market_view(
     bond_free: int,
     purse: bytes,
     watched: Collection[bytes] = (),
+    execution_gas: ExecutionGas | None = None,
 ) -> api.MarketView:
     """Return the market view of a finalized snapshot.
 
@@ -169,7 +169,9 @@ def market_view(
         bond_free: this keeper's free bond, in its smallest unit.
         purse: this keeper's margin account, whose collateral is its inventory.
         watched: accounts to include regardless of their health.
+        execution_gas: the measured gas of executions, for the tasks' cost.
     """
+    measured = execution_gas or ExecutionGas()
     parameters = snapshot.parameters(setting)
     margin, per_unit = parameters.margin, parameters.competition.bond_per_unit
     decimals = {market.symbol: market.decimals for market in margin.markets}
@@ -198,7 +200,9 @@ def market_view(
             for leg in snapshot.legs.get(purse, ())
             if leg.kind is LegKind.COLLATERAL and leg.size > 0
         ),
-        tasks=tuple(_task(task, per_unit, bonuses) for task in tasks),
+        tasks=tuple(
+            _task(task, per_unit, bonuses, measured.units(task.target.chain)) for task in tasks
+        ),
         breakers=_breakers(snapshot),
         heads=tuple((ref.chain, ref.number) for ref in snapshot.header.cut),
         bond_free=bond_free // per_unit,
@@ -236,7 +240,9 @@ def _breakers(snapshot: Snapshot) -> tuple[api.Breaker, ...]:
     )
 
 
-def _task(task: LiquidationTask, bond_per_unit: int, bonuses: Mapping[Place, int]) -> api.Task:
+def _task(
+    task: LiquidationTask, bond_per_unit: int, bonuses: Mapping[Place, int], gas_units: int
+) -> api.Task:
     target = task.target
     place = (target.chain, target.venue, target.market)
     return api.Task(
@@ -249,7 +255,7 @@ def _task(task: LiquidationTask, bond_per_unit: int, bonuses: Mapping[Place, int
         terms=(api.Term(target.market, bonuses.get(place, task.bonus_ppm)),),
         reserve=task.reserve,
         lock=task.lock // bond_per_unit,
-        gas_units=GAS_UNITS,
+        gas_units=gas_units,
     )
 
 

@@ -215,6 +215,7 @@ class AuctionRunner:
             self.costs.bonuses,
             self._free_bond(),
             self._parts.network.account(self._parts.keys.address),
+            execution_gas=self._parts.recorder.execution_gas,
         )
 
     def _free_bond(self) -> int:
