@@ -19,6 +19,7 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call as Read
+from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import (
     Home,
@@ -174,13 +175,7 @@ def _check(
     """
 
     async def check(chain: EvmChain) -> tuple[bool, ScanEstimate | None]:
-        found = int(await chain.endpoints.call("eth_chainId", ()), 16)
-        if found != spec.chain:
-            raise ConfigError(
-                f"the endpoint of chain {spec.chain} answers for chain {found}",
-                where=f"[chains.{spec.chain}]",
-                remedy="correct its rpc",
-            )
+        await check_chain_ids({spec.chain: chain})
         try:
             venue = await open_venue(spec, chain, bytes(20))
         except ValueError as error:

@@ -53,7 +53,7 @@ def init(tmp_path, monkeypatch):
     return create
 
 
-@pytest.mark.parametrize("words", [["guard", "add", BORROWER, "--venue"]])
+@pytest.mark.parametrize("words", [["guard", "add", BORROWER, "--venue"], ["venue", "add"]])
 @pytest.mark.parametrize("failover", [False, True])
 def test_swapped_endpoints_are_named(init, words, failover):
     with endpoint(8453) as base, endpoint(42161) as arbitrum:
