@@ -138,7 +138,7 @@ class Filling:
         return Act(one.order, rebate, Wide(one.asked_amount), ttl, why, profit, (step,))
 
     def _value(self, view: MarketView, one: Order) -> int | None:
-        """Return what is delivered in µUSD, rounded up, or None without a price."""
+        """Return the value delivered in µUSD, rounded up, or None without a price."""
         asked = next((row for row in view.prices if row.market == one.asked), None)
         if asked is None or asked.price <= 0:
             return None

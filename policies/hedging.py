@@ -226,7 +226,7 @@ class Hedging:
     def _choices(
         self, books: ViewIndex, held: Exposure, venues: list[Venue], side: int, need: int
     ) -> tuple[list[HedgeOption], list[str]]:
-        """Return the trades that are possible, the best first, and what forbids the others."""
+        """Return the possible trades, best first, and the reasons that rule out the others."""
         found, faults = list[HedgeOption](), list[str]()
         sizes = [held.size_at(venue) for venue in venues]
         longs, shorts = (sum(max(0, way * size) for size in sizes) for way in (1, -1))

@@ -2,7 +2,7 @@
 
     Hyperlane   version 1 | nonce 4 | origin 4 | sender 32 | destination 4 | recipient 32 | body
                 id = keccak(message)
-                what a validator signs: EIP-191 of keccak(domain hash, root, index, id)
+                validators sign: EIP-191 of keccak(domain hash, root, index, id)
     CCIP user   EVM2AnyMessage, Any2EVMMessage: ABI structs; extraArgs begin with a 4-byte tag
     CCIP wire   MessageV1: fixed head of 69 bytes, then fields each with its length; id = keccak
                 TokenTransferV1 inside it: version, amount, then fields each with its length
@@ -42,7 +42,7 @@ _TOKEN_FIELDS = (
 
 
 class MessageReader:
-    """Takes bytes off the front; never past the end."""
+    """Reads bytes from the front of a buffer, with bounds checks."""
 
     def __init__(self, raw: bytes) -> None:
         self._raw, self._at = raw, 0
@@ -116,13 +116,13 @@ def decode_hyperlane(raw: bytes) -> HyperlaneMessage:
 
 
 def checkpoint_digest(origin: int, hook: bytes, root: bytes, index: int, message: bytes) -> bytes:
-    """Return what a Hyperlane validator signs for a message in the origin's Merkle tree.
+    """Return the digest that a Hyperlane validator signs for a message in the origin's Merkle tree.
 
     Args:
         origin: Hyperlane domain.
         hook: the Merkle tree hook as a 32-byte word.
-        root: of the tree.
-        index: of the message in it.
+        root: the tree's root.
+        index: the message's index in the tree.
         message: its id.
     """
     domain = keccak(origin.to_bytes(4, "big") + hook + b"HYPERLANE")
@@ -152,7 +152,7 @@ def decode_any2evm(raw: bytes) -> tuple[bytes, int, bytes, bytes, tuple[tuple[by
     """Return (message id, source selector, sender, data, tokens) of an Any2EVMMessage.
 
     Raises:
-        ValueError: the bytes are no such struct.
+        ValueError: the bytes are not such a struct.
     """
     try:
         ((message, source, sender, data, tokens),) = decode([ANY2EVM], raw)
@@ -170,12 +170,12 @@ def _packed(value: object, layout: Sequence[tuple[str, int]]) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class CcipTokens:
-    """CCIP's TokenTransferV1: what a message moves, after its pool's fee.
+    """CCIP's TokenTransferV1: the tokens that a message transfers, after its pool's fee.
 
     Args:
         amount: in the source token's unit.
         source_pool, source_token: as words; token, receiver: addresses on the destination.
-        pool_data: what the pool tells the other one: its token's decimals.
+        pool_data: data for the destination pool: the source token's decimals.
     """
 
     amount: int
@@ -189,7 +189,7 @@ class CcipTokens:
         """Return the wire form.
 
         Raises:
-            OverflowError: a field is longer than its length can say.
+            OverflowError: a field is too long for its length prefix.
         """
         head = CCIP_VERSION.to_bytes(1, "big") + self.amount.to_bytes(32, "big")
         return head + _packed(self, _TOKEN_FIELDS)
@@ -199,7 +199,7 @@ def decode_ccip_tokens(raw: bytes) -> CcipTokens:
     """Return the token transfer of its wire form.
 
     Raises:
-        ValueError: it is cut short, of another version, or more than one transfer.
+        ValueError: it is truncated, of another version, or more than one transfer.
     """
     reader = MessageReader(raw)
     if reader.number(1) != CCIP_VERSION:
@@ -248,7 +248,7 @@ class CcipMessage:
 
         Raises:
             ValueError: a fixed field has another size.
-            OverflowError: a field is longer than its length can say.
+            OverflowError: a field is too long for its length prefix.
         """
         if len(self.finality) != 4 or len(self.verifiers) != 32:
             raise ValueError("finality is 4 bytes and the verifiers' hash 32")
@@ -268,7 +268,7 @@ def decode_ccip(raw: bytes) -> CcipMessage:
     """Return the message of its wire form.
 
     Raises:
-        ValueError: it is cut short, of another version, or more than one message.
+        ValueError: it is truncated, of another version, or more than one message.
     """
     reader = MessageReader(raw)
     version, *head = [reader.number(size) for _, size in _HEAD]

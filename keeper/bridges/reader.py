@@ -1,11 +1,10 @@
-"""Reads pools and lanes from chains, for the routing graph.
+"""Read pools and bridge lanes from chains, for the routing graph.
 
     slot0, liquidity, spacing, fee ─▶ words of the tick bitmap around the price ─▶ ticks ─▶ TickBook
-
     a bridge's reads for a crossing ─▶ each at its chain's newest final block ─▶ Terms ─▶ Lane
 
-Every read of a pool is bound to the same block hash. What a pool answers is checked as a state that
-a pool can be in; a window of ticks is read, and a sale that leaves it ends there.
+All reads of a pool are pinned to one block hash, and the result is checked to be a valid pool
+state. Only a window of ticks is read, so a quoted sale stops at the window's edge.
 """
 
 from collections.abc import Mapping, Sequence
@@ -44,7 +43,7 @@ async def read_ticks(
     """Return a Uniswap v3 pool's state at a block.
 
     Raises:
-        RemoteFault: the chain cannot be read, or what is there is no such pool.
+        RemoteFault: the chain cannot be read, or the contract is not such a pool.
     """
     head = await _calls(chain, [Call(pool, calldata(name)) for name, _ in _HEAD], at)
     try:
@@ -132,12 +131,12 @@ async def read_lanes(
     bridges: Sequence[Bridge],
     seen: Mapping[tuple[bytes, Crossing], LaneHistory] | None = None,
 ) -> tuple[tuple[Lane, LaneTerms], ...]:
-    """Return every lane of some bridges as it is now, with its terms, as final blocks have them.
+    """Return every lane of some bridges with its terms, read at the newest final blocks.
 
     Args:
-        chains: all that the bridges join.
-        bridges: what to ask.
-        seen: by address and crossing, what was observed of lanes.
+        chains: all chains that the bridges connect.
+        bridges: the bridges to read.
+        seen: the observed history of lanes, by address and crossing.
 
     Raises:
         RemoteFault: a chain cannot be read.

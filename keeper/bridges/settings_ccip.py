@@ -7,13 +7,13 @@
     signers = ["0x…", "0x…", "0x…", "0x…"]            # of the committee verifier, in any order
     threshold = 3
     tag = "0x…"                                       # the verifier's version, 4 bytes
-    p95_s = 1200                                      # what a transfer takes; p50_s too, or half
+    p95_s = 1200                                      # transfer time; p50_s defaults to half
     [bridges.usdc_ccip.chains.1]
     selector = 5009297550715157269                    # the chain's number in CCIP
     router = "0x…"  on_ramp = "0x…"  off_ramp = "0x…"  registry = "0x…"  rmn = "0x…"
-    resolver = "0x…"  verifier = "0x…"                # as the ramps name it, and what is behind it
+    resolver = "0x…"  verifier = "0x…"                # the ramps' resolver, and its verifier
     token = "0x…"  pool = "0x…"
-    lock_box = "0x…"                                  # where the pool locks what leaves
+    lock_box = "0x…"                                  # holds the tokens that the pool locks
     first_block = 0                                   # from which messages are read
 
 A public lane has `security = "multisig"` instead of signers, threshold and tag: how far the
@@ -40,7 +40,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.settings.parameters import BridgeClass
 
 MOST_DECIMALS = 36
-"""No token has more; 10**36 of a unit is far above what a bucket of 128 bits could count."""
+"""The maximum token decimals; 10**36 units already exceed practical use of a 128-bit bucket."""
 _TOKEN = {
     *("kind", "asset", "decimals", "signers", "threshold", "tag", "p50_s", "p95_s", "chains"),
 }
@@ -61,7 +61,7 @@ def token_of(row: Mapping[str, Any], verifier: bytes) -> Ccip:
         verifier: identifies the keepers' committee, 32 bytes.
 
     Raises:
-        ValueError, KeyError, TypeError, AttributeError: it is no such section.
+        ValueError, KeyError, TypeError, AttributeError: the section is invalid.
     """
     risk = security(row)
     known(row, _TOKEN if risk is None else _PUBLIC)

@@ -8,10 +8,10 @@ from keeper.settings.parameters import BridgeClass
 
 
 def known(row: Mapping[str, Any], keys: set[str]) -> None:
-    """Refuse a key that is not known.
+    """Reject unknown keys.
 
     Raises:
-        ValueError: there is one.
+        ValueError: a key is unknown.
     """
     unknown = set(row) - keys
     if unknown:
@@ -22,7 +22,7 @@ def address(text: str) -> bytes:
     """Return the 20 bytes of an address.
 
     Raises:
-        ValueError: it is none, or the zero address, which no contract and no signer has.
+        ValueError: it is malformed, or is the zero address, which no contract or signer has.
     """
     raw = bytes.fromhex(text.removeprefix("0x"))
     if len(raw) != 20 or not any(raw):
@@ -78,7 +78,7 @@ def timing(row: Mapping[str, Any]) -> LaneTiming:
     """Return the advertised times: `p95_s`, and `p50_s` or half of it.
 
     Raises:
-        ValueError: they are no times.
+        ValueError: the times are invalid.
         KeyError: `p95_s` is missing.
     """
     p95_ms = whole(row, "p95_s") * 1000

@@ -5,7 +5,7 @@
     asset = "USDC"
     validators = ["0x…", "0x…", "0x…", "0x…"]        # in the multisig's order
     threshold = 3
-    p95_s = 60                                        # what a transfer takes; p50_s too, or half
+    p95_s = 60                                        # transfer time; p50_s defaults to half
     [bridges.usdc.chains.1]
     domain = 1                                        # the chain's number in Hyperlane
     router = "0x…"  mailbox = "0x…"  hook = "0x…"  module = "0x…"
@@ -48,7 +48,7 @@ def route_of(row: Mapping[str, Any], verifier: bytes) -> Hyperlane:
         verifier: identifies the keepers' committee, 32 bytes.
 
     Raises:
-        ValueError, KeyError, TypeError, AttributeError: it is no such section.
+        ValueError, KeyError, TypeError, AttributeError: the section is invalid.
     """
     risk = security(row)
     known(row, _ROUTE if risk is None else _PUBLIC)

@@ -28,14 +28,14 @@ from keeper.common.units import PPM, ChainId, symbol
 
 _LANE = {"kind", "asset", "fee_ppm", "p50_s", "p95_s", "chains"}
 PATIENCE_S = 600
-"""A deposit that nobody fills in ten minutes comes too late, and is given back."""
+"""A deposit that is not filled within ten minutes expires and is refunded."""
 
 
 def across_of(row: Mapping[str, Any]) -> Across:
     """Return the token of a section of kind across.
 
     Raises:
-        ValueError, KeyError, TypeError, AttributeError: it is no such section.
+        ValueError, KeyError, TypeError, AttributeError: the section is invalid.
     """
     known(row, _LANE | {"fee_fixed", "patience_s", "service", "api_key"})
     ends = []
@@ -63,7 +63,7 @@ def cctp_of(row: Mapping[str, Any]) -> Cctp:
     """Return the token of a section of kind cctp.
 
     Raises:
-        ValueError, KeyError, TypeError, AttributeError: it is no such section.
+        ValueError, KeyError, TypeError, AttributeError: the section is invalid.
     """
     known(row, _LANE | {"service"})
     ends = []

@@ -28,8 +28,8 @@ KEPT = 512
 class ShipmentStore:
     """The table of shipments.
 
-    Invariants: a shipment is on disk before anything of it is sent; `all` is in the order in which
-    they were decided; its size is bounded by `KEPT`, what is open, and a window's most.
+    Invariants: a shipment is on disk before any of its transactions is sent; `all` is in decision
+    order; the size is bounded by `KEPT`, the open shipments, and the maximum per spending window.
     """
 
     def __init__(self, store: Store) -> None:

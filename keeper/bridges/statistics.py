@@ -26,11 +26,11 @@ class LaneTraffic:
     heard: dict[tuple[str, Crossing], deque[int]] = field(default_factory=dict)
 
     def hear(self, kind: str, crossing: Crossing, latency_ms: int) -> None:
-        """Take one delivery by a kind of bridge; crossings are those of configured ones."""
+        """Record one delivery over a configured crossing of a kind of bridge."""
         self.heard.setdefault((kind, crossing), deque(maxlen=WINDOW)).append(latency_ms)
 
     def of(self, kind: str, crossing: Crossing) -> tuple[int, ...]:
-        """Return the latencies heard of a kind's crossing, oldest first."""
+        """Return the recorded latencies of a kind's crossing, oldest first."""
         return tuple(self.heard.get((kind, crossing), ()))
 
 
@@ -40,9 +40,9 @@ def seen_of(
     """Return a lane's observed history.
 
     Args:
-        shipments: those of the lane that are kept, in the order they were decided.
-        terms: as they are now: what its fixed fee took is no rate.
-        heard: latencies of others' transfers, ms.
+        shipments: the lane's stored shipments, in decision order.
+        terms: the current terms, whose fixed fee is excluded from the observed fee rate.
+        heard: latencies of other senders' transfers, ms.
         now_ms: the node's clock.
     """
     deliveries = [SeenDelivery(terms.fee_ppm, latency) for latency in heard]
@@ -60,6 +60,6 @@ def seen_of(
 
 
 def lane_now(bridge: Bridge, crossing: Crossing, terms: LaneTerms, seen: LaneHistory) -> Lane:
-    """Return a lane as it is now: its fee is never below what the bridge asks at this moment."""
+    """Return a lane's current state, with a fee of at least the bridge's current quote."""
     now = live(lane_of(bridge, crossing, terms), replace(seen, queue=0))
     return replace(now, fee_ppm=max(now.fee_ppm, terms.fee_ppm), queue=seen.queue)

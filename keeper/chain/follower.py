@@ -272,7 +272,7 @@ class ChainFollower:
             try:
                 final = await self._final()
             except RemoteFault:
-                final = None  # heads are followed all the same, and `_settle` says why
+                final = None  # heads are followed anyway, and `_settle` reports why
             if final is not None:
                 number = max(number, min(final.ref.number, head.ref.number))
         return (await self._source.by_number([number]))[0]
@@ -302,7 +302,7 @@ class ChainFollower:
         if self._finals is None:
             self._finals = now
         elif now - self._finals >= self._stall_s:
-            self._finals = float("inf")  # said once, until a block is final again
+            self._finals = float("inf")  # reported once, until a block is final again
             await emit(Unfinal(self._chain, why))
 
     async def _final(self) -> Header | None:

@@ -66,7 +66,7 @@ class CheckReport:
     p99_us: int
     boot_ms: float
     prints: str = ""
-    """What it printed in the reference run."""
+    """The policy's printed output in the reference run."""
 
     @property
     def ok(self) -> bool:
@@ -300,7 +300,7 @@ class _Checker:
         return await _serve(replace(self.spec, hash_seed=seed), views, b"", step)
 
     async def judge(self, name: str, question: Callable[[], Any], good: str) -> None:
-        """Add a finding: `question` returns what is wrong, or an empty text."""
+        """Add a finding: `question` returns the problem, or an empty string."""
         if not self.open:
             self.findings.append(CheckResult(name, None, "not judged: an earlier check failed"))
             return
@@ -324,7 +324,7 @@ async def check_policy(
         spec: the policy; its `hash_seed` is not used.
         views: at least two, in the order of a record.
         schema: of its configuration, where it is known.
-        progress: told (run, views done, views in all).
+        progress: receives (run, views done, views in all).
     """
     checker = _Checker(spec, views, progress)
     reference: list[_Run] = []

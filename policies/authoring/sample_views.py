@@ -1,8 +1,8 @@
-"""Views to check a policy on when there is no record: a crash, with something in it for every kind.
+"""Sample views for checking a policy without a record: a crash with work for every policy kind.
 
-prices fall ─▶ tasks      own funds drain on one chain, are spare on another, lanes between them
-orders come and go        a coin piles up that two venues can hedge
-all of it from a seed, the same on every machine
+Falling prices create tasks. The keeper's funds run low on one chain and are spare on another, with
+lanes between them. Orders open and close, and a token accumulates that two venues can hedge. All of
+it is generated from a seed, identically on every machine.
 """
 
 import hashlib

@@ -73,7 +73,7 @@ class Columns:
         return _sums(self._table, self._starts, prices)
 
     def near_sums(self, prices: Ints) -> Ints:
-        """Return the same of `accounts`, chosen anew where prices have left their band."""
+        """Return the same of `accounts`, reselected where prices have left their band."""
         if not len(self._low) or np.any(prices < self._low) or np.any(prices > self._high):
             self._choose(prices)
         return _sums(self._near, self._near_starts, prices)
@@ -105,7 +105,7 @@ def _sums(table: Ints, starts: Ints, prices: Ints) -> Ints:
 
 
 def _parts(table: Ints, prices: Ints) -> Ints:
-    """Return what each leg adds to [equity, requirement, debt, worth]."""
+    """Return each leg's contribution to [equity, requirement, debt, worth]."""
     price = prices[table[_PLACE]]
     value, gross = _floors(table, price)
     weight = table[_WEIGHT]

@@ -51,7 +51,7 @@ class Results:
     notes: tuple[str, ...] = ()
     """Corrections to the prices and accounts, and warnings about them."""
     assumptions: tuple[str, ...] = ()
-    """What the simulator assumes about gas, depth and the path inside a candle."""
+    """The simulator's assumptions about gas, depth and the path inside a candle."""
 
     @property
     def table(self) -> Columns:
@@ -251,7 +251,7 @@ def _rerun(specs: Sequence[PolicySpec], record: Path, desk: str, progress: Progr
 
 
 def in_trio(work: Callable[[], Awaitable[T]]) -> T:
-    """Return what async work returns, also where another event loop runs, as in a notebook."""
+    """Run async work and return its result, even inside another event loop, as in a notebook."""
     if threading.current_thread() is threading.main_thread() and not _has_loop():
         return trio.run(work)
     found: list[T] = []

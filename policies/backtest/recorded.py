@@ -132,7 +132,7 @@ class Ledger:
     prices: dict[bytes, Price] = field(default_factory=dict)
 
     def see(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
-        """Take a view and what the policy decided on it."""
+        """Record a view and the policy's decisions on it."""
         score, accounts = self.score, {account.account: account for account in view.accounts}
         score.ticks += 1
         self.now = (view.now_ms, view.prices[0].price if view.prices else 0)
@@ -161,7 +161,7 @@ class Ledger:
     """Time and first price of the last view."""
 
     def hear(self, bid: RecordedBid) -> None:
-        """Take a bid that was revealed; the recording keeper's own is no rival."""
+        """Record a revealed bid. The recording keeper's own bid does not count as a rival's."""
         if bid.bidder and bid.bidder.hex() != self.me:
             self.bids[bid.task] = max(bid.price, self.bids.get(bid.task, 0))
 
@@ -206,7 +206,7 @@ class Ledger:
             curve.append(value)
 
     def regret(self) -> int:
-        """Return what the tasks could have brought at their reserves, less what was earned."""
+        """Return the regret: the tasks' profit at their reserve prices, less the actual profit."""
         return sum(
             max(0, best - max(0, self.earned.get(task, 0))) for task, best in self.best.items()
         )
@@ -227,8 +227,8 @@ async def rerun_policy(
         path: the record.
         views: how many views it has, to space the curves.
         desk: the venue whose views are meant; empty: the network's own tasks.
-        progress: told (policy, views done).
-        entries: how far to read, so that a node that still writes shows all policies the same.
+        progress: receives (policy, views done).
+        entries: how many to read, so that all policies see the same part of a growing record.
 
     Raises:
         PolicyFault: it broke its contract.

@@ -100,7 +100,7 @@ class Field:
         return best if best is not None and most > 0 and best[0] >= task.reserve else None
 
     def forget(self, task: bytes) -> None:
-        """Drop what was drawn for a task that is over."""
+        """Discard the random draws of a finished task."""
         self._plans.pop(task, None)
 
     def _plan(self, rival: Rival, task: bytes, tick: int) -> tuple[int, int, str]:
@@ -119,7 +119,7 @@ def fit(
 
     Raises:
         RecordError: the record is damaged.
-        ValueError: nobody else bid in it.
+        ValueError: it has no bids from other keepers.
     """
     shares: dict[str, list[int]] = {}
     waits: dict[str, list[int]] = {}

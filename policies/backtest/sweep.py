@@ -135,7 +135,7 @@ class Sweep:
         return sorted(found, key=lambda row: -row["net"])
 
     def forward(self) -> list[Row]:
-        """Return what the best settings of each period earned in the next one."""
+        """Return the profit of each period's best settings in the following period."""
         last = max(row["stretch"] for row in self.rows)
         found = []
         for stretch in range(last):
@@ -195,7 +195,7 @@ def sweep(
         OSError: a file cannot be read or written.
         PolicyFault: the policy broke its contract.
         RecordError: the record is damaged.
-        ValueError: the choices are none, or too many.
+        ValueError: there are no choices, or too many.
     """
     found = (
         [SettingRange(name, tuple(values)) for name, values in choices.items()]

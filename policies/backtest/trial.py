@@ -42,10 +42,10 @@ class Settings(msgspec.Struct, frozen=True):
         delay: ticks from bid to execution.
         rival_ppm: share of a close's profit that the only rival bids; 0 is no rival.
         no_show_ppm: how often an award of the policy is not executed.
-        seed: of the no-shows and of what rivals do.
+        seed: the random seed for no-shows and rivals.
         rivals: several rivals, instead of the one above.
         funds: own funds in µUSD; 0: those of the record.
-        first: ticks of the record to leave out; accounts are opened anew after them.
+        first: ticks of the record to leave out; accounts are reopened after them.
         ticks: how many to play; 0: all that follow.
         kind: the kind of policy, which selects the simulator.
         chain: a name in `costs.CHAINS`. Gas and depth then respond to a crash and to sales.
@@ -135,8 +135,8 @@ def _worth_funds(funds: int, price: Price) -> Wide:
 class Trial:
     """One policy in one simulated market.
 
-    Invariants: a task is awarded once at a time; what is booked follows from record, decisions and
-    settings alone.
+    Invariants: a task has at most one open award; the results depend only on the record, the
+    decisions and the settings.
     """
 
     def __init__(self, name: str, start: MarketView, settings: Settings) -> None:
@@ -155,7 +155,7 @@ class Trial:
         self._assets = {price.market: price for price in start.prices}
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Settle what is due at the new prices and return what the policy is shown."""
+        """Settle due awards at the new prices and return the policy's view."""
         view = self.world.tick(at_ms, prices)
         score = self.score
         score.ticks += 1
@@ -176,7 +176,7 @@ class Trial:
         return msgspec.structs.replace(view, tasks=open_tasks, inventory=inventory)
 
     def _offer(self, task: Task, worth: int) -> None:
-        """Note what a task could bring, and count it when it is new."""
+        """Record a task's potential profit, and count the task if it is new."""
         place = self._places.get(task.task)
         if place is None:
             name = f"{kind_of(task)} {symbol_text(task.market)}"
@@ -190,7 +190,7 @@ class Trial:
             self._best[task.task] = worth
 
     def _held(self, holding: api.Holding) -> api.Holding:
-        """Return a holding less what open awards will repay."""
+        """Return a holding less the repayments of open awards."""
         reserved = sum(
             pending.size
             for pending in self._pending.values()
@@ -350,12 +350,12 @@ def possible(view: MarketView, decisions: tuple[api.Decision, ...]) -> tuple[dic
 
 
 def kind_of(task: Task) -> str:
-    """Return what kind of venue a task is of."""
+    """Return the kind of a task's venue."""
     return "lending" if is_lending(task) else "perp"
 
 
 def _worth_of(start: MarketView) -> int:
-    """Return what this keeper has at the start, µUSD."""
+    """Return this keeper's starting funds in µUSD."""
     prices = {price.market: price for price in start.prices}
     return sum(
         int(holding.available)

@@ -79,7 +79,7 @@ class Simulator(Protocol):
     score: Score
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Move to the next prices and return what the policy is shown."""
+        """Move to the next prices and return the policy's view."""
         ...
 
     def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
@@ -147,7 +147,7 @@ class _Player:
         self._sized = api.decoder(_Sized)
 
     def ask(self, view: MarketView) -> tuple[api.Decision, ...] | api.Fault:
-        """Return the decisions on a view, or what the policy did wrong."""
+        """Return the decisions on a view, or the policy's fault."""
         try:
             decisions, state = self._policy.decide(view, self._state)
             self._state = bytes(state)
@@ -204,7 +204,7 @@ def main() -> None:
             _run(job)
             return
         if code := os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1]):
-            if code < 0:  # the host is told of the signal as if it were this process's own
+            if code < 0:  # pass the signal on to the host as this process's own
                 os.kill(os.getpid(), -code)
             sys.exit(code)
 

@@ -52,7 +52,7 @@ def read_accounts(path: Path, decimal: str = "") -> Own:
     Raises:
         OSError: it cannot be read.
         RecordError: it is a damaged record.
-        ValueError: it names no holdings, or one that makes no sense; says where.
+        ValueError: it has no holdings, or an invalid one. The message gives the location.
     """
     try:
         if path.is_dir():
@@ -75,9 +75,9 @@ def read_accounts(path: Path, decimal: str = "") -> Own:
 def book_with(
     own: Own, prices: Mapping[bytes, int], at_ms: int, seed: int
 ) -> tuple[MarketView, list[str]]:
-    """Return accounts as they stand at the first prices of a backtest, and what was left out.
+    """Return the accounts at the first prices of a backtest, and the omitted entries.
 
-    Loans stand in the lending pool, perps and their margin beside it.
+    Loans are placed in the lending pool; perps and their margin are kept separately.
 
     Raises:
         ValueError: none of them can be opened at these prices.

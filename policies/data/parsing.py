@@ -35,7 +35,7 @@ def decimal_mark(cells: Iterable[tuple[int, str]], separator: str) -> str:
     open_case: tuple[int, str] | None = None
     for row, cell in cells:
         text = _SPACES.sub("", cell)
-        if not _FIGURE.fullmatch(text):  # "n.a." says nothing about numbers
+        if not _FIGURE.fullmatch(text):  # "n.a." does not reveal the number format
             continue
         if "," in text and "." in text:
             return "," if text.rfind(",") > text.rfind(".") else "."
@@ -98,7 +98,7 @@ def day_first(cells: Iterable[tuple[int, str]]) -> bool:
     """Return whether dates like 3/4/2024 begin with the day.
 
     Raises:
-        Ambiguous: no date of the column tells.
+        Ambiguous: every date in the column fits both orders.
     """
     open_case: tuple[int, str] | None = None
     for row, cell in cells:

@@ -107,7 +107,7 @@ class Series:
     Args:
         market: its name.
         rows: time, open, low, high and close of each.
-        notes: what was mended on the way.
+        notes: the repairs made while reading.
         straight: each goes from its open to its close, as no other price is known.
     """
 
@@ -243,7 +243,7 @@ def read(path: Path, how: Reading = _PLAIN) -> tuple[Series, ...]:
 
     Raises:
         OSError: the file cannot be read.
-        ValueError: it holds no series, or one that can be read in two ways; says where.
+        ValueError: it has no series, or an ambiguous one. The message gives the location.
     """
     try:
         return _read(path, how)

@@ -55,7 +55,7 @@ def as_record(
 
     Args:
         source: text that names a day is that day; a path is a file first.
-        how: what a price file leaves open, and a file of accounts.
+        how: resolves ambiguities of a price file or a file of accounts.
         opening: how its prices become a record.
         data: the folder with the files of real days.
         accounts: how many to open, or a file with one's own; 0: as `opening` or the record has it.

@@ -1,10 +1,10 @@
 """An (s, S) inventory rule that decides when to move funds, and how much.
 
-    position = held + in flight − promised          what will be there without doing anything
+    position = held + in flight − promised          the projected balance
     s = need over the lead time + safety            below s: order up to S
     S = s + what one fixed fee justifies            S − s = √(2·K·D/h), the economic lot size
 
-    demand per second: an exponentially weighted mean and deviation of what left the place
+    demand per second: an exponentially weighted mean and deviation of the outflow
 
 Funds in flight count as present, so an order is placed once and not in every tick until it arrives.
 """
@@ -30,7 +30,7 @@ class Demand:
     deviation: int = 0
 
     def after(self, left: int, span_ms: int, weight_ppm: int) -> "Demand":
-        """Return the estimate after `left` went out (less what came in) in a span."""
+        """Return the estimate after a period with a net outflow of `left`."""
         if span_ms <= 0:
             return self
         rate = left * 1000 * SECOND_MS // span_ms
@@ -49,7 +49,7 @@ class Stock:
 
     @property
     def position(self) -> int:
-        """Return what will be there if nothing is done."""
+        """Return the projected balance without further transfers."""
         return self.held + self.in_flight - self.promised
 
 

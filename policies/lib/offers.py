@@ -31,7 +31,7 @@ from policies.lib import sizing
 from policies.lib.view_index import ViewIndex, is_lending
 
 SLIPPAGE_PPM = 995_000
-"""A sale asks for at least this share of what the depth curve promises."""
+"""A sale's minimum output, as a share of the depth curve's quote."""
 
 
 class OfferLimits(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class OfferLimits(msgspec.Struct, frozen=True):
         max_impact_ppm: largest price impact of one sale.
         value: µUSD that may still be closed in this market, or None for no cap.
         funds: of the debt asset, or None where nothing is repaid.
-        most: close what the venue lets, not only what restores the target.
+        most: close the maximum that the venue allows, even beyond the target.
     """
 
     target_ppm: int
@@ -193,7 +193,7 @@ def _seizures(
     )
 
     def cover(seized: int) -> int:
-        """Return what has to be repaid for a part of the collateral."""
+        """Return the debt to repay for a part of the collateral."""
         worth = sizing.value_floor(seized, sold.price, sold.decimals)
         return sizing.size_within(worth * PPM // (PPM + term.bonus_ppm), paid.price, paid.decimals)
 

@@ -69,7 +69,7 @@ def least_close(
         requirement: of the account, µUSD.
         notional: of the leg, µUSD.
         margin_ppm: requirement that a unit of the leg's notional adds.
-        bonus_ppm: what the closer is paid of the closed notional.
+        bonus_ppm: the liquidator's bonus as a share of the closed notional.
         target: wanted equity / requirement in ppm.
     """
     missing = target * requirement - equity * PPM
@@ -110,9 +110,9 @@ def whole_if_dust(size: int, held: int, min_left: int, allowed: int) -> int:
 
     Args:
         size: wanted.
-        held: what is there.
+        held: the position's size.
         min_left: smallest remainder the venue accepts.
-        allowed: the most one call may close.
+        allowed: the maximum that one call may close.
     """
     left = held - size
     if left <= 0:
@@ -131,7 +131,7 @@ def without_dust(size: int, whole: int, partial: int, allowed: int) -> int:
         size: wanted.
         whole: takes all of the debt, or all of the collateral.
         partial: the largest that leaves enough of both.
-        allowed: the most one call may close.
+        allowed: the maximum that one call may close.
     """
     if size <= partial:
         return size

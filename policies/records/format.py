@@ -193,7 +193,7 @@ def view_hash(view: MarketView) -> bytes:
 
 
 def decisions_bytes(decisions: tuple[Decision, ...]) -> bytes:
-    """Return the canonical bytes of decisions: what "byte for byte" compares."""
+    """Return the canonical bytes of decisions, which are used to compare them."""
     return _ENCODE(decisions)
 
 

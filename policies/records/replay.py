@@ -269,7 +269,7 @@ async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | Non
 
 @dataclass(frozen=True, slots=True)
 class Shadow:
-    """What a policy would have bid on tasks that were awarded."""
+    """The bids that a policy would have made on awarded tasks."""
 
     views: int
     bids: int

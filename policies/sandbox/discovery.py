@@ -98,12 +98,12 @@ def spec_of(
 ) -> PolicySpec:
     """Return the spec of a policy by name or path.
 
-    `name@close_most=true,min_profit=0` and `name@FILE` set what `config` does not.
+    `name@close_most=true,min_profit=0` and `name@FILE` supply settings that `config` omits.
 
     Raises:
         LookupError: there is none.
         OSError: a file of settings cannot be read.
-        ValueError: its settings are none.
+        ValueError: its settings are invalid.
     """
     plain, own = with_settings(name)
     label, target = resolve(plain)

@@ -45,7 +45,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """What a hot reload did: views compared, how many differ, and whether it was swapped in."""
+    """The result of a hot reload: views compared, how many differ, and whether it was applied."""
 
     compared: int
     differ: int
@@ -70,7 +70,7 @@ class PolicyHost:
         Args:
             spec: the policy.
             fallback: safe built-in that decides in this process meanwhile; it must be quick.
-            state: what an earlier life of this policy ended with.
+            state: the final state of this policy's previous run.
         """
         self.spec = spec
         self.faults: Counter[str] = Counter()
@@ -101,7 +101,7 @@ class PolicyHost:
 
     @property
     def prints(self) -> bytes:
-        """The tail of what the running child printed."""
+        """The tail of the running child's output."""
         return b"" if self._child is None else self._child.prints
 
     @property

@@ -198,7 +198,7 @@ def describe_fault(error: BaseException, view: int | None = None) -> api.Fault:
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
     where = ""
-    if trace is not None and not isinstance(error, SyntaxError):  # which says where itself
+    if trace is not None and not isinstance(error, SyntaxError):  # it has its own location
         where = f" ({os.path.basename(trace.tb_frame.f_code.co_filename)}:{trace.tb_lineno})"
     if view is not None:
         where += f" in view {view}"

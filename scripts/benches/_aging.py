@@ -1,4 +1,4 @@
-"""What a year leaves of a keeper's state: in memory, on disk, and in a start."""
+"""Measure a keeper's memory, disk use and startup time after years of simulated operation."""
 
 import gc
 import os
@@ -44,7 +44,7 @@ BEGAN = 1_800_000_000
 
 
 class Aging:
-    """One keeper's index and ledger, living days in milliseconds."""
+    """One keeper's index and ledger, which simulate a day in milliseconds."""
 
     def __init__(self, file: Path, *, folds: bool) -> None:
         self.file, self.spec = file, replace(SPEC, folds=folds)
@@ -54,7 +54,7 @@ class Aging:
         self.block = self.task = 0
 
     def live(self, days: int) -> None:
-        """Let days pass: 240 headers, 300 decisions, what else ends, and a transaction an hour."""
+        """Simulate days of 240 headers, 300 decisions, other events and 24 transactions each."""
         for _ in range(days):
             for _ in range(4):
                 self._block(headers=60, used=75)
@@ -90,7 +90,7 @@ class Aging:
             self.kept.fold(self.block - 2)
 
     def _transaction(self, hour: int) -> list[Change]:
-        """Return the whole life of a transaction."""
+        """Return all ledger changes of one transaction."""
         key, at = _word(hour), BlockNumber(hour)
         attempt = Attempt(key, bytes(400), FeeOffer(Wei(1), Wei(2)), 21_000, hour)
         seen = Receipt(key, BlockRef(CHAIN, at, key), True, 21_000, Wei(1), ())
@@ -102,7 +102,7 @@ class Aging:
         return [Planned(intent), SignedTransaction(key, CONTRACT, hour, attempt), *moves]
 
     def start_s(self) -> float:
-        """Return the CPU time of opening what is kept, on the machine that goals were set on."""
+        """Return the CPU time of opening the stored state, scaled to the reference machine."""
         best = float("inf")
         for _ in range(25):
             start = time.process_time()
@@ -116,7 +116,7 @@ class Aging:
     def measured(self) -> tuple[float, float, float]:
         """Return (memory in MB, file in MB, start in s)."""
         self.store.read("PRAGMA wal_checkpoint(TRUNCATE)")
-        start_s = self.start_s()  # what a start leaves behind is there both times
+        start_s = self.start_s()  # both measurements include a start's leftovers
         gc.collect()
         return resident_mb(os.getpid()), self.file.stat().st_size / 1e6, start_s
 
@@ -130,7 +130,7 @@ Told = tuple[tuple[bytes, ...], bytes]
 
 
 def _begun(block: int) -> list[Told]:
-    """Return what begins in a block: five flows, five orders, two big decisions."""
+    """Return the events that open five flows, five orders and two large decisions in a block."""
     first = block * 10_000
     return [
         *(((PREPARED, _word(first + n // 2), _word(n % 2)), bytes(384)) for n in range(10)),
@@ -140,7 +140,7 @@ def _begun(block: int) -> list[Told]:
 
 
 def _ended(block: int) -> list[Told]:
-    """Return what ends of that in the next one, with ten tasks and a penalty."""
+    """Return the events that end them in the next block, with ten tasks and a penalty."""
     first = block * 10_000
     return [
         *(((SETTLED, _word(first + n)), bytes(64)) for n in range(5)),
@@ -153,7 +153,7 @@ def _ended(block: int) -> list[Told]:
 
 
 def _lived(days: int, *, folds: bool) -> tuple[tuple[float, ...], tuple[float, ...]]:
-    """Return what was measured after three quarters of the days, and after all of them."""
+    """Return the measurements after three quarters of the days, and after all of them."""
     with tempfile.TemporaryDirectory() as folder:
         life = Aging(Path(folder) / "keeper.db", folds=folds)
         life.live(days * 3 // 4)
@@ -165,7 +165,7 @@ def _lived(days: int, *, folds: bool) -> tuple[tuple[float, ...], tuple[float, .
 
 
 def aged() -> None:
-    """The state after 1,040 days against that after 780: what grows with time is a third larger."""
+    """Compare the state after 1,040 and 780 days; linear growth would add a third."""
     first, last = _lived(1_040, folds=True)  # every window is full, and the heap has settled
     for name, before, after in zip(("memory", "files", "start"), first, last, strict=True):
         at_most(f"network.aged.{name}", after / before, "x of three quarters of the time", FLAT)

@@ -1,6 +1,6 @@
-"""What following a chain costs and how late it is: an endpoint 120 ms away, on virtual time.
+"""Measure the RPC cost and delay of following a chain, at 120 ms latency on virtual time.
 
-Headers are real, so that every hash is checked; blocks come as on Ethereum, Base and Arbitrum.
+Headers are real, so that every hash is checked. Block times match Ethereum, Base and Arbitrum.
 """
 
 from collections.abc import Sequence
@@ -119,7 +119,7 @@ async def _follow(block_s: float, final_s: int, step: int) -> tuple[int, float, 
 
 
 def pace(ok: list[bool]) -> None:
-    """Print calls and lateness for each kind of chain, and what is paid over the market."""
+    """Print calls and delay for each kind of chain, and the fee premium over the market."""
     for name, block_s, final_s, step in (
         ("12 s blocks", 12, 780, 32),
         ("2 s blocks", 2, 1_200, 60),

@@ -1,4 +1,4 @@
-"""What a keeper takes: memory, CPU, and the yardstick that machines are compared by."""
+"""Measure a keeper's memory and CPU, and the ECDSA benchmark that makes machines comparable."""
 
 import os
 import sys
@@ -13,9 +13,9 @@ from keeper.common.hashing import keccak
 RECOVERY_S = 50e-6
 """An ECDSA recovery on the machine that the goals were set on."""
 VIEW, IDLE_S = 267, 325
-"""Recoveries that a view may take, and a second of doing nothing, with 60 traders. That is 15 ms
-and 2 % of a core where release 0.1.0 took 45 ms and 7 %: on any machine 800 to 840, and 1,140 to
-1,270.
+"""The CPU budget, in recoveries, of one view and of one idle second with 60 traders. That is 15 ms
+and 2 % of a core on a machine where release 0.1.0 took 45 ms and 7 %. That release takes 800 to 840
+and 1,140 to 1,270 recoveries on any machine.
 """
 FLAT = 1.05
 
@@ -24,7 +24,7 @@ SIGNATURE = ecdsa.sign(keccak(b"key"), DIGEST)
 
 
 def recoveries_s(count: int) -> float:
-    """Return what one of so many ECDSA recoveries takes here and now."""
+    """Return the mean time of `count` ECDSA recoveries."""
     start = time.process_time()
     for _ in range(count):
         ecdsa.signer_of(DIGEST, SIGNATURE)
@@ -32,15 +32,15 @@ def recoveries_s(count: int) -> float:
 
 
 def recovery_s() -> float:
-    """Return what a recovery takes a process that is busy and alone."""
+    """Return the time of a recovery in a busy process without competing load."""
     return min(recoveries_s(50) for _ in range(20))
 
 
 async def watch_pace(took: list[float]) -> None:
-    """Add what a recovery takes while others work, until cancelled: it changes all the time."""
+    """Sample the time of a recovery until cancelled, because it varies with the load."""
     while True:
         await trio.sleep(0.5)
-        recoveries_s(10)  # what it needs has left the caches
+        recoveries_s(10)  # warm up the CPU caches
         took.append(recoveries_s(20))
 
 
@@ -51,7 +51,7 @@ def resident_mb(pid: int) -> float:
 
 
 def private_mb(pid: int) -> float:
-    """Return the memory of a process without the pages of files, which a machine takes back."""
+    """Return the memory of a process without file-backed pages, which the kernel can reclaim."""
     _, resident, shared, *_ = Path(f"/proc/{pid}/statm").read_text().split()
     return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
@@ -65,5 +65,5 @@ def cpu_s(pid: int) -> float:
 
 
 def say(text: str) -> None:
-    """Tell how far a run is."""
+    """Print a progress message."""
     sys.stderr.write(text + "\n")

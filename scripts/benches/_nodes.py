@@ -28,23 +28,23 @@ from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 
 LOOK_S = 0.23
-"""How often a node looks how much it holds; in step with nothing that a node does."""
+"""The resource sampling interval, chosen not to coincide with any of a node's timers."""
 LINKED_S = 60.0
-"""How long a full mesh may take on a crowded machine; nothing is measured before."""
+"""The timeout for forming a full mesh on a loaded machine; measuring starts afterwards."""
 MESHED_S = 2.5
 """Gossip meshes form at a heartbeat of one second."""
 
 
 @dataclass
 class Holdings:
-    """Memory in MiB, tasks and streams of a node, looked at again and again."""
+    """Periodic samples of a node's memory in MiB, tasks and streams."""
 
     memory: list[float] = field(default_factory=list)
     tasks: list[float] = field(default_factory=list)
     streams: list[float] = field(default_factory=list)
 
     async def watch(self, network: Libp2pNetwork) -> None:
-        """Look until cancelled."""
+        """Sample until cancelled."""
         while True:
             self.memory.append(resident())
             self.tasks.append(trio.lowlevel.current_statistics().tasks_living)
@@ -70,7 +70,7 @@ Job = Callable[[Node], Awaitable[dict[str, Any]]]
 
 
 def stamp(number: int, size: int) -> bytes:
-    """Return a frame of `size` bytes that says when it left."""
+    """Return a frame of `size` bytes that contains its send time."""
     return struct.pack(">dI", time.monotonic(), number) + bytes(size - 12)
 
 
@@ -131,7 +131,7 @@ def _child(
                 while not all(map(network.is_linked, members - {network.me})):  # noqa: ASYNC110
                     await trio.sleep(0.05)
             os.write(tell, b".")
-            os.close(tell)  # once nobody holds it, whoever did not write is dead
+            os.close(tell)  # at end of file, a node that has not written is dead
             start = await trio.to_thread.run_sync(os.read, told, 8)
             node = Node(index, size, network, struct.unpack(">d", start)[0])
             await node.until(0.0)
@@ -145,7 +145,7 @@ def _child(
 
 
 class Crowded(Exception):
-    """The nodes did not get as far as measuring."""
+    """The nodes failed before the measurement began."""
 
 
 def run(size: int, job: Job) -> list[dict[str, Any]]:

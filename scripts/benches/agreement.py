@@ -1,7 +1,7 @@
-"""Agreement: time to finality, views under f dead members, CPU of a view, and real links.
+"""Consensus: time to finality, views with f crashed members, CPU per view, and real links.
 
-Virtual figures drive the production core over a simulated network with 20–80 ms links; the CPU
-figure uses real signatures; the loopback figures are of processes with libp2p and a synced log.
+Virtual-time figures run the production core over a simulated network with 20–80 ms links. The CPU
+figure uses real signatures. The loopback figures use processes with libp2p and a synced log.
 """
 
 import tempfile
@@ -38,7 +38,7 @@ from tests.support.p2p_contract import id_of
 
 CALM = Weather(calm_at=0.0)
 REPLAYS = 7
-"""The same work so many times; the quickest is the one that was disturbed least."""
+"""Repetitions of the same work; the fastest one had the least interference."""
 ATTEMPTS, LOOPBACK_S, WARM_UP = 2, 20.0, 4
 """Attempts on a machine that may be busy, seconds of each, and views that do not count."""
 
@@ -66,10 +66,10 @@ FINAL: dict[int, list[float]] = {}
 
 
 class Dead(Keeper):
-    """Never says a word."""
+    """A crashed member, which sends nothing."""
 
     def send(self, to: int | None, message: Message) -> None:
-        """Say nothing."""
+        """Drop the message."""
 
 
 def time_to_finality(size: int, goal_ms: float) -> None:
@@ -150,7 +150,7 @@ def joint_restarts(runs: int = 1000) -> None:
 
 
 class Trusting:
-    """Signs really and believes everybody: the members whose CPU is not measured."""
+    """Signs but skips verification, for the members whose CPU is not measured."""
 
     def __init__(self, inner: EcdsaSigner) -> None:
         self._inner = inner
@@ -165,12 +165,12 @@ class Trusting:
         return self._inner.sign(digest)
 
     def verify(self, digest: bytes, signature: bytes, address: bytes) -> bool:
-        """Believe."""
+        """Accept every signature."""
         return True
 
 
 class Real(Keeper):
-    """Signs for real; what happens to member 0 is kept, to be measured alone."""
+    """Uses real signatures, and records member 0's inputs for a separate measurement."""
 
     @property
     def signer(self) -> VoteSigner:
@@ -178,7 +178,7 @@ class Real(Keeper):
         return Trusting(EcdsaSigner(keccak(b"bench %d" % self.index)))
 
     def deliver(self, sender: int, message: Message) -> None:
-        """Keep what member 0 hears."""
+        """Record the messages that member 0 receives."""
         if self.index == 0:
             HEARD.append((self.cluster.now, sender, encode(message)))
         super().deliver(sender, message)
@@ -208,7 +208,7 @@ def bench_committee(size: int, peers: Sequence[bytes] | None = None) -> Committe
 
 
 def recovery_ms(times: int = 500) -> float:
-    """Return the CPU time of one signature recovery: the yardstick of a busy machine."""
+    """Return the CPU time of one signature recovery, the unit for comparing machines."""
     digest = keccak(b"yardstick")
     signature = EcdsaSigner(digest).sign(digest)
     begin = time.process_time()
@@ -310,7 +310,7 @@ def taking_part(seconds: float) -> Job:
 
 
 def loopback(size: int, seconds: float) -> None:
-    """Print what finality takes among processes; the best of some attempts counts."""
+    """Print the time to finality between processes; the best attempt counts."""
     best: list[float] = []
     for _ in range(ATTEMPTS):
         results = run(size, taking_part(seconds))

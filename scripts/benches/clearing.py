@@ -1,8 +1,8 @@
-"""Clearing under many drawn histories: how many views pass before a law is broken.
+"""Run clearing on many random histories, and count the views until an invariant is violated.
 
-Each evening is one of tests/properties/test_clear_insurance_laws.py: gamblers who hedge, withdraw
-and go bankrupt over two chains, houses that run dry, payments that come late or never. Sums are
-checked at the end of each. `PYTHONPATH=. python scripts/benches/clearing.py VIEWS` plays longer.
+Each history comes from tests/properties/test_clear_insurance_laws.py: traders hedge, withdraw and
+go bankrupt on two chains, liquidity pools run dry, and payments arrive late or never. Totals are
+checked after each. `PYTHONPATH=. python scripts/benches/clearing.py VIEWS` runs longer.
 """
 
 import sys
@@ -17,7 +17,7 @@ VIEWS = 20_000
 
 
 def main(views: int = VIEWS) -> None:
-    """Print what was played and how often a law was broken; other seeds for more views."""
+    """Print the views simulated and the invariant violations; more views use more seeds."""
     total: Counter[str] = Counter()
     broken, seed = 0, 0
     while total["views"] < views:

@@ -1,9 +1,9 @@
-"""CPU of signing a payment of 32 coins together, in ECDSA recoveries of the same run.
+"""CPU of threshold signing a Bitcoin payment with 32 inputs, in ECDSA recoveries of the same run.
 
-    signer        decode the ask, make 32 nonce pairs, decode the call, give 32 shares
-    coordinator   the same for its own shares, decode what all others send, aggregate, verify
+    signer        decode the request, make 32 nonce pairs, decode the call, produce 32 shares
+    coordinator   the same for its own shares, decode the others' messages, aggregate, verify
 
-The coins are of one account, as in every payment: they share an address.
+As in every payment, the UTXOs belong to one account and share an address.
 """
 
 import time

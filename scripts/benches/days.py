@@ -1,6 +1,6 @@
-"""What the built-in policies earn on the real days, over three worlds each.
+"""The profit of the built-in policies on real market days, with three simulations each.
 
-The table of docs/how-to/backtest.md is made of these lines.
+The table in docs/how-to/backtest.md comes from this output.
 """
 
 import sys

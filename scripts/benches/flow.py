@@ -180,7 +180,7 @@ async def commit_flows(folder: Path) -> dict[str, list[float]]:
 
 
 def print_step(text: str) -> None:
-    """Say on the error stream what happens, so that the figures stay one a line."""
+    """Print progress to stderr, so that stdout has only the figures."""
     print(text, file=sys.stderr)
 
 

@@ -43,7 +43,8 @@ BYTES = 1024
 PROPOSE, PREPARE, COMMIT = 0, 1, 2
 ATTEMPTS = 3
 RATES = {4: 100.0, 7: 20.0, 16: 2.0}
-"""Messages a second of each node: what n = 4 bears, what the goal of n = 7 says, what js bears."""
+"""Messages a second per node: the capacity at n = 4, the goal at n = 7, and js-libp2p's capacity.
+"""
 STREAM_S = 5.0
 IDLE_S = 10.0
 
@@ -118,7 +119,7 @@ def hops(size: int, limit: float | None, pace_s: float, count: int) -> None:
 
 
 def stream(rate: float, seconds: float, gossip: bool) -> Job:
-    """Return a job: stamped messages at a rate, over one of the roads."""
+    """Return a job that sends timestamped messages at a rate, by gossip or direct streams."""
 
     async def job(node: Node) -> dict[str, Any]:
         trips: list[float] = []
@@ -177,7 +178,7 @@ def js_stream(size: int, rate: float, seconds: float) -> list[dict[str, Any]]:
 
 @dataclass
 class Seen:
-    """What a stream run comes to."""
+    """The summary of a stream run."""
 
     deliveries: int
     lost: float
@@ -188,7 +189,7 @@ class Seen:
 
     @classmethod
     def of(cls, results: list[dict[str, Any]]) -> "Seen":
-        """Sum up what all nodes returned; times in ms, CPU in ms a remote delivery."""
+        """Summarise all nodes' results; times in ms, CPU in ms per remote delivery."""
         trips = [trip for result in results for trip in result["trips"]]
         due = sum(result["sent"] for result in results) * (len(results) - 1)
         return cls(
@@ -201,7 +202,7 @@ class Seen:
         )
 
     def show(self, name: str, rate: float) -> None:
-        """Print what has no goal of its own."""
+        """Print the figures that have no goal."""
         figure(f"{name} deliveries", self.deliveries, f"messages, {rate:g}/s a node")
         figure(f"{name} p50", self.p50, "ms")
         figure(f"{name} memory of a node", self.memory, "MiB")
@@ -255,7 +256,7 @@ def _plain(name: str, value: float, unit: str, limit: float) -> bool:
 
 
 def soak(seconds: float) -> None:
-    """Print how memory, tasks and streams move under traffic on both roads."""
+    """Print how memory, tasks and streams change under gossip and direct traffic."""
     results = run(4, both(20, seconds))
     for what, unit, limit in (
         ("memory", "MiB", 5.0),
@@ -295,13 +296,13 @@ async def _idle(node: Node) -> dict[str, Any]:
 
 
 def idle(size: int) -> None:
-    """Measure what linked nodes cost that say nothing."""
+    """Measure the cost of connected nodes that send nothing."""
     spent = min(result["cpu"] for result in run(size, _idle))
     at_most(f"idle n={size} CPU of a node", 100 * spent / IDLE_S, "% of a core", 1)
 
 
 def flood() -> None:
-    """Print how honest traffic feels a flood of garbage."""
+    """Print the effect of a flood of invalid frames on honest traffic."""
 
     async def garbage(attacker: Attacker) -> None:
         link = await attacker.stream(StreamProtocol.CONSENSUS)

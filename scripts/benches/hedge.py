@@ -1,12 +1,11 @@
-"""Hedging: time inside the band, and its cost against the cheapest that knows the future.
+"""Hedging: time inside the band, and the cost compared with the optimum in hindsight.
 
-Five invented days of `policies/backtest/simulators/hedging.py`,
-a view in ten seconds, the built-in policy as it is set
-by default. The cheapest cost in hindsight is a mixed-integer programme over the whole day: it knows
-every coin that comes, every price and every rate of funding, and waits for no venue. It must be
-inside the band in one view of two minutes, so it can only be cheaper than who must be in every one.
-Its proven lower bound is what the policy is measured by: a programme that is not solved to the end
-never flatters the policy.
+The built-in policy runs with its default settings on five synthetic days of
+`policies/backtest/simulators/hedging.py`, with a view every ten seconds. The optimum is a
+mixed-integer programme over the whole day. It knows every inflow, price and funding rate, and has
+no venue delay. It must be inside the band only once every two minutes, so it cannot cost more than
+a strategy that must be inside at every view. The policy is compared with the solver's proven lower
+bound, so that an unfinished solve never favours the policy.
 """
 
 from collections.abc import Sequence

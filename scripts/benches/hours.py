@@ -1,14 +1,14 @@
-"""Two hours of a devnet with shocks: what a keeper takes after the second against the first.
+"""Run a devnet with price shocks for two hours, and compare a keeper's resource use after each.
 
-`PYTHONPATH=. python scripts/benches/hours.py MINUTES` plays another time. What a year leaves is
-simulated by `scripts/bench network`, part `aged`.
+`PYTHONPATH=. python scripts/benches/hours.py MINUTES` sets another duration. The part `aged` of
+`scripts/bench network` simulates a year.
 
-    an hour of shocks ─▶ memory, files, starts of one keeper ─▶ the same once more
+    an hour of shocks ─▶ memory, files, restarts of one keeper ─▶ the same once more
 
-The others live through both. A start is counted in loads of a keeper's code, which do not change
-with age: each start tells how long its own took, so a busy processor slows both alike. Files still
-grow, because they hold views of three hours and transactions of two days: the second hour adds as
-much as the first.
+The other keepers run throughout. Startup time is measured in multiples of the time to import the
+keeper's code, which does not change with age. Each start logs its own import time, so CPU load
+affects both equally. Files still grow, because they hold three hours of views and two days of
+transactions: the second hour adds as much as the first.
 """
 
 import sys
@@ -38,7 +38,7 @@ from scripts.benches._measures import FLAT, cpu_s, private_mb, say
 
 MINUTES = 120.0
 EVERY_S = 400.0
-"""Time from a shock to the next: prices have to calm down before somebody takes positions."""
+"""The time between shocks; prices must calm down before traders can open positions."""
 STARTS = 20
 LOADED = "loaded in"
 TELLS = f"""
@@ -48,15 +48,15 @@ from keeper.cli.main import main
 print("{LOADED}", time.process_time(), file=sys.stderr, flush=True)
 main()
 """
-"""The keeper command, which says in its log what CPU time its code took to load."""
+"""The keeper command, extended to log the CPU time of its imports."""
 OPTIONS = Options()
 
 
 @dataclass
 class Taken:
-    """MB of those that live on, MB of all files, CPU of a start in loads of a keeper's code.
+    """Memory of the keepers that keep running and size of all files in MB, and relative start CPU.
 
-    Memory without the pages of files, which the machine takes back when it likes.
+    Memory excludes file-backed pages, which the kernel can reclaim at any time.
     """
 
     memory: float = 0.0
@@ -65,7 +65,7 @@ class Taken:
 
 
 async def _shock(cluster: Cluster, feeds: Feeds, traders: list[Trader]) -> list[Trader]:
-    """Let a price fall and come back; return whom that liquidated, with what each has lost."""
+    """Drop and restore a price; return the liquidated traders with their losses."""
     price = feeds.prices[MARKET]
     await feeds.move(MARKET, OPTIONS.shock_ppm)
     await quiet(cluster, "liquidations and claims", OPTIONS.patience(180))
@@ -76,7 +76,7 @@ async def _shock(cluster: Cluster, feeds: Feeds, traders: list[Trader]) -> list[
         seen = await get_json("127.0.0.1", port, f"/account?id=0x{trader.account.hex()}")
         gone = trader.size - sum(leg["size"] for leg in seen["legs"] if leg["kind"] == "perp")
         if gone:
-            left = seen.get("equity_uusd", 0)  # who holds nothing has no margin
+            left = seen.get("equity_uusd", 0)  # an empty account has no margin entry
             spent = trader.on_hub + trader.on_venue - left
             lost.append(replace(trader, size=gone, on_hub=max(0, spent), on_venue=0))
     return lost

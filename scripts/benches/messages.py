@@ -1,10 +1,10 @@
-"""How soon the owner hears of a fault, and of its end; each is one message on a receiver here.
+"""Measure how soon a local receiver gets one alert for a fault, and one for its recovery.
 
-    one keeper alone on three chains ─▶ endpoint, chain, gas, guard, disk
+    a standalone keeper on three chains ─▶ endpoint, chain, gas, guard, disk
     one keeper of four ─▶ breaker, quorum
 
-Nodes are the processes that an operator runs. The lone one's home is on a tmpfs that can be full at
-once; root alone may mount it, so anybody else gets no figures for the disk.
+The nodes are real keeper processes. The standalone keeper's home is on a tmpfs that can be filled
+instantly. Mounting it requires root, so other users get no disk figures.
 """
 
 import os
@@ -53,21 +53,21 @@ from tests.support.receiver import Receiver
 LIMIT_S = 30.0
 PATIENCE_S = 90.0
 AFTER_S = 12.0
-"""Between two faults: a second message of the first would come in this time."""
+"""The pause between two faults, in which a duplicate alert would arrive."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
 SLOW = KINDS["slow"].title.removesuffix("."), KINDS["slow"].over
-"""What a crowded machine does to a keeper is no part of a fault."""
+"""Alerts caused by a loaded machine, which are not counted for a fault."""
 Act = Callable[[], Awaitable[object]]
 
 
 @dataclass(frozen=True)
 class Fault:
-    """What goes wrong and how it is mended.
+    """A fault to inject, and its repair.
 
     Args:
-        name: of the figures.
-        began, over: what the titles of the two messages end with.
-        breaks, mends: returns when it is so.
+        name: the name of its figures.
+        began, over: the endings of the two alerts' titles.
+        breaks, mends: inject and repair the fault, and return once that has taken effect.
     """
 
     name: str
@@ -78,7 +78,7 @@ class Fault:
 
 
 async def play(faults: list[Fault], receiver: Receiver) -> bool:
-    """Let one thing after the other go wrong; print the figures, return whether all goals hold."""
+    """Inject the faults in turn; print the figures and return whether all goals are met."""
     held = []
     for fault in faults:
         before = len(receiver.came)
@@ -141,13 +141,13 @@ class Disk:
         return subprocess.run(words, check=False).returncode
 
     async def fill(self) -> None:
-        """Leave no room: it shrinks to what it holds."""
+        """Fill the disk by shrinking it to its contents."""
         state = os.statvfs(self.folder)
         used = (state.f_blocks - state.f_bfree) * state.f_frsize
         assert self._mount(f"remount,size={used}") == 0
 
     async def empty(self) -> None:
-        """Make room again."""
+        """Restore the free space."""
         assert self._mount("remount,size=8g") == 0
 
 
@@ -230,9 +230,9 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
 
 
 def _of_chains(one: Anvil, other: Anvil, urgent: str) -> list[Fault]:
-    """Return what goes wrong with chains and with the coins there.
+    """Return the faults of chains and of gas balances.
 
-    Each has its own: what comes back on one chain within minutes must stay away longer.
+    Each uses its own chain, because an alert that recurs within minutes takes longer to clear.
     """
     ice = frozen(one)
 
@@ -278,7 +278,7 @@ async def member(folder: Path, receiver: Receiver) -> bool:
 
 
 def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
-    """Return what goes wrong with prices and with the other keepers."""
+    """Return the faults of prices and of the other keepers."""
     others = cluster.keepers[2:]
 
     async def leave() -> None:
@@ -307,7 +307,7 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
 
 
 async def _shown(cluster: Cluster, feeds: Feeds, change_ppm: int, tripped: bool) -> None:
-    """Move the price, and wait until keepers agree that the breaker has tripped, or has let go."""
+    """Move the price, and wait until the keepers agree that the breaker has tripped or reset."""
     await feeds.move(MARKET, change_ppm)
     with trio.fail_after(PATIENCE_S):
         while await _tripped(cluster.keepers[0]) is not tripped:  # noqa: ASYNC110

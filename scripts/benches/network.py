@@ -1,4 +1,4 @@
-"""Whole keepers on real local chains, and a keeper's state aged by a year.
+"""Complete keepers on real local chains, and a keeper's state aged by a year.
 
     NETWORK=stall,shock scripts/bench network       all parts without the variable
 
@@ -6,18 +6,17 @@ stall   sealing after a stall of 30 s at 10 ms per message, simulated, beside an
 restart keepers restart during a shock beside 30 busy processes; the seal gap 60 s after the load
 weather transactions per task behind mainnet-like providers
 founding the scenario of that name: commands to found a network of four
-aged    what a year of headers, decisions, tasks, flows, orders and transactions leaves in memory,
-        on disk, in a start; and as a control what it leaves where tables do not fold
-light   what a keeper costs: doing nothing, a view, and in memory, with 60 traders
-shock   600 traders and one fall of prices against 60 traders, whole keepers
-crowd   2,000 traders and the same fall
-many    13 keepers make their key and seal views
-load    30 busy processes beside four keepers for ten minutes: who refuses whom, what it takes after
+aged    memory, disk and startup time after a year of headers, decisions, tasks, flows, orders and
+        transactions; the control is the same without table folding
+light   a keeper's idle CPU, CPU per view and memory, with 60 traders
+shock   600 traders and one price drop compared with 60 traders, on complete keepers
+crowd   2,000 traders and the same drop
+many    13 keepers generate their key and seal views
+load    30 busy processes beside four keepers for ten minutes: refused members and recovery time
 
-A shock figure counts only if the report of its run holds every assertion.
-CPU is judged in ECDSA recoveries beside the keepers: machines differ, and a processor that rests in
-between is not at its full pace.
-Joint restarts on slow links are simulated by `scripts/bench agreement`.
+A shock figure counts only if every assertion in its run's report holds. CPU is measured in ECDSA
+recoveries timed while the keepers run, because machines differ and an intermittently idle processor
+runs below full speed. `scripts/bench agreement` simulates joint restarts on slow links.
 """
 
 import json
@@ -53,13 +52,13 @@ async def _view_of(keeper: KeeperProcess) -> int:
 
 
 class Cost(NamedTuple):
-    """What keepers with 60 traders take.
+    """The resource use of keepers with 60 traders.
 
     Args:
-        cpu: of a keeper, per second, in recoveries.
+        cpu: per keeper and second, in recoveries.
         views: per second.
         memory: of the largest keeper, in MB.
-        recovery_s: what an ECDSA recovery took beside them.
+        recovery_s: the time of an ECDSA recovery during the run.
     """
 
     cpu: float
@@ -87,7 +86,7 @@ async def _cost(tick_ms: int, seconds: float) -> Cost:
 
 
 def light() -> None:
-    """What a keeper costs: two speeds tell what a view costs and what doing nothing does."""
+    """Measure at two view rates, to separate a keeper's CPU per view from its idle CPU."""
     fast, slow = trio.run(_cost, 500, 60.0), trio.run(_cost, 5_000, 60.0)
     a_view = (fast.cpu - slow.cpu) / max(fast.views - slow.views, 1e-9)
     idle = slow.cpu - a_view * slow.views
@@ -158,7 +157,7 @@ def many() -> None:
 
 LOAD, LOAD_S = 30, 600.0
 BUSY = "import time; end = time.monotonic() + {:f}\nwhile time.monotonic() < end: pass"
-"""A process that works for so long, whatever becomes of us."""
+"""A busy loop that ends by itself after the given time, even if this process dies."""
 
 
 async def _loaded(processes: int, seconds: float) -> tuple[int, int, float]:

@@ -1,7 +1,7 @@
-"""The page of a keeper with 10,000 accounts: how soon it is read, and what it costs the node.
+"""Measure the dashboard's load time and CPU cost on a keeper with 10,000 accounts.
 
-The page is open in a real Chromium where there is one. CPU is this process's own, that of looking,
-answering and serving; deriving views is not in it. A view comes before every look.
+The page is opened in Chromium if it is installed. CPU time covers this process's sampling and
+serving, but not the derivation of views. A new view precedes every sample.
 """
 
 import tempfile
@@ -16,12 +16,12 @@ from tests.support.browser import Browser, chromium
 from tests.support.page import Shop, served
 
 ACCOUNTS, FEW = 10_000, 12
-"""A page of few accounts is the yardstick: what it takes is the browser's and the machine's."""
+"""A page with few accounts is the baseline for the browser's and the machine's overhead."""
 LOOKS = 5
 
 
 def load(browser: Browser, url: str) -> float:
-    """Return the seconds from asking for the page until its accounts stand there."""
+    """Return the seconds from requesting the page until its accounts are displayed."""
     browser.look(1440)
     browser.open(url)
     browser.wait("return document.querySelectorAll('.position').length")

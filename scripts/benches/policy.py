@@ -1,7 +1,7 @@
 """Policies: a day of one-second views backtested, 1,000 runs of a sweep, boot, kill, decisions.
 
 `python scripts/benches/policy.py PART` measures one part: day, sweeps, host or sins. Each is a
-process of its own: what processes held at most is only known since their start.
+process of its own: peak memory is only reported for a process's whole lifetime.
 
 Views hold accounts near liquidation with two legs each; one account in a hundred has an open task
 (five of a hundred in the small view). Times through the pipe and of a boot are medians of the
@@ -74,7 +74,7 @@ def view_of(accounts: int, tasks: int, number: int) -> MarketView:
 
 
 def quietest(times: list[float], window: int) -> float:
-    """Return the least median of consecutive measurements: what it takes on a machine at rest."""
+    """Return the lowest median of consecutive measurements, to approximate an idle machine."""
     windows = [sorted(times[at : at + window]) for at in range(0, len(times), window)]
     return min(one[len(one) // 2] for one in windows)
 
@@ -126,7 +126,7 @@ async def kills() -> None:
 
 
 class Lag:
-    """How long the event loop was away from its clock, at most; the machine's own pauses count."""
+    """The event loop's maximum lag, including pauses of the machine itself."""
 
     def __init__(self) -> None:
         self.worst = 0.0
@@ -140,7 +140,7 @@ class Lag:
 
 
 async def sins() -> None:
-    """Measure the event loop while each hostile policy does its worst: the best of a few tries."""
+    """Measure the event loop's lag under each hostile policy; the best of a few tries counts."""
     view, worst = view_of(100, 20, 1), 0.0
     for name, wish, cause in SINS:
         tries = [await sin(name, {"budget_ms": 1500, **wish}, cause, view) for _ in range(TRIES)]
@@ -179,7 +179,7 @@ def series_of(path: Path) -> None:
 
 
 def recovery_us() -> float:
-    """Return the CPU time of one ECDSA recovery here and now: what the goals are measured in."""
+    """Return the CPU time of one ECDSA recovery, which is the unit of the goals."""
     secret, digest = PrivateKey(b"\x01" * 32), b"\x02" * 32
     signature = secret.sign_recoverable(digest, hasher=None)
     before = time.process_time()
@@ -235,10 +235,10 @@ def sweep(record: Path, runs: int, at_once: int) -> float:
 
 
 def sweeps(folder: Path) -> None:
-    """Measure 1,000 short runs over all cores: as many a second for each as for one alone.
+    """Measure 1,000 short runs on all cores, and compare the rate per core with a single core's.
 
-    Other programs take their part of the machine, so time is counted that they left: what the runs
-    used, and what stood idle meanwhile.
+    Other programs also use the machine, so only the time that they leave is counted: the CPU time
+    of the runs plus the idle time.
     """
     series_of(folder / "day.csv")
     record = folder / "small.fkrec"

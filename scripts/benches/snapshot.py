@@ -94,7 +94,7 @@ def rows_of(book: Positions) -> list[list[str]]:
 
 
 def npm_peer(rows: list[list[str]]) -> dict[str, object] | None:
-    """Return what npm's tree needs, or None where node or npm is missing."""
+    """Return the measurements of the npm peer, or None if node or npm is missing."""
     node, npm = shutil.which("node"), shutil.which("npm")
     folder = CACHE / "npm" / "openzeppelin-merkle-tree"
     if node is None or npm is None:
@@ -110,7 +110,7 @@ def npm_peer(rows: list[list[str]]) -> dict[str, object] | None:
 
 
 def python_peer(python: str, module: str, rows: list[list[str]]) -> dict[str, object]:
-    """Return what a Python peer's tree needs."""
+    """Return the measurements of a Python peer."""
     return ask([python, "-c", PYTHON_SCRIPT], {"kinds": KINDS, "rows": rows, "module": module})
 
 
@@ -190,7 +190,7 @@ def incremental() -> None:
 
 
 def coin(net: World, number: int, amount: int) -> IndexedLog:
-    """Return what says that an account holds so much of a token."""
+    """Return the log that sets an account's balance of a token."""
     topics = (BALANCE, trader(number), net.token(A).rjust(32, b"\0"))
     return IndexedLog(address(A, "Vault"), topics, encode(["uint256"], [amount]))
 
@@ -206,7 +206,7 @@ def crowd(traders: int, resting: int = 0) -> World:
     held = [(i, 1_000 * USD if i < traders else 1) for i in range(traders + resting)]
     net.chains[A].table = net.chains[A].table.apply([coin(net, *one) for one in held])
     net.chains[B].table = net.chains[B].table.apply(positions)
-    net.view()  # everybody is new: registers them
+    net.view()  # registers the new accounts
     return net
 
 

@@ -22,7 +22,7 @@ ACCOUNTS = 10_000
 SECRET = keccak(b"random bytes")
 T = TypeVar("T")
 RECOVERY_MS = 0.033
-"""Of a recovery on the machine for which the goals are said in milliseconds."""
+"""The time of a recovery on the reference machine, for which the goals are in milliseconds."""
 
 
 def cpu_ms(run: Callable[[], T], times: int = 5) -> tuple[T, float]:
@@ -37,7 +37,7 @@ def cpu_ms(run: Callable[[], T], times: int = 5) -> tuple[T, float]:
 
 
 def checked(text: str) -> str | None:
-    """Return what a reader finds wrong with a file."""
+    """Return the verification error of a file, or None."""
     return fault(read_file(text), GROUP_KEY)
 
 

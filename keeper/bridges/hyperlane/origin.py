@@ -1,7 +1,7 @@
-"""A chain's warp messages, for one keeper: its multisig's Validator, fed from logs. No I/O.
+"""Feed one chain's warp message logs into this keeper's multisig Validator. No I/O.
 
-Mailbox: Dispatch ─┬─▶ Validator ─▶ frames      the root of the own tree must be the hook's at
-hook: Inserted ────┘                            that very block, or all leaves are read again
+Mailbox: Dispatch ─┬─▶ Validator ─▶ frames      the local tree's root must equal the hook's at
+hook: Inserted ────┘                            the same block, or all leaves are read again
 """
 
 from collections.abc import Sequence
@@ -21,9 +21,9 @@ class WarpOrigin:
     """One keeper's validator for the warp messages of one chain.
 
     Args:
-        routes: what is served; they share validators, and on each chain mailbox and hook.
+        routes: the routes served; they share validators, and each chain's mailbox and hook.
         chain: the origin.
-        key: this keeper's, whose address is one of the validators.
+        key: this keeper's key, whose address is one of the validators.
     """
 
     def __init__(self, routes: Sequence[Hyperlane], chain: ChainId, key: bytes) -> None:
@@ -49,10 +49,10 @@ class WarpOrigin:
         )  # fmt: skip
 
     def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
-        """Take the logs of further final blocks, and the hook's root after them.
+        """Process the logs of new final blocks, and the hook's root after them.
 
         Raises:
-            ValueError: a log is not what its contract emits, or a leaf is missing or made up.
+            ValueError: a log is malformed, or a leaf is missing or forged.
         """
         try:
             signed = [message for log in logs for message in self._take(log)]
@@ -74,7 +74,7 @@ class WarpOrigin:
         return []
 
     def receive(self, frame: bytes) -> Reason | None:
-        """Take a peer's frame; return why it is not accepted, if it is not."""
+        """Process a peer's frame; return the reason if it is rejected."""
         return self._validator.receive(frame)
 
     def ready(self) -> tuple[ReadyDelivery, ...]:

@@ -93,7 +93,7 @@ class Logs:
                 if fault.refusals & SMALLER and end > first:
                     self._narrow(end - first + 1, fault.refusals)
                     continue
-                if not fault.refusals & PASSING:  # who is out for long is not why others fail
+                if not fault.refusals & PASSING:  # a long outage is not the cause here
                     self._narrow(end - first + 1, frozenset())
                 raise
             except RemoteFault as fault:
@@ -158,7 +158,7 @@ class Logs:
             except RemoteFault:
                 if len(some) == 1:
                     raise
-                size = len(some) // 2  # they may be more than one answer has room for
+                size = len(some) // 2  # the receipts may exceed the response size limit
                 continue
             at += len(some)
         return tuple(

@@ -73,7 +73,7 @@ class DeleverageSimulator:
             self._book("lost", task.account, task.market, settled.volume, bonus, None)
 
     def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
-        """Reduce what the policy asks for, at the prices of its view."""
+        """Apply the policy's reductions at the prices of its view."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
                 names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))

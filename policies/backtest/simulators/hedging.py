@@ -116,7 +116,7 @@ class HedgingSimulator:
         return sizing.value_floor(size, price.price, price.decimals)
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Let time pass and return what the policy is shown."""
+        """Advance the time and return the policy's next view."""
         score = self.score
         score.ticks += 1
         self._number += 1
@@ -150,7 +150,7 @@ class HedgingSimulator:
             self._held[coin] += size if worth > 0 else -min(size, self._held[coin])
 
     def _pass(self, place: _Place, span_ms: int) -> None:
-        """Let a venue fill what is due, take funding, and change its rate."""
+        """Fill a venue's due orders, charge funding, and update its rate."""
         for coin, size in place.sizes.items():
             owed = self._worth(coin, size) * place.funding_ppm * span_ms // (DAY_MS * PPM)
             self.score.funding -= owed

@@ -45,9 +45,9 @@ class _Offered:
 
 
 class InventorySimulator:
-    """Own funds on two chains.
+    """The keeper's own funds on two chains.
 
-    Invariant: funds change only by what is spent, sold, moved, delivered and paid.
+    Invariant: funds change only through spending, sales, transfers, deliveries and payments.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class InventorySimulator:
         self.score = Score(name, capital=own, places=places)
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Let time pass and return what the policy is shown."""
+        """Advance the time and return the policy's next view."""
         self.score.ticks += 1
         self._number += 1
         span, self._now = max(0, at_ms - self._now), at_ms
@@ -159,7 +159,7 @@ class InventorySimulator:
         self._place.possible += more
 
     def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
-        """Carry out what the policy asked for, as far as funds and lanes allow."""
+        """Execute the policy's decisions, as far as funds and lanes allow."""
         for act in decisions:
             if not isinstance(act, Act):
                 continue
@@ -220,7 +220,7 @@ class InventorySimulator:
         self._place.net += amount
 
     def sample(self) -> None:
-        """Add a point to the curves; `equity` is what this keeper owns."""
+        """Add a point to the curves; `equity` is this keeper's net worth."""
         score = self.score
         price = next((price for name, price in self._prices.items() if name != USDC), 0)
         own = sum(self._held.values()) + sum(arrival[2] for arrival in self._coming)

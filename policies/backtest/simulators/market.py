@@ -26,7 +26,7 @@ from policies.backtest.costs import ChainCosts, Conditions
 from policies.lib import sizing
 
 TARGET_PPM = 1_020_000
-"""A perp task closes what restores this health, as the venue's certificate would bound it."""
+"""The health that a perp liquidation restores, as the venue's certificate would bound it."""
 GRACE_TICKS = 30
 """Ticks an account may owe more than it has before the insurance fund takes it over."""
 
@@ -168,7 +168,7 @@ class MarketSimulator:
         return np.array([self.prices[market] for market in self.markets], dtype=np.int64)
 
     def tick(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Move to the next prices and return what a policy is shown."""
+        """Move to the next prices and return the policy's view."""
         self.now_ms = at_ms
         self.number += 1
         self.prices.update(prices)
@@ -245,7 +245,7 @@ class MarketSimulator:
         return tasks, gone
 
     def worth(self) -> int:
-        """Return what all accounts own together, µUSD."""
+        """Return the total equity of all accounts in µUSD."""
         return int(self._columns.all_sums(self._price_row())[3].sum())
 
     def _insured(self, index: int, worth: int, passed: int) -> bool:
