@@ -1,4 +1,4 @@
-"""Whose money a keeper sends: the account of each lane, with its key here or elsewhere."""
+"""The account and signer of each sender role, with a local or a remote key."""
 
 from collections.abc import Callable, Iterable
 from functools import cache, partial
@@ -19,15 +19,15 @@ ACCOUNT_NAMES = {
 
 
 def account_of(keys: Keys, lane: SenderRole) -> bytes:
-    """Return the address that a lane sends from."""
+    """Return the address of a sender role."""
     return keys.signer.accounts.get(lane.value) or lane_address(keys.operator, lane)
 
 
 def sender_of_lane(keys: Keys, lane: SenderRole) -> Sender:
-    """Return who signs for a lane.
+    """Return the signer of a sender role.
 
     Raises:
-        ConfigError: the signing service has an impossible address.
+        ConfigError: the signing service's URL is invalid.
     """
     elsewhere = keys.signer.accounts.get(lane.value)
     if elsewhere is not None:
@@ -38,6 +38,6 @@ def sender_of_lane(keys: Keys, lane: SenderRole) -> Sender:
 def senders(
     keys: Keys, chains: Iterable[ChainId], lanes: Iterable[SenderRole] = SenderRole
 ) -> dict[tuple[ChainId, SenderRole], Callable[[], Sender]]:
-    """Return where each lane of each chain gets who signs for it: one a lane, made when asked."""
+    """Return a signer factory for each chain and role. Each role's signer is created on demand."""
     made = {lane: cache(partial(sender_of_lane, keys, lane)) for lane in lanes}
     return {(chain, lane): made[lane] for chain in chains for lane in made}

@@ -46,7 +46,7 @@ _EAGER = Schedule()
 
 
 class Notes:
-    """What was signed and not seen mined, by what it does: one small file."""
+    """A small file of signed transactions that were not seen mined, keyed by their call."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -89,13 +89,13 @@ class Notes:
 
 @dataclass(slots=True)
 class CliSender:
-    """One key on one chain.
+    """Sends a command's transactions from one key on one chain.
 
     Args:
-        chain: where to send; its endpoints run.
+        chain: the chain, whose endpoints must be running.
         signer: the key.
-        notes: what earlier tries left.
-        say: told what a person should see at once.
+        notes: the pending transactions of earlier runs.
+        say: called with progress messages for the user.
     """
 
     chain: EvmChain
@@ -104,10 +104,10 @@ class CliSender:
     say: Callable[[str], None]
 
     async def resumes(self, sends: Sequence[BatchCall]) -> bool:
-        """Return whether these calls are those of an earlier try; forget what counts no more.
+        """Return whether these calls resume an earlier run, and delete expired notes.
 
         Raises:
-            RemoteFault: the chain cannot be asked.
+            RemoteFault: the chain cannot be read.
         """
         names = [self._name(send) for send in sends]
         raws = [raw for name in names if (raw := self.notes.find(name)) is not None]
@@ -217,7 +217,7 @@ class CliSender:
                 raise LocalError(f"transaction 0x{receipt.transaction.hex()} reverted")
 
     def _name(self, send: BatchCall) -> str:
-        """Return what a call does, as the notes know it."""
+        """Return the key of a call in the notes file."""
         what = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
         return keccak(what + (send.to or b"") + send.data).hex()
 
@@ -233,7 +233,7 @@ class CliSender:
             )
 
     async def _try(self, one: BatchCall, head: Header) -> Simulation:
-        """Return what a call would do on top of the head."""
+        """Simulate a call at the head."""
         assert one.to is not None, "an owner deploys nothing"
         call = Call(one.to, one.data, self.signer.address, one.value)
         return await self.chain.simulate(call, head.ref)

@@ -1,1 +1,1 @@
-"""Package `tests.support`."""
+"""Shared fixtures, models and stand-in servers for the tests."""

@@ -1,4 +1,4 @@
-"""A daemon of the Bitcoin family in memory: real blocks with real, very little work."""
+"""An in-memory Bitcoin-family daemon whose blocks have valid, minimal proof of work."""
 
 import struct
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""A ledger of coins in memory: blocks of any transactions, and the records that follow.
+"""An in-memory UTXO ledger: blocks of arbitrary transactions, and the resulting records.
 
     world.block(pay(home, 10 * COIN))       one more final block
     world.decide(leaf, …); world.view()     the coins that the settlement rule chooses
@@ -36,7 +36,7 @@ CHAIN = ChainId(2)
 
 
 def stranger(number: int) -> Input:
-    """Return an input that spends a coin of somebody else."""
+    """Return an input that spends a third party's UTXO."""
     return Input(Outpoint(sha256d(number.to_bytes(8, "big")), 0))
 
 
@@ -78,7 +78,7 @@ class CoinWorld:
         return coin, home(self.network, coin.committee, account, coin.owner)
 
     def pay(self, *outputs: tuple[int, int], committee: int = 0) -> Transaction:
-        """Return a stranger's payment of (account, amount) pairs."""
+        """Return a third party's payment of (account, amount) pairs."""
         self.paid += 1
         made = [CoinOutput(value, self.home(who, committee).locking) for who, value in outputs]
         return Transaction((stranger(self.paid),), tuple(made))
@@ -112,7 +112,7 @@ class CoinWorld:
         return made
 
     def view(self) -> tuple[CoinPayment, ...]:
-        """Return the payments in flight after a view on what was not paid yet."""
+        """Run a view on the unpaid decisions, and return the payments in flight."""
         self.decisions = [
             one for one in self.decisions if self.table.get(VAULT, LEAF_USED, one.leaf) is None
         ]

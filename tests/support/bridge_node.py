@@ -1,4 +1,4 @@
-"""Keepers with couriers, as nodes compose them: real libp2p, real executors, the real contracts."""
+"""Keepers with bridge relayers, wired as in a node, with real libp2p, executors and contracts."""
 
 from collections.abc import Mapping
 from contextlib import closing
@@ -56,7 +56,7 @@ def composed(
     network: object,
     key: bytes,
 ) -> BridgeRelayers:
-    """Compose what a member composes, with the parts that a courier uses."""
+    """Build the components of a member that a relayer uses."""
     watchers = {chain: SimpleNamespace(chain=site.chain) for chain, site in sites.items()}
     parts = SimpleNamespace(
         keys=Keys(key, b""), network=SimpleNamespace(id=VERIFIER), watchers=watchers,
@@ -67,7 +67,7 @@ def composed(
 
 
 def home_of(world: Bridged, home: Path) -> None:
-    """Write what `keeper init` writes, and the route's section."""
+    """Write the files of `keeper init`, and the route's section."""
     urls = {chain: site.shop.anvil.url for chain, site in world.sites.items()}
     tokens = {end.chain: Token(USDC, end.token or end.router, 6) for end in world.route.ends}
     write_home(home, VERIFIER, urls, {"usdc": section(world)}, tokens)
@@ -118,7 +118,7 @@ async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nurser
     couriers = couriers_of(world, executor, network, KEYS[me])
 
     async def work() -> None:
-        with closing(store):  # only once nobody works on it
+        with closing(store):  # closed only after its last user
             async with trio.open_nursery() as own:
                 for run in (executor.run, couriers.run):
                     own.start_soon(run)

@@ -1,4 +1,4 @@
-"""Couriers of keepers that hear each other at once and pay with their chains' own accounts."""
+"""Bridge relayers that exchange frames instantly and pay from their chains' funded accounts."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -16,7 +16,7 @@ from tests.support.hyperlane_contracts import Site
 async def running(
     bridge: Bridge, keys: Sequence[bytes], sites: Mapping[ChainId, Site], silent: frozenset[int]
 ) -> AsyncIterator[list[bytes]]:
-    """Run a courier for each key, less the silent ones. Yields all that was said."""
+    """Run a relayer for each key except the silent ones. Yields all published frames."""
     said: list[bytes] = []
     couriers: dict[int, BridgeRelayer] = {}
 

@@ -39,7 +39,7 @@ class Browser:
             return json.load(answer)["value"]
 
     def cdp(self, command: str, **params: Any) -> Any:
-        """Return what a command of Chromium's own protocol answers."""
+        """Return the result of a Chrome DevTools Protocol command."""
         return self._post("/goog/cdp/execute", cmd=command, params=params)
 
     def look(self, width: int, height: int = 900, *, dark: bool = False) -> None:
@@ -56,11 +56,11 @@ class Browser:
         self._post("/url", url=url)
 
     def run(self, script: str, *arguments: Any) -> Any:
-        """Return what JavaScript returns."""
+        """Run JavaScript and return its result."""
         return self._post("/execute/sync", script=script, args=list(arguments))
 
     def text(self, selector: str) -> str:
-        """Return what a reader sees of an element."""
+        """Return the visible text of an element."""
         found = self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
         return str(found)
 
@@ -69,7 +69,7 @@ class Browser:
         self.run("document.querySelector(arguments[0]).click()", selector)
 
     def wait(self, script: str, *arguments: Any) -> Any:
-        """Return what JavaScript returns once that is something."""
+        """Poll a JavaScript expression and return its first truthy result."""
         end = time.monotonic() + patient(PATIENCE_S)
         while time.monotonic() < end:
             found = self.run(script, *arguments)

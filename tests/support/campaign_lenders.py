@@ -1,7 +1,7 @@
-"""Lenders of a campaign: they lend to both houses, and want out again now and then.
+"""A campaign's liquidity providers, which lend to both pools and withdraw from time to time.
 
-Who asks to leave must have its money in time, unless open positions need it, a breaker stops
-withdrawals, or a chain stands still.
+A withdrawal request must be paid in time, unless open positions need the funds, a breaker stops
+withdrawals, or a chain has halted.
 """
 
 from typing import TYPE_CHECKING
@@ -24,12 +24,12 @@ class Lenders:
     def __init__(self, run: "Campaign", answer_s: int) -> None:
         self.run, self.answer_s = run, answer_s
         self.leaving: dict[tuple[int, str], int] = {}
-        """Who wants its money back, and the second of that wish."""
+        """The time of each pending withdrawal request, by chain and lender."""
         self.held_until: dict[tuple[int, str], int] = {}
         """The same → when open positions needed the money last."""
 
     def move(self, at: int, who: str) -> None:
-        """One of them lends what it has, or half of it, or wants all of it back."""
+        """Let one lender deposit all or half of its funds, or request a full withdrawal."""
         run, who = self.run, self.run.random.choice(LENDERS)
         if (at, who) in self.leaving:
             return
@@ -40,7 +40,7 @@ class Lenders:
             self.leaving[at, who] = run.chains[at].world.now
 
     def check(self) -> None:
-        """See that nobody waits too long."""
+        """Check that no withdrawal is overdue."""
         run = self.run
         houses = decode(run.snapshot.book.rules[LEDGER_STATE]).houses
         for (at, who), since in list(self.leaving.items()):

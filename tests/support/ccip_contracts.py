@@ -100,7 +100,7 @@ async def _deploy(shop: Workshop, chain: ChainId) -> dict[str, Contract]:
 
 
 async def _join(here: End, there: End) -> None:
-    """Open the lane from here to there, and take what comes from there."""
+    """Open the outgoing lane to the other chain, and accept its incoming messages."""
     mine, other = here.parts, there.selector
     limits = (True, 30_000, 3_000_000, 50_000, 16, EVM_FAMILY, 25, 90_000, 200_000, 10, 90)
     await mine["fees"].tx("applyDestChainConfigUpdates", [(other, limits)])
@@ -203,7 +203,7 @@ async def _minting(end: End) -> None:
 
 
 async def _serve(here: End, there: End) -> None:
-    """Register the pool of a token, and tell it of the other one."""
+    """Register a token's pool, and configure its remote pool."""
     registry, token, pool = (here.parts[name] for name in ("registry", "token", "pool"))
     await registry.tx("proposeAdministrator", token.address, here.site.shop.me)
     await registry.tx("acceptAdminRole", token.address)
@@ -213,7 +213,7 @@ async def _serve(here: End, there: End) -> None:
 
 
 def end_of(end: End) -> CcipEnd:
-    """Return what an operator writes of an end."""
+    """Return the operator's settings for one end of the lane."""
     names = {"on_ramp": "on", "off_ramp": "off", "rmn": "proxy"}
     fields = ("router", *names, "registry", "resolver", "verifier", "token", "pool")
     places = {field: end.parts[names.get(field, field)].raw for field in fields}

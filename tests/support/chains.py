@@ -40,7 +40,7 @@ def echo(frame: CallFrame) -> bytes:
 
 
 class Knobs(Protocol):
-    """What a test may do to the chain, whichever it is."""
+    """Test controls that both chain implementations offer."""
 
     chain: Chain
 
@@ -97,7 +97,7 @@ class EvmKnobs:
 async def evm_knobs(
     binary: Path, *, depth: int = 2, window: int = 256, prove_logs: bool = False
 ) -> AsyncIterator[EvmKnobs]:
-    """A real chain that mines when told, with ECHO, at block 2."""
+    """A real chain that mines on demand, with ECHO deployed, at block 2."""
     async with chain_of(binary, CHAIN, no_mining=True) as anvil:
         await anvil.rpc.call("anvil_setCode", ["0x" + ECHO.hex(), ECHO_CODE])
         await anvil.mine()

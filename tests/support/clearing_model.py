@@ -62,7 +62,7 @@ def fields(decision: Decision) -> Any:
 
 
 class Refused(Exception):
-    """What a contract would revert with."""
+    """A modelled contract revert."""
 
 
 def address(chain: int, name: str) -> bytes:
@@ -107,7 +107,7 @@ def _topic(signature: str) -> bytes:
 
 @dataclass
 class ModelChain:
-    """One chain: a table that grows by logs, blocks, and what its contracts remember."""
+    """One chain: its blocks, its log-derived table, and its contracts' state."""
 
     id: ChainId
     network: NetworkSpec = NETWORK
@@ -144,7 +144,7 @@ class ModelChain:
 
     @property
     def now(self) -> int:
-        """What the contracts take for the time."""
+        """The contracts' current time."""
         return self.network.clock(self.number, self.timestamp)
 
     def mine(self) -> None:
@@ -291,7 +291,7 @@ class World:
 
     @contextmanager
     def abandoned(self) -> Iterator[None]:
-        """Let what happens inside be on branches that no chain keeps; decide no view inside."""
+        """Run the block on branches that every chain discards. Do not decide a view inside it."""
         moved = dict(self.moved)
         before = [
             (model, {k: copy(v) for k, v in vars(model).items()}) for model in self.chains.values()
@@ -343,7 +343,7 @@ class World:
             self.reveal(vector)
         return self.view()
 
-    # --- what people do
+    # --- user actions
 
     def deposit(self, account: bytes, chain: ChainId, amount: int, asset: bytes = USDC) -> None:
         model, token = self.chains[chain], self.token(chain, asset)
@@ -391,7 +391,7 @@ class World:
         )
 
     def wish(self, account: bytes, lend: int = 0, part: int = 0, chain: ChainId = B) -> None:
-        """Ask to lend to a chain's house, or to give a part of one's shares back."""
+        """Request a deposit into a chain's liquidity pool, or the redemption of some shares."""
         model = self.chains[chain]
         model.nonce += 1
         place, data = model.nonce.to_bytes(32, "big"), (model.timestamp, lend, part)

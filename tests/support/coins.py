@@ -1,4 +1,4 @@
-"""A vault of coins in a test: a hub that says what the test says, and members that sign at once."""
+"""A Bitcoin vault for tests, with a scripted hub and members that sign immediately."""
 
 import time
 from collections.abc import Sequence
@@ -47,7 +47,7 @@ COINS = ChainSpec(
 
 @dataclass
 class Hub:
-    """The final blocks of a hub: one for each thing said, at the time of day."""
+    """A hub's final blocks: one per scripted event, with wall-clock timestamps."""
 
     blocks: list[tuple[int, list[Log]]] = field(default_factory=lambda: [(0, [])])
 

@@ -1,13 +1,12 @@
 """A whole committee in one process on virtual time: seeded delay, loss, partition, crash.
 
-The agreement core is the production one; only signatures are cheap (`CheapSigner`: binding to the
-signer and the message, one comparison to check). A keeper that lies is a `Keeper` with one method
-changed, see tests/simulation/byzantine. Same seed, same trace.
+The consensus core is the production one. Only signatures are simplified (`CheapSigner` binds the
+signer and the message, and verifies with one comparison). A Byzantine keeper is a `Keeper` with one
+method overridden; see tests/simulation/byzantine. The same seed gives the same trace.
 
-A machine is as it is in the world: what an application holds in memory is gone after a restart,
-and its index of the chains begins anew (`ToyApplication.restart`); `Weather` has links that lose
-everything for a while, processes that stand still and then work off what piled up, and endpoints
-that lag.
+Failures are realistic. A restart loses an application's memory and resets its chain index
+(`ToyApplication.restart`). `Weather` adds links that drop everything for a while, processes that
+pause and then work through their backlog, and lagging endpoints.
 """
 
 import heapq
@@ -90,7 +89,7 @@ class ToyApplication:
         self.indexed_from = 0
 
     def restart(self, final: bytes | None, tick: int) -> None:
-        """Lose what was in memory; the index begins at `tick`."""
+        """Discard the in-memory state; the index restarts at `tick`."""
         self.states = {self.genesis if final is None else final} | self.kept
         self.missing.clear()
         self.indexed_from = tick
@@ -132,12 +131,12 @@ class ToyApplication:
 
 
 def root_of(payload: bytes) -> bytes:
-    """Return what a payload of the toy commits to."""
+    """Return the root that a toy payload commits to."""
     return keccak(b"root" + payload)
 
 
 class Auditor:
-    """Hears every signed word and judges with the production tally: who can be proven guilty."""
+    """Collects all signed messages and finds provable misbehaviour with the production tally."""
 
     def __init__(self, committee: Committee, scheme: Scheme) -> None:
         self._committee, self._scheme = committee, scheme
@@ -194,7 +193,7 @@ class Auditor:
 
 @dataclass(frozen=True)
 class Weather:
-    """What the network and the machines do until `calm_at`; after it only delays are left."""
+    """The network and machine faults until `calm_at`; afterwards only delays remain."""
 
     calm_at: float = 2.5
     loss: float = 0.25
@@ -212,7 +211,7 @@ class Weather:
 
 
 class Shameless(Consensus):
-    """The core of a liar: votes of its own key that its log does not know do not stop it."""
+    """A Byzantine core that keeps running when it sees its own votes that its log lacks."""
 
     def _check_own_vote(self, vote: Vote) -> None:
         pass
@@ -243,7 +242,7 @@ class Keeper:
         return CheapSigner(self.cluster.committee.members[self.index].address)
 
     def boot(self) -> None:
-        """Make a fresh core over what the log remembers."""
+        """Create a new core from the log."""
         committee = self.cluster.committee
         if not hasattr(self, "application"):
             self.application = self.make_application(committee.config)
@@ -295,7 +294,7 @@ class Keeper:
         self.start()
 
     def fetch(self) -> None:
-        """Take the states that could not be derived from whoever holds them."""
+        """Fetch the states that could not be derived from any member that has them."""
         for digest in sorted(self.application.missing):
             if any(digest in one.application.states for one in self.cluster.keepers if one.up):
                 self.application.restore(digest)
@@ -475,7 +474,7 @@ class Cluster:
         what()
 
     def run(self, until: float, stop: Callable[[], bool] | None = None) -> "Cluster":
-        """Run to a virtual time, or until `stop` holds after the weather is calm."""
+        """Run to a virtual time, or until `stop` holds after the faults have ended."""
         checks = 0
         while self._events and self._events[0][0] <= until:
             self.step()

@@ -1,4 +1,4 @@
-"""A run of a simulated committee as text, view by view, for people."""
+"""A readable trace of a simulated committee, view by view."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -27,7 +27,7 @@ _AS_USUAL = ["proposal", "notarized", "finalized", "final"]
 
 @dataclass(frozen=True)
 class _Line:
-    """What happened to one or more members in a view."""
+    """An event that affected one or more members in a view."""
 
     at: float
     view: int
@@ -53,7 +53,7 @@ def _members(members: Sequence[int]) -> str:
 
 
 class Story:
-    """Listens to a cluster and tells each thing once, with everybody to whom it happened."""
+    """Observes a cluster and prints each event once, with all affected members."""
 
     def __init__(self) -> None:
         self._lines: dict[tuple[object, ...], _Line] = {}
@@ -83,7 +83,7 @@ class Story:
             line.members.append(keeper.index)
 
     def say(self, cluster: Cluster, what: str) -> None:
-        """Tell what the world does."""
+        """Print an event of the environment."""
         self._said.append((cluster.now, what))
 
     def text(self) -> str:
@@ -117,10 +117,10 @@ def told(
     story = Story()
 
     class Telling(Keeper):
-        """A keeper whose effects are told."""
+        """A keeper whose effects are traced."""
 
         def perform(self, effects: Sequence[Effect]) -> None:
-            """Tell, then perform."""
+            """Trace the effects, then perform them."""
             for effect in effects:
                 story.note(self, effect)
             super().perform(effects)

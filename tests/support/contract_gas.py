@@ -85,7 +85,7 @@ class Row:
 
 
 def prepared(evm: Evm, operators: int = 4) -> World:
-    """Return a world in daily use: bonded keepers, a sick trader, warm purse and pot."""
+    """Return contracts in daily use: bonded keepers, a liquidatable trader and nonzero balances."""
     world = evm(operators)
     for who in ("trader", "other", "keeper 0", "keeper 1"):
         fund(world, who, 5_000 * USD)
@@ -160,7 +160,7 @@ def fallback(evm: Evm) -> int:
 
 
 def execution_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what liquidations cost."""
+    """Yield the gas of liquidations."""
     yield Row("Perps.liquidate_public: no certificate, own check", public_liquidation(evm))
     for operators in (4, 31):
         gas, overhead = winner(evm, operators)
@@ -173,7 +173,7 @@ def execution_rows(evm: Evm) -> Iterator[Row]:
 
 
 def account_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what accounts cost their owners, and those who bring decisions."""
+    """Yield the gas of account operations, for owners and for relayers of decisions."""
     world = prepared(evm)
     token = world.at["DevToken"]
     for who in ("newcomer", "trader"):
@@ -213,7 +213,7 @@ def account_rows(evm: Evm) -> Iterator[Row]:
 
 
 def withdrawal(world: World, nonce: int) -> tuple[Receipt, Receipt]:
-    """Return what the trader's request for a dollar, and the release that serves it, were."""
+    """Return the receipts of a one-dollar withdrawal request and of its release."""
     token, payee = world.at["DevToken"], world.actor("newcomer")
     asked = world.call("Vault", "request_withdraw", 0, token, USD, payee, sender="trader")
     fields: dict[str, Any] = {
@@ -229,7 +229,7 @@ def withdrawal(world: World, nonce: int) -> tuple[Receipt, Receipt]:
 
 
 def succession_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what a vault's successor costs a member, and whoever moves a balance there."""
+    """Yield the gas of a vault succession, for a member and for moving a balance."""
     world = prepared(evm)
     delays = (50, 200, HAND_OVER)
     successor = world.deploy("Vault", world.at["Snapshots"], *delays, [], [], alias="Next")
@@ -246,7 +246,7 @@ def succession_rows(evm: Evm) -> Iterator[Row]:
 
 
 def guard_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what a bound breaker adds, with no limit set and with both, from the second time on."""
+    """Yield a bound breaker's extra gas, with no limit and with both, after the first use."""
     world = prepared(evm)
     token, vault = world.at["DevToken"], world.at["Vault"]
     breaker = world.deploy(
@@ -281,7 +281,7 @@ def bring(world: World, name: str, function: str, leaf: bytes, fields: dict[str,
 
 
 def bond_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what bonds cost, after one earlier penalty."""
+    """Yield the gas of bond operations, after one earlier penalty."""
     world = prepared(evm)
     penalise(world, task=keccak(b"second"), amount=ETHER // 10, beneficiary=world.actor("keeper 1"))
     admin = world.actor("new admin")
@@ -317,7 +317,7 @@ def bond_rows(evm: Evm) -> Iterator[Row]:
 
 
 def seal_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what a seal costs by itself, execution only, beside k-of-n ECDSA."""
+    """Yield the execution gas of verifying a seal, beside k-of-n ECDSA."""
     world = evm(4)
     sealed = world.seal()
     epoch, view, root, rx, ry, s = sealed.seal
@@ -336,7 +336,7 @@ def seal_rows(evm: Evm) -> Iterator[Row]:
 
 
 def committee_rows(evm: Evm) -> Iterator[Row]:
-    """Yield what the largest committee costs: it must fit into a transaction (EIP-7825)."""
+    """Yield the gas for the largest committee, which must fit into a transaction (EIP-7825)."""
     operators = 64
     world = evm(operators)
     quorum, filler = range(quorum_of(operators)), keccak(b"filler")

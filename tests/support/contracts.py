@@ -51,14 +51,14 @@ class Reverted(Exception):
 
 @dataclass(frozen=True)
 class Receipt:
-    """What a transaction answered: values, decoded logs, gas of the whole transaction."""
+    """A transaction's return values, decoded logs and total gas."""
 
     values: tuple[Any, ...]
     logs: tuple[tuple[bytes, tuple[bytes, ...], bytes], ...]
     gas: int
     execution: int
     inner: tuple[tuple[bytes, int], ...] = ()
-    """Calls this one made: (whom, gas they used)."""
+    """Its inner calls, as (target, gas used)."""
 
     @property
     def value(self) -> Any:
@@ -92,7 +92,7 @@ def make_seal(key: PrivateKey, epoch: int, view: int, root: bytes) -> tuple[Any,
 
 
 def intrinsic(data: bytes) -> int:
-    """Return what a transaction costs before its first instruction."""
+    """Return a transaction's intrinsic gas."""
     return 21_000 + sum(16 if byte else 4 for byte in data)
 
 
@@ -119,7 +119,7 @@ def typed_digest(struct_hash: bytes, network: bytes = NETWORK) -> bytes:
 def vote_digest(
     epoch: int, config: bytes, kind: int, view: int, digest: bytes, network: bytes = NETWORK
 ) -> bytes:
-    """Return what a keeper signs as a vote."""
+    """Return the data that a keeper signs as a vote."""
     kinds = ("bytes32", "uint32", "bytes32", "uint8", "uint64", "bytes32")
     name = type_hash("Vote(uint32 epoch,bytes32 config,uint8 kind,uint64 view,bytes32 digest)")
     return typed_digest(abi_hash(kinds, (name, epoch, config, kind, view, digest)), network)
@@ -413,7 +413,7 @@ def perps_markets(world: World) -> list[tuple[object, ...]]:
 
 
 def perps_args(world: World, **changes: object) -> tuple[object, ...]:
-    """Return what a venue is deployed with: both markets, no sequencer, orders filled for free."""
+    """Return a venue's constructor arguments: both markets, no sequencer and no fill fee."""
     usual: dict[str, object] = {
         "snapshots": world.at["Snapshots"],
         "awards": world.at["Awards"],
@@ -440,7 +440,7 @@ def deploy_perps(world: World, fill_fee: int = 0) -> None:
 def back_house(
     world: World, limit: int = 10**15 * USD, nonce: int = 1, *, expiry: int = NEVER
 ) -> Receipt:
-    """Give the venue's house credit, as keepers do for what it is worth."""
+    """Give credit to the venue's liquidity pool, as keepers do based on its equity."""
     house = world.call("Perps", "house").value
     fields = (house, limit, nonce, expiry)
     leaf = leaves.CREDIT.leaf(*world.place("Perps"), *fields)
@@ -566,7 +566,7 @@ def trade(
     closes: bool = False,
     call: Call | None = None,
 ) -> Receipt:
-    """Trade from an actor's first account at the price that stands: the feeds tell it once more.
+    """Trade from an actor's first account at the current price, which the feeds publish again.
 
     Raises:
         Reverted: the venue took no such order, or ended it.
@@ -641,7 +641,7 @@ def execute(
     size: int | None = None,
     proof: Sequence[bytes] | None = None,
 ) -> Receipt:
-    """Execute an award for the sender's own purse."""
+    """Execute an award, paying into the sender's own balance."""
     return world.call(
         "Awards",
         "execute",

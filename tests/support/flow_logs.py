@@ -1,4 +1,4 @@
-"""A net that keeps every log with its block, as an endpoint would serve them, and plays flows."""
+"""A test network that runs flows and keeps every log with its block, as an endpoint would."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -37,7 +37,7 @@ class LoggedNet(Net):
         self._keep(at, [IndexedLog(*row) for row in receipt.logs])
 
     def do(self, call: Call, who: str = "anyone") -> list[IndexedLog]:
-        """Send a call and return what it logs."""
+        """Send a call and return its logs."""
         logs = super().do(call, who)
         self._keep([chain.id for chain in self.spec.chains].index(call.chain), logs)
         return logs
@@ -80,7 +80,7 @@ class LoggedNet(Net):
         self.send(at, "Escrow", function, *flow.entry(index), sender=names[leg.payer])
 
     def settle(self, flow: Flow) -> None:
-        """Let keepers decide what is locked, anyone bring it, and anyone pay it."""
+        """Let keepers decide the locked legs, then relay the decisions and pay them out."""
         self.settle_down(4)
         for decision in self.outstanding():
             self.bring(decision)

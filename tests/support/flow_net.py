@@ -3,7 +3,7 @@
     net.send(0, "Escrow", "prepare", …, sender="alice") ─▶ logs ─▶ table of the block being made
     net.mine() ─▶ one block a chain; the last `LAG` of them are not final
     net.view() ─▶ observations of four members ─▶ derive(rules) ─▶ decisions under one seal
-    net.bring(decision) ─▶ the contract call that the carrier makes
+    net.bring(decision) ─▶ the contract call that the relayer makes
 
 Nothing is modelled: contracts run as bytecode, decisions come out of the snapshot's derivation.
 """
@@ -107,12 +107,12 @@ class Net:
     is_last: Callable[[SnapshotState], bool] = lambda _book: False
     epoch: int = EPOCH
     named: NextKey | None = None
-    """What every member's observation says of the next committee's key."""
+    """The next committee's key, as every member's observation reports it."""
     halted: frozenset[int] = frozenset()
     """Chains that stand still, clock and all."""
     rule_set: int = 1
     releases: dict[bytes, int] = field(default_factory=dict)
-    """The newest rules of each member's release, where it says so."""
+    """The newest rule set of each member's release, if the member reports one."""
     parameters: Parameters = field(init=False)
     prices: dict[bytes, int] = field(default_factory=lambda: {ETH_USD: 2_000 * E8})
     tables: list[Table] = field(default_factory=list)
@@ -161,7 +161,7 @@ class Net:
     # --- chains
 
     def send(self, at: int, name: str, function: str, *args: object, sender: str) -> Receipt:
-        """Send a transaction; what it logs is in the block that is mined next."""
+        """Send a transaction; its logs appear in the next mined block."""
         receipt = self.worlds[at].call(name, function, *args, sender=sender)
         self._take(at, receipt)
         return receipt
@@ -279,7 +279,7 @@ class Net:
             self.do(bring(decision, seal, proof))
 
     def do(self, call: Call, who: str = "anyone") -> list[IndexedLog]:
-        """Send a call and return what it logs; raises `Reverted` if its contract refuses."""
+        """Send a call and return its logs; raises `Reverted` if it reverts."""
         at = [chain.id for chain in self.spec.chains].index(call.chain)
         world = self.worlds[at]
         result = world.env.execute_code(
@@ -307,7 +307,7 @@ class Net:
         }
 
     def outstanding(self) -> tuple[Decision, ...]:
-        """Return what is sealed and was not seen on its chain."""
+        """Return the sealed decisions that were not yet observed on their chains."""
         return self.snapshot.book.outstanding
 
     # --- tokens

@@ -1,4 +1,4 @@
-"""A trusted dealer and seeded chance, for tests and benches only: the product always runs a DKG."""
+"""A trusted dealer and a seeded RNG, for tests and benchmarks. The product always runs a DKG."""
 
 import hashlib
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""A key generation between members on virtual time, where one may say what it likes."""
+"""Distributed key generation on virtual time, in which a member may send arbitrary messages."""
 
 import heapq
 import random
@@ -17,13 +17,13 @@ from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
 from tests.support.frost import seeded
 
 Wire = Callable[["Ceremonies", int, int, CeremonyMessage], Sequence[CeremonyMessage]]
-"""(net, from, to, word) → what really arrives."""
+"""(net, from, to, message) → the messages that are delivered."""
 
 
 def honest(
     net: "Ceremonies", sender: int, receiver: int, word: CeremonyMessage
 ) -> Sequence[CeremonyMessage]:
-    """Deliver as said."""
+    """Deliver the message unchanged."""
     return (word,)
 
 
@@ -42,7 +42,7 @@ class Ceremonies:
     others: dict[int, bytes] = field(default_factory=dict)
     """Members that agree on another config."""
     old: Sequence[KeyShare] = ()
-    """Shares of a key to deal anew, in member order."""
+    """The shares of a key to reshare, in member order."""
     dealers: tuple[int, ...] = ()
     hello_number: int | None = None
 
@@ -91,7 +91,7 @@ class Ceremonies:
                     self.outcomes[member] = effect
 
     def post(self, sender: int, receiver: int, word: CeremonyMessage) -> None:
-        """Queue what the wire makes of a word."""
+        """Pass a message through the wire function and queue the result."""
         for altered in self.wire(self, sender, receiver, word):
             self.count += 1
             arrival = self.now + self.chance.uniform(0.01, 0.2)
@@ -99,7 +99,7 @@ class Ceremonies:
             heapq.heappush(self.queue, (arrival, self.count, sender, receiver, frame))
 
     def run(self, until: float = 200.0) -> "Ceremonies":
-        """Start everybody who is up, at slightly different times, and run to the end."""
+        """Start all live members at slightly different times, and run to the end."""
         starts = [(self.chance.uniform(0, 3), i) for i in range(self.max_signers)]
         waiting = sorted(start for start in starts if start[1] not in self.down)
         while True:
@@ -138,7 +138,7 @@ class Ceremonies:
         )
 
     def shares(self) -> list[KeyShare]:
-        """Return all key shares of a ceremony that everybody completed."""
+        """Return all key shares of a ceremony that every member completed."""
         done = [self.outcomes[i] for i in range(self.max_signers)]
         assert all(isinstance(outcome, ceremony.Completed) for outcome in done), done
         return [outcome.share for outcome in done if isinstance(outcome, ceremony.Completed)]

@@ -1,4 +1,4 @@
-"""A committee of signers on virtual time: messages are late, lost, repeated, or lied in."""
+"""A committee of signers on virtual time, with delayed, lost, duplicated or forged messages."""
 
 import heapq
 import random
@@ -16,7 +16,7 @@ from tests.support.frost import deal, seeded
 
 NETWORK = b"\x07" * 32
 Filter = Callable[[int, int, SigningMessage], Sequence[SigningMessage]]
-"""(from, to, message) → what really arrives; a Byzantine member or a bad wire is one of these."""
+"""(from, to, message) → the messages delivered. Models a Byzantine member or a faulty link."""
 
 
 def honest(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
@@ -54,7 +54,7 @@ class UnboundedSigner(SealSigner):
 
 @dataclass
 class Net:
-    """All signers, the wire between them, and what they learnt."""
+    """All signers, the links between them, and their results."""
 
     min_signers: int
     max_signers: int
@@ -122,7 +122,7 @@ class Net:
                     pass
 
     def send(self, sender: int, receiver: int, message: SigningMessage) -> None:
-        """Queue what the wire makes of a message."""
+        """Pass a message through the filter and queue the result."""
         self.sent.append((sender, receiver, message))
         for altered in self.filter(sender, receiver, message):
             self.count += 1
@@ -135,7 +135,7 @@ class Net:
             heapq.heappush(self.queue, (arrival, self.count, sender, receiver, altered))
 
     def final(self, view: int, root: bytes, members: Sequence[int] | None = None) -> None:
-        """Tell members that a view is final."""
+        """Notify members that a view is final."""
         for member in members if members is not None else range(self.max_signers):
             if member not in self.down:
                 self.perform(
@@ -195,5 +195,5 @@ class Net:
         return {e.view: e for e in self.effects[member] if isinstance(e, signer.Sealed)}
 
     def refusals(self, member: int) -> list[signer.ShareRefused]:
-        """Return what a member refused."""
+        """Return a member's refusals to sign."""
         return [e for e in self.effects[member] if isinstance(e, signer.ShareRefused)]

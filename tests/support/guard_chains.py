@@ -1,4 +1,4 @@
-"""What guarding needs beside a lending market: `Unwind`, an owner who signs, a wish."""
+"""Guard fixtures for a lending market: `Unwind`, an owner that signs, and the guard's settings."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -65,7 +65,7 @@ async def signed_by(
 
 @asynccontextmanager
 async def undone(shop: ContractHarness) -> AsyncIterator[None]:
-    """Take back what happens inside."""
+    """Revert the chain's state at the end of the block."""
     mark = await shop.anvil.rpc.call("evm_snapshot")
     try:
         yield
@@ -87,7 +87,7 @@ def guard_of(
     world: Lending, others: dict[ChainId, Anvil], bridges: tuple[Any, ...], book: GuardStore,
     store: Store, mode: Mode = Mode.LIVE, market: Callable[[Any], LendingMarket] | None = None,
 ) -> tuple[Guard, Executor, Any]:  # fmt: skip
-    """Return a guard of one venue, what sends for it, and its chains."""
+    """Return a guard of one venue, its executor and its chains."""
     anvil = world.shop.anvil
     chains: Any = {one.chain: EvmChain(one.chain, [one.url]) for one in (anvil, *others.values())}
     keys = {(chain, SenderRole.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}

@@ -40,7 +40,7 @@ class Lending:
     feed: Contract
 
     async def fall(self, dollars: int) -> None:
-        """Set what a WETH costs."""
+        """Set the price of WETH."""
         await self.feed.tx("set_answer", dollars * E8)
         await self.dex.move(self.weth, self.usdc, (ETHER, dollars * USD))
 

@@ -1,6 +1,6 @@
 """A node of MEV-Share on loopback, as its documentation has it: a stream of events, a bundle relay.
 
-GET  ─▶ text/event-stream, with signs of life          POST ─▶ mev_sendBundle, signed
+GET  ─▶ text/event-stream, with keep-alives             POST ─▶ mev_sendBundle, signed
 """
 
 import json
@@ -21,7 +21,7 @@ TRANSMIT = keccak(b"transmitSecondary(bytes32[3],bytes,bytes32[],bytes32[],bytes
 
 
 def update(feed: str, answers: Sequence[int], behind: bytes = b"\x11" * 32) -> dict[str, Any]:
-    """Return the event of an oracle's transaction that tells these answers, sorted as it does."""
+    """Return the event of an oracle transaction with these answers, in the oracle's sort order."""
     report = encode(
         ("uint32", "bytes32", "int192[]", "int192"), (1, bytes(32), sorted(answers), 10**18)
     )
@@ -34,7 +34,7 @@ def update(feed: str, answers: Sequence[int], behind: bytes = b"\x11" * 32) -> d
 
 
 class MevShare:
-    """What it was sent, and what it does with that."""
+    """The stand-in node, with the bundles that it received."""
 
     def __init__(self) -> None:
         self.url, self.refusal = "", ""
@@ -44,7 +44,7 @@ class MevShare:
         self.listeners: list[trio.abc.Stream] = []
 
     async def tell(self, event: Any) -> None:
-        """Send an event to everybody who listens."""
+        """Send an event to all subscribers."""
         raw = event if isinstance(event, bytes) else json.dumps(event).encode()
         for stream in self.listeners:
             await stream.send_all(b"data: " + raw + b"\n\n")

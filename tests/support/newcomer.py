@@ -1,4 +1,4 @@
-"""Somebody who types what the README says, on a local chain with Aave where the table has it."""
+"""Run the README's commands as a new user, on a local chain with Aave at its known addresses."""
 
 import re
 import sys
@@ -21,7 +21,7 @@ PLACE, PASSWORD = "aave_v3@base", "alone"
 
 
 def lines() -> list[str]:
-    """Return what the README lets a newcomer type."""
+    """Return the README's commands for a new user."""
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     (block,) = re.findall(r"## Liquidate on Aave\n.*?```\n(.*?)```", text, re.DOTALL)
     return [line.partition("  #")[0].rstrip() for line in block.splitlines()]
@@ -36,7 +36,7 @@ class Newcomer:
     port: int
 
     async def types(self, line: str, *, fails: bool = False) -> str:
-        """Run a line in a shell and return what it says."""
+        """Run a line in a shell and return its output."""
         tools = Path(sys.executable).parent
         env = {
             "HOME": str(self.home),
@@ -55,7 +55,7 @@ class Newcomer:
         return line.replace("https://…", self.made.shop.anvil.url) + f" --http-port={self.port}"
 
     async def decides(self) -> dict[str, Any]:
-        """Run the keeper until it has decided for the first time; return what its desk says."""
+        """Run the keeper until its first decision; return its venue's status."""
         keeper = KeeperProcess(0, self.home / "keeper", self.port, 0)
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("KEEPER_PASSWORD", PASSWORD)

@@ -22,7 +22,7 @@ from tests.support.waiting import fail_after
 
 POLL_S = 0.01
 PATIENCE_S = 20.0
-"""How long a crowded machine may take for what takes milliseconds; only a failure waits for it."""
+"""A generous timeout for a loaded machine. Only a failing test waits this long."""
 PROBE = b"does gossip reach you?"
 
 
@@ -88,7 +88,7 @@ class Cluster:
         return node
 
     async def committee(self, size: int, limits: Limits | None = None) -> list[Node]:
-        """Start a committee and wait until everybody is linked with everybody."""
+        """Start a committee and wait until it is fully connected."""
         everybody = ids(*range(size))
         nodes = [
             await self.start(index, everybody, frozenset(), limits or Limits())
@@ -131,7 +131,7 @@ def empty(node: Node) -> bool:
 
 
 async def gossiping(source: Network, *sinks: Network) -> None:
-    """Return once what one node publishes reaches others: meshes form at a heartbeat."""
+    """Wait until one node's gossip reaches the others; meshes form at a heartbeat."""
     waiting = list(sinks)
     with fail_after(PATIENCE_S):
         while waiting:

@@ -1,9 +1,9 @@
-"""Keepers as real processes: transport and agreement, driven and watched over pipes.
+"""Keepers as real processes: transport and consensus, driven and watched over pipes.
 
     test ── JSON lines ──► zygote (imports once) ── fork ──► node 0, node 1, …
          ◄──────────── states, one line each 50 ms, on one shared pipe ──────┘
 
-A node is what production runs below the application: libp2p host, agreement shell, SQLite log. Its
+A node is what production runs below the application: libp2p host, consensus shell, SQLite log. Its
 blocks mean nothing (`ToyApplication`). Killing is SIGKILL; a restarted node has the same identity,
 port and log. Times are CLOCK_MONOTONIC, which all processes share.
 """
@@ -127,7 +127,7 @@ class Node:
 
 
 def main() -> None:
-    """Be the zygote: fork, signal and address nodes as told."""
+    """Run the zygote, which forks, signals and addresses nodes on command."""
     size, genesis, home = int(sys.argv[1]), float(sys.argv[2]), sys.argv[3]
     ports = [int(argument) for argument in sys.argv[4:]]
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
@@ -201,7 +201,7 @@ class Fleet:
         self._buffer = b""
 
     def order(self, *words: Any) -> None:
-        """Tell the zygote."""
+        """Send a command to the zygote."""
         assert self.process.stdin is not None
         self.process.stdin.write((json.dumps(words) + "\n").encode())
         self.process.stdin.flush()

@@ -63,7 +63,7 @@ class JsNode:
         self.process.stdin.flush()
 
     def read(self) -> dict[str, Any]:
-        """Return the next line it says."""
+        """Return the next line of its output."""
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         assert line, "the js node ended"

@@ -8,7 +8,7 @@ _next = itertools.count(20_000 + os.getpid() % 500 * 20)
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports nobody listens on now."""
+    """Return ports that are free now."""
     found: list[int] = []
     while len(found) < count:
         port = 20_000 + (next(_next) - 20_000) % 10_000

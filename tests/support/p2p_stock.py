@@ -25,7 +25,7 @@ from tests.support.p2p_ports import free_ports
 
 PROTOCOL = TProtocol("/stock/1")
 DIES_S = 20.0
-"""Who is harmed dies at once, however crowded the machine; only who is not waits."""
+"""The timeout. An affected process dies at once, even under load, so only a survivor waits."""
 
 
 @asynccontextmanager

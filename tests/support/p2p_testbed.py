@@ -72,7 +72,7 @@ class Part:
 
 @dataclass
 class Outcome:
-    """What an attack did."""
+    """The effects of an attack."""
 
     attacker: bytes
     attacked: dict[str, Any]
@@ -82,7 +82,7 @@ class Outcome:
 
     @property
     def drops(self) -> dict[str, int]:
-        """Return what the victim holds against the attacker, by reason."""
+        """Return the victim's drop counts for the attacker, by reason."""
         row = self.after["peers"].get(self.attacker.hex())
         return {} if row is None else dict(row["drops"])
 
@@ -103,7 +103,7 @@ class Outcome:
         return bool(self.attacked["p99"] > limit)
 
     def check_unharmed(self) -> None:
-        """Assert that nobody honest felt it."""
+        """Assert that honest peers were not affected."""
         assert not self.is_slowed, self.attacked
         self.check_alive()
 

@@ -58,7 +58,7 @@ def resident_bytes() -> int:
 
 
 class Victim:
-    """Echoes what the honest peer sends and tells how it is."""
+    """Echoes the honest peer's frames and reports its own status."""
 
     def __init__(self, port: int, index: int) -> None:
         self.metrics = Metrics()

@@ -61,7 +61,7 @@ NOW = 1_000.0
 
 
 class Watched:
-    """What a node holds of a chain."""
+    """A stand-in for a node's state of one chain."""
 
     def __init__(self, at: ChainId, troubles: dict[ChainId, str]) -> None:
         self._at, self._troubles = at, troubles
@@ -73,7 +73,7 @@ class Watched:
 
 
 class Shop:
-    """One keeper of four, and what its owner sees."""
+    """One keeper of four, with its dashboard."""
 
     def __init__(self, home: Path, traders: int = 12) -> None:
         self.world = World(
@@ -84,7 +84,7 @@ class Shop:
         self.shown = SnapshotRoutes(self.world.setting, self.archive, 1)
         self.now, self.metrics = NOW, Metrics()
         self.ill = b""
-        """Whom this keeper liquidated."""
+        """The account that this keeper liquidated."""
         self.troubles: dict[ChainId, str] = {}
         members = tuple(Member(who, b"peer" + who) for who in KEEPERS)
         self.committee = Committee(NETWORK.id, 1, members, b"\0" * 32)

@@ -70,7 +70,7 @@ def credit(spec: ChainSpec, account: bytes, limit: int) -> BatchCall:
 
 
 async def fill_orders(anvil: Anvil, venue: ChainSpec, accounts: Sequence[bytes]) -> None:
-    """Tell the price a second later, and fill an order of each account at it."""
+    """Publish the price a second later, and fill an order of each account at it."""
     await anvil.rpc.call("evm_increaseTime", [1])
     wallet, perps = BatchSender(anvil.rpc, venue.id, anvil.key(0)), contract(venue, "Perps")
     feed = next(feed.address for feed in venue.feeds if feed.market == ETH)

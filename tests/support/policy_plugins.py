@@ -1,4 +1,4 @@
-"""Policies that break their contract, one sin each; loaded by path into a child process."""
+"""Policies that each break their contract in one way; loaded by path into a child process."""
 
 import contextlib
 import fcntl
@@ -41,7 +41,7 @@ class Honest:
 
 
 class Giveaway(Honest):
-    """Asks for what would give the keeper's funds away, in every way it can think of."""
+    """Requests every kind of action that would give the keeper's funds away."""
 
     def decide(self, view: MarketView, state: bytes) -> Decided:
         acts: list[Decision] = []
@@ -175,7 +175,7 @@ class Hoarding(Honest):
 
 
 class Crowding(Honest):
-    """Says as many numbers as fit into a frame."""
+    """Returns as many numbers as fit into a frame."""
 
     def decide(self, view: MarketView, state: bytes) -> Decided:
         step = PlanStep("", 1, "swap", b"", (("", Wide(0)),) * 12, (("", b""),) * 12)

@@ -1,4 +1,4 @@
-"""A receiver of messages on loopback: it takes what apprise posts to a json:// address."""
+"""An alert receiver on loopback, which accepts apprise's posts to a json:// URL."""
 
 import json
 import time
@@ -8,7 +8,7 @@ from threading import Thread
 
 
 class Receiver(HTTPServer):
-    """Keeps every message, and says when it came."""
+    """Records every message with its arrival time."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Take)
@@ -20,7 +20,7 @@ class Receiver(HTTPServer):
 
     @property
     def url(self) -> str:
-        """What `[notify] urls` names."""
+        """The URL for `[notify] urls`."""
         return f"json://127.0.0.1:{self.server_port}/"
 
     def close(self) -> None:

@@ -1,8 +1,8 @@
-"""A keeper's process that carries messages and moves its own funds, until it is killed.
+"""A keeper process that relays bridge messages and moves its own funds until it is killed.
 
     HOME MEMBER PORTS          HOME as `keeper init` leaves it, with bridges and a routing policy
 
-What a member composes in an epoch, less the agreement: the view is the one of genesis, with prices.
+It has a member's components except consensus, and uses the genesis view with prices.
 """
 
 import sys

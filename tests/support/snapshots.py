@@ -77,7 +77,7 @@ class MemoryTables:
 
 
 def body(tick: int, heads: Sequence[SeenHead], price_e8: int = 100_000_000) -> ObservationBody:
-    """Return what an honest member sees."""
+    """Return an honest member's observation."""
     now = GENESIS_MS // 1000 + tick // 2
     return ObservationBody(tick, tuple(heads), (SeenPrice(USDC, price_e8, now),))
 

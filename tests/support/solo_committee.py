@@ -75,7 +75,7 @@ class Council:
         return make_seal(group_key(self.epoch), self.epoch, view, root)
 
     def votes(self, epoch: int, view: int, root: bytes) -> tuple[Any, ...]:
-        """Return what `finality_arguments` does for a view: a quorum's votes."""
+        """Return a quorum's votes for a view, in the format of `finality_arguments`."""
         parent, body = keccak(b"parent"), keccak(b"body")
         block = block_digest(view - 1, parent, 7, body, root)
         digest = vote_digest(epoch, self.configs[epoch], 3, view, block)
@@ -84,7 +84,7 @@ class Council:
         return (epoch, view, root, view - 1, parent, 7, body, 2 ** len(sigs) - 1, sigs)
 
     def named(self, network: NetworkSpec, rotation: Rotation | None, tick: int) -> NextKey | None:
-        """Return what members say of the next key once they have made it."""
+        """Return the members' report of the next key, once they have generated it."""
         if rotation is None or not rotation.in_ceremony(tick):
             return None
         config = rotation.next_committee(network).config

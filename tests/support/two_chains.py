@@ -63,7 +63,7 @@ COINS = hex(1_000 * ETHER)
 
 @dataclass
 class Keeper:
-    """One keeper: its operator key, what it heard, what it bids."""
+    """One keeper: its operator key, the bids that it received, and its own bids."""
 
     signer: EcdsaSigner
     secret: bytes
@@ -79,7 +79,7 @@ class Keeper:
 
 @dataclass
 class Index:
-    """What a keeper knows of one chain: its blocks and the table after each."""
+    """A keeper's index of one chain: its blocks and the table after each."""
 
     anvil: Anvil
     spec: ChainSpec
@@ -211,7 +211,7 @@ class TwoChains:
         return sent
 
     async def ask(self, chain: ChainId, name: str, function: str, *args: object) -> Any:
-        """Return what a view function answers."""
+        """Return the result of a view function."""
         call = {
             "to": "0x" + self.contract(chain, name).hex(),
             "data": "0x" + encode_call(name, function, *args).hex(),
@@ -233,7 +233,7 @@ class TwoChains:
         )
 
     async def set_price(self, dollars: int) -> None:
-        """Move the feed, and what keepers see of it."""
+        """Change the price in the feed and in the keepers' observations."""
         self.prices[ETH] = dollars * E8
         feed = next(f.address for f in self.network.chain(VENUE).feeds if f.market == ETH)
         data = encode_call("DevFeed", "set_answer", dollars * E8)
@@ -313,7 +313,7 @@ class TwoChains:
             self.sealed[decision.leaf] = (decision, seal, merkle_proof(leaves, at))
 
     async def _check_sums(self) -> None:
-        """Compare the accounts of this view with what the tokens themselves say."""
+        """Compare the accounts of this view with the on-chain token balances."""
         held = {}
         for chain, index in self.indexes.items():
             call = {

@@ -1,4 +1,4 @@
-"""Today's lending venues with a keeper beside them: a view, what the policy says, and a desk."""
+"""Current lending venues with a keeper: a view, the policy's decisions, and a venue runner."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -74,7 +74,7 @@ class Keeper:
     async def decided(
         self, venue: Venue, users: Sequence[str], **config: Any
     ) -> tuple[MarketView, dict[str, Decision]]:
-        """Return a view of users and what the built-in policy decides on each."""
+        """Return a view of users and the built-in policy's decision on each."""
         view = await venue.view([bytes.fromhex(one[2:]) for one in users], await self.chain.head())
         decisions, _ = Liquidation(LiquidationConfig(**config)).decide(view, b"")
         accounts = {task.task: task.account[12:].hex() for task in view.tasks}

@@ -1,4 +1,4 @@
-"""How long tests wait: longer on a busy machine, where to be late is no fault."""
+"""Test timeouts, which are longer on a busy machine so that slowness does not fail a test."""
 
 from contextlib import AbstractContextManager
 

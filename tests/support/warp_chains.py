@@ -30,7 +30,7 @@ ETHER = 10**18
 VALIDATORS = (b"\x71" * 20, b"\x72" * 20)
 STRANGER = Signer(mnemonic_key(7))
 COIN = 7
-"""What a transfer costs in wei."""
+"""The fee of a transfer in wei."""
 
 
 def _end(chain: ChainId, token: bytes) -> End:
@@ -75,8 +75,8 @@ class WarpWorld:
     """Both chains, the route over them, and knobs.
 
     Args:
-        fault: changes what the routers say of each other.
-        divert: whom a transfer pays, whatever it says.
+        fault: alters the routers' configuration of each other.
+        divert: overrides the recipient of every transfer.
         unpaid: a delivery is logged by the router, and not made.
         sent: every message that was ever dispatched, forks included.
     """
@@ -211,14 +211,14 @@ class WarpWorld:
     # others
 
     async def dispatched(self, chain: ChainId) -> list[Log]:
-        """Return what was sent from a chain, on its present branch."""
+        """Return the messages dispatched on a chain's current branch."""
         port = self.chains[chain]
         head = await port.head()
         return list(await port.history([ENDS[chain].mailbox], port._blocks[0].header.ref.number,
                                        head.ref, [DISPATCH]))  # fmt: skip
 
     async def deliver(self) -> int:
-        """Let a stranger bring what was sent and is final; return how many messages."""
+        """Let a third party deliver all final dispatched messages; return their number."""
         count = 0
         for origin in ENDS:
             port = self.chains[origin]

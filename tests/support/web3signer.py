@@ -1,4 +1,4 @@
-"""A signing service on loopback that answers as web3signer's OpenAPI of mode eth1 says."""
+"""A signing service on loopback that follows the OpenAPI of web3signer's eth1 mode."""
 
 import json
 import time
@@ -13,7 +13,7 @@ from keeper.transactions.web3signer import KEYS, SIGN
 
 
 class Web3Signer(ThreadingHTTPServer):
-    """Holds some keys; `status`, `token` and `slow_s` make it refuse, ask who comes, or wait."""
+    """Holds some keys; `status`, `token` and `slow_s` make it refuse, authenticate or delay."""
 
     daemon_threads = True
 

@@ -17,10 +17,10 @@ _ASK_S = 10.0
 async def over(
     endpoints: Sequence[str], chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]
 ) -> T:
-    """Do something on a chain over all its endpoints: the next one joins when the best is late.
+    """Run `work` on a chain, with hedged requests across all its endpoints.
 
     Raises:
-        FlowkeeperError, ValueError: as `work` does, and not as a group.
+        FlowkeeperError, ValueError: raised by `work`, and not wrapped in an exception group.
     """
     return await over_all({chain: endpoints}, lambda ports: work(ports[chain]))
 
@@ -29,10 +29,10 @@ async def over_all(
     endpoints: Mapping[ChainId, Sequence[str]],
     work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]],
 ) -> T:
-    """Do something on several chains; a websocket answers only while its endpoints run.
+    """Run `work` on several chains while their endpoints run, which websockets require.
 
     Raises:
-        FlowkeeperError, ValueError: as `work` does, and not as a group.
+        FlowkeeperError, ValueError: raised by `work`, and not wrapped in an exception group.
     """
     ports = {
         chain: EvmChain(chain, urls, attempt_s=_ASK_S, failover=True)
