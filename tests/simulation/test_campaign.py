@@ -2,6 +2,8 @@
 
 import pytest
 
+from keeper.chain.bitcoin.ledger import CoinLedger
+from keeper.devnet.litecoind import COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import Violation
@@ -36,6 +38,23 @@ def test_orders_pay_rebates_and_a_missed_turn_costs_the_lock(origin: int) -> Non
     run.orders.owed -= 1
     with pytest.raises(Violation, match=r"^rebates"):
         run.orders.check()
+
+
+def test_seed_15_coin_deposits_above_the_limit_of_one_block_count_as_they_mature() -> None:
+    run = Campaign(15, 2, "")
+    run.play(500)
+    coins = run.coins
+    first_limit = (coins.spec.finality_depth + 1) * 25 * COIN
+    assert any(deposits.total() > first_limit for deposits in coins.deposited.values())
+
+
+@pytest.mark.parametrize("matured", [0, 1_000 * COIN], ids=["late", "early"])
+def test_control_a_coin_deposit_that_matures_at_the_wrong_time_is_found(monkeypatch, matured):
+    monkeypatch.setattr(CoinLedger, "_matured", lambda *_: matured)
+    run = Campaign(1, attacks=["coins"])
+    run.coins.deposits.append((run.id("kai"), 200 * COIN))
+    with pytest.raises(Violation, match=r"^ownership"):
+        run.let_pass(2 * HOUR)
 
 
 def buy_seats(run):

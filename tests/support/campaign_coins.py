@@ -1,5 +1,6 @@
 """The campaign's Bitcoin-family ledger: holders deposit and withdraw, and mining is slow."""
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from keeper.chain.bitcoin.ledger import (
@@ -52,6 +53,8 @@ class Coins:
         self.asked: list[HubEvent] = list(owners)
         self.deposits: list[tuple[bytes, int]] = []
         self.mined_at: dict[bytes, int] = {}
+        self.deposited: dict[int, Counter[bytes]] = {}
+        """Block height → account → the sum of its deposits in that block."""
 
     def move(self, at: int, who: str) -> None:
         """Let each holder deposit, or ask for a part of its coins."""
@@ -68,6 +71,7 @@ class Coins:
     def go_on(self, now: int) -> None:
         """Add a block. Deposits go to the newest key, in blocks that bring no new key."""
         mined = self._due_payments(now)
+        self.height += 1
         epoch = self.run.chains[0].world.call("Committee", "current").value
         if epoch > self.epoch:
             self.epoch = epoch
@@ -78,8 +82,8 @@ class Coins:
                 self.nonce += 1
                 to = home(self.network, self.ledger.keys[-1], account, self.ledger.owners[account])
                 mined.append(Transaction((stranger(self.nonce),), (CoinOutput(value, to.locking),)))
+                self.deposited.setdefault(self.height, Counter())[account] += value
             self.deposits = []
-        self.height += 1
         block = [(transaction.txid, transaction) for transaction in mined]
         records, _ = self.ledger.take(self.height, now, 5_000, self.asked, block)
         logs = [IndexedLog(self.spec.vault, *record[1:], self.height) for record in records]
@@ -107,12 +111,25 @@ class Coins:
         """Return the newest block."""
         return self.blocks[0][0]
 
+    def immature(self, account: bytes) -> int:
+        """Return the part of an account's deposits that needs more confirmations to count.
+
+        The deposits of one block together count up to confirmations times half the block subsidy.
+        """
+        amount = 0
+        for height, deposits in self.deposited.items():
+            confirmations = self.height - height + 1 + self.spec.finality_depth
+            limit, total = confirmations * self.network.credit_step(height), deposits.total()
+            amount += deposits[account] * max(0, total - limit) // total
+        return amount
+
     def check(self) -> None:
-        """Every holder's coins count for it, but for the fee reserves."""
+        """Every holder's mature coins count for it, less the fee reserves, and no others do."""
         for who in HOLDERS:
             account = self.run.id(who)
             coins = decode_coins(self.table.get(self.spec.vault, COINS, account) or b"")
             held = sum(coin.value for coin in coins)
             counted = balance(self.spec, self.table, account, self.token)
-            holds = held - COIN // 100 <= counted <= held
-            require(holds, "ownership", f"{who} has {held} in coins, and {counted} count")
+            mature = max(0, held - self.immature(account))
+            detail = f"{who} has {held} in coins, {mature} are mature, and {counted} count"
+            require(mature - COIN // 100 <= counted <= mature, "ownership", detail)

@@ -4,7 +4,7 @@
 |---|---|
 | derivation | Every view is derived, and no rule raises. |
 | conservation | All clearing sums are exact. |
-| ownership | Coins in the vault count for their account. |
+| ownership | Coins in the vault count for their account as they mature, and no earlier. |
 | theft | A thief takes no more than the hourly limits while its key works. |
 | bonds | A member loses no bond, except the locks of orders that it won and did not deliver. |
 | rebates | A user gets the rebate of each order that a rank delivered, once and in time. |
