@@ -211,7 +211,8 @@ class DrillSession:
             await trio.sleep(PAUSE_S)
             open_tasks = self._ledger.open_tasks(copy.spec.id, SenderRole.URGENT)
             sent = [task for task in open_tasks if task.state is TaskState.SENT]
-            if sent and len(sent) >= min(len(open_tasks), MAX_IN_FLIGHT):
+            unmined = sum(task.state is not TaskState.MINED for task in open_tasks)
+            if sent and len(sent) >= min(unmined, MAX_IN_FLIGHT):
                 await copy.anvil.mine()
                 self.executor.poke(copy.spec.id)
 
