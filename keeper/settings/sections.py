@@ -118,7 +118,7 @@ class P2p(Section, frozen=True):
     announce: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="The addresses to advertise if they differ from listen, as behind a"
+            description="The addresses to advertise if they differ from listen, as behind a "
             'router or in a container, like "/ip4/203.0.113.7/tcp/4001" or "/dns4/NAME/tcp/4001".'
         ),
     ] = ()
@@ -260,7 +260,7 @@ class SignerSection(Section, frozen=True):
     accounts: Annotated[
         dict[str, Address],
         msgspec.Meta(
-            description="The addresses that it signs for, by sender role: urgent, settlement or"
+            description="The addresses that it signs for, by sender role: urgent, settlement or "
             'housekeeping, like { settlement = "0x…" }. In a network, urgent must be local: it'
             "signs votes too."
         ),
