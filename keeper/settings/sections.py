@@ -261,7 +261,7 @@ class SignerSection(Section, frozen=True):
         dict[str, Address],
         msgspec.Meta(
             description="The addresses that it signs for, by sender role: urgent, settlement or "
-            'housekeeping, like { settlement = "0x…" }. In a network, urgent must be local: it'
+            'housekeeping, like { settlement = "0x…" }. In a network, urgent must be local: it '
             "signs votes too."
         ),
     ] = msgspec.field(default_factory=dict)

@@ -104,7 +104,7 @@ async def fills(copy: ChainFork, account: bytes) -> None:
 
 
 def sizes(snapshot: Snapshot, account: bytes) -> dict[int, int]:
-    return {leg.chain: leg.size for leg in snapshot.legs[account] if leg.market == ETH}
+    return {leg.chain: leg.size for leg in snapshot.legs[account] if leg.market == ETH and leg.size}
 
 
 async def hedges(council: SoloCommittee, account: bytes, secret: bytes, home: Path) -> None:
