@@ -18,7 +18,6 @@ import typer
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.cli.common.wallet import sign_in_browser
 from keeper.cli.status import fetch
-from keeper.common.amounts import units_of
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
@@ -46,7 +45,7 @@ WITHOUT = {
 
 @app.command()
 def ask(
-    equity: Annotated[str, typer.Option(help="Minimum equity to claim, in dollars, like 250000.")],
+    equity: Annotated[int, typer.Option(help="Minimum equity to claim, in dollars, like 250000.")],
     health: Annotated[float, typer.Option(help="Minimum health factor to claim, like 1.3.")],
     reader: Annotated[str, typer.Option(help="The name of the statement's recipient.")],
     folder: Annotated[Path, typer.Argument(help="Folder to make for this statement.")],
@@ -60,7 +59,6 @@ def ask(
     Give --holder and --challenge together; without them the statement is not tied to you.
     The command requests all accounts from the node, so it does not learn which one is yours.
     """
-    equity_usd = _whole_dollars(equity)
     if not math.isfinite(health * 100):
         raise ConfigError(
             f"{health} is not a health factor",
@@ -79,7 +77,7 @@ def ask(
         claim = Statement(
             sealed.network,
             sealed.view,
-            equity_usd,
+            equity,
             percent,
             reader,
             keccak(secret),
@@ -205,17 +203,6 @@ def verify(
     if not as_json:
         for name in _lacks(claim) + ([] if date else ["date"]):
             console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
-
-
-def _whole_dollars(text: str) -> int:
-    try:
-        return units_of(text.strip().removeprefix("$"), 0, "--equity")
-    except ConfigError as error:
-        raise ConfigError(
-            f"{text!r} is not a whole number of dollars",
-            where="--equity",
-            remedy="write for example 250000 or 250,000",
-        ) from error
 
 
 def _lacks(claim: Statement) -> list[str]:
