@@ -77,7 +77,7 @@ def _contract(spec: VenueSpec) -> bytes:
 
 def export_borrowers(
     venue: VenueName,
-    file: Annotated[Path, typer.Argument(help="The text file to write.")],
+    file: Annotated[Path, typer.Argument(help="The text file to create; it must not exist.")],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -90,7 +90,7 @@ def export_borrowers(
     with closing(Store(settings.store_file, read_only=True)) as store:
         borrowers = BorrowerSet(store, spec.name, spec.first_block)
     try:
-        with file.open("w", encoding="ascii") as out:
+        with file.open("x", encoding="ascii") as out:
             origin = Origin(spec.chain, contract, borrowers.scanned)
             out.writelines(borrower_file.lines_of(borrowers, origin))
     except OSError as error:

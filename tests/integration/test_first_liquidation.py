@@ -49,6 +49,7 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             await until(lambda venue: venue["scoreboard"]["liquidations"])
             assert "this keeper: 1 earlier" in " ".join((await user.types(report)).split())
             await user.types(export)
+            assert "File exists" in await user.types(export, fails=True)
             await keeper.stop()
 
             second = made.shop.people[3]
