@@ -18,6 +18,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
+from keeper.guard.formatting import dollars
 from keeper.guard.history import backoff, phase_of, route_record, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.hedging import Hedging
@@ -444,7 +445,10 @@ class Guard:
         """Return the `guards` of /status."""
         pending: dict[bytes, list[str]] = defaultdict(list)
         for rescue in self.journal.open():
-            pending[rescue.account].append(rescue.why)
+            text = rescue.why
+            if phase_of(rescue, self.progress) is Phase.APPLIED:
+                text = f"a rescue of {dollars(rescue.amount)} has finished and awaits finality"
+            pending[rescue.account].append(text)
         return [status_row(status, pending[status.account.key]) for status in self.statuses()]
 
 

@@ -50,6 +50,7 @@ from policies.data.sources import Opening, as_record, notes_in, prices_in
 from policies.lib import sizing
 
 LEVERAGE, RESERVE = 10, "10%"
+SEED = 1
 SPREAD = 0.25
 """Between the lowest and the highest opening health factor."""
 MARGIN_PPM = 10_000
@@ -83,7 +84,7 @@ def backtest(
     positions: Annotated[
         int, typer.Option(min=1, max=10_000, help="How many loans or pairs.")
     ] = 100,
-    seed: Annotated[int, typer.Option(help="Seed for health factors, funds and delays.")] = 1,
+    seed: Annotated[int, typer.Option(help="Seed for health factors, funds and delays.")] = SEED,
     block_time: Annotated[
         int, typer.Option(min=1, max=30, help="Seconds per block: 2 on Base, 12 on Ethereum.")
     ] = BLOCK_S,
@@ -118,6 +119,8 @@ def backtest(
                 replay_pairs(prices_in(found, market), terms, positions),
                 notes_in(found),
             )
+        if seed != SEED:
+            notes = (*notes, "--seed has no effect: a backtest of pairs draws nothing at random.")
         pair_backtest.show(outcomes, f"{scenario or record.name}", notes, as_json=as_json)
         return
     settings = settings_of(floor, target, most)

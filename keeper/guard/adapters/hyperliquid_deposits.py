@@ -163,6 +163,8 @@ class HookDeposits:
                 )
             elif funds.native < max(GAS * balances.gas_price(chain), 1):
                 source = replace(source, unusable=f"the guard's account lacks gas on {where}")
+            elif quote.error and not self._held(chain):  # the fee is read only for chains with USDC
+                source = replace(source, unusable=f"the guard's account has no USDC on {where}")
             found.append(source)
         return found
 

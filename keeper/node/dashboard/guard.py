@@ -8,6 +8,7 @@ from typing import Any
 from keeper.common.units import PPM, ChainId
 from keeper.guard.history import phase_of
 from keeper.guard.margin.directory import lending_of
+from keeper.guard.margin.state import MarginState
 from keeper.guard.port import Phase
 from keeper.guard.protection import ProtectionState
 from keeper.guard.repay_helper import NOT_NEEDED
@@ -268,14 +269,19 @@ class GuardDashboard:
     def stands(self) -> str:
         """Return the sentence about the accounts for when there is no alert."""
         protected = [
-            status.protection.covered_fall_ppm
+            status
             for status in self._guard.statuses()
             if status.protection.state is ProtectionState.PROTECTED
         ]
         if not protected:
             return ""
         subject = count(len(protected), "position is", "positions are")
-        return f"{subject} protected against a price fall of {min(protected) // 10_000} %. "
+        covered = min(status.protection.covered_fall_ppm for status in protected)
+        margin = any(
+            one.planned and isinstance(one.planned.state, MarginState) for one in protected
+        )
+        move = "an adverse price move" if margin else "a price fall"  # a short loses in a rise
+        return f"{subject} protected against {move} of {covered // 10_000} %. "
 
     def say(self) -> str:
         """Return the caption of the list of positions."""

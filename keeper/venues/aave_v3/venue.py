@@ -287,6 +287,9 @@ class AaveVenue(IndexedVenue):
         else:
             at_risk = self._borrowers_of(self._at_risk[:MAX_CANDIDATES])
             borrowers += [b for b in at_risk if b.standing.health_ppm < WATCH_PPM]
+            # Without any of a borrower's debt tokens, there is no collateral to sell either.
+            owned = [asset for asset, amount in state.funds.items() if amount]
+            borrowers = [b for b in borrowers if any(b.size(LegKind.DEBT, a) for a in owned)]
         for reserve in state.market.reserves if borrowers else ():
             if any(borrower.size(LegKind.DEBT, reserve.asset) for borrower in borrowers):
                 needed.append((reserve.token, state.market.pool, state.funds.get(reserve.asset, 0)))

@@ -28,3 +28,14 @@ async def test_missing_gas_is_a_step(autojump_clock, there, empty, listed):
     assert [step.partition(";")[0] for step in steps] == [
         f"Send gas on chain {chain} to 0x{'11' * 20}" for chain in listed
     ]
+
+
+async def test_status_shows_a_mined_rescue_as_finished(autojump_clock):
+    world, shown = World(5_000, 0), []
+    async with world.run():
+        world.price = 1_750
+        for _ in range(40):
+            await trio.sleep(1)
+            shown += world.guard.status()[0]["open"]
+    assert "below" in shown[0]
+    assert shown[-1].endswith("has finished and awaits finality")

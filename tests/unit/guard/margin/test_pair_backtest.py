@@ -55,6 +55,7 @@ def test_the_command_reports_a_crash_beside_the_twin(tmp_path):
     assert 0 < found["size_kept"] < 1
     assert 0 < found["cost"] < 0.01
     assert "size kept by survivors" in CliRunner().invoke(app, words).stdout
+    assert "--seed has no effect" in CliRunner().invoke(app, [*words, "--seed", "2"]).stdout
 
 
 @pytest.mark.parametrize(
