@@ -68,4 +68,4 @@ async def test_the_owner_leaves_alone_after_90_days(tmp_path: Path) -> None:
         await daemon.mine()
         assert await daemon.received(payee) == shown["units"] > 3 * COIN - 10_000
         gone = await keeper(*leave)
-        assert b"nothing lies at the address" in gone.stderr
+        assert b"has no unspent outputs" in gone.stderr

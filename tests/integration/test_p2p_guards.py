@@ -319,7 +319,7 @@ async def test_5_connections_of_a_peer_are_bounded() -> None:
             for _ in range(8):  # all admitted before the first is there
                 nursery.start_soon(attacker.connect)
         limit = network.limits.connections_per_peer
-        await eventually(lambda: len(network._connections(attacker.me)) <= limit)
+        await eventually(lambda: len(network.connections(attacker.me)) <= limit)
         await eventually(lambda: len(attacker.connections()) == limit)
 
 
@@ -557,7 +557,7 @@ async def test_12_who_comes_back_while_we_hang_up_is_not_forgotten() -> None:
     async with ours() as (network, attacker):
         assert network._host is not None
         swarm = network._host.get_network()
-        held = network._connections
+        held = network.connections
         known = await comes_back_while_closed(swarm, attacker, lambda: _close(held(peer)))
         assert known == 1
         assert network.is_connected(peer)
