@@ -5,6 +5,7 @@ Hypothesis draws the same examples on every machine. Tests that measure real tim
 reports each retry.
 """
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -77,6 +78,12 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
     return True
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _no_terminal_width() -> None:
+    """Remove the COLUMNS that parallel workers inherit, because it makes commands wrap output."""
+    os.environ.pop("COLUMNS", None)
 
 
 @pytest.fixture

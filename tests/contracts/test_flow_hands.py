@@ -51,8 +51,8 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
     assert "are here yet" in refused(home, "snapshot", "bring", listed[0]["leaf"], "--key", key)
     seal_all(home)
     assert {row["sealed"] for row in home.run("snapshot", "bring")} == {True}
-    assert "0 decisions" in refused(home, "snapshot", "bring", "ffff", "--key", key)
-    assert "2 decisions" in refused(home, "snapshot", "bring", "--key", key)
+    assert "0 pending decisions" in refused(home, "snapshot", "bring", "ffff", "--key", key)
+    assert "2 pending decisions" in refused(home, "snapshot", "bring", "--key", key)
     for row in listed:
         home.run("snapshot", "bring", row["leaf"][:14], "--key", key)
         del home.sent[1:]
