@@ -86,7 +86,7 @@ def test_operators_make_one_key_and_never_another_over_it(homes: list[Path]) -> 
     config = json.loads(keeper("create", *arguments))["config"]
 
     def accept(place: Path, wait: int) -> subprocess.Popen[str]:
-        options = ["--config", config, "--wait", str(wait), "--linger", "3", "--quick-keys"]
+        options = ["--config", config, "--wait", str(wait), "--quick-keys"]
         return start("accept", str(plan_file), "--home", str(place), *options, "--json")
 
     # alone, an operator is told who is missing, and no key is made
@@ -128,7 +128,7 @@ def test_operators_make_one_key_and_never_another_over_it(homes: list[Path]) -> 
     # the third loses everything; the other two deal the same key anew
     for path in (homes[2] / "keys").glob("*-1.*"):
         path.unlink()
-    options = ["--config", config, "--dealers", "0,1", "--wait", "60", "--linger", "3"]
+    options = ["--config", config, "--dealers", "0,1", "--wait", "60"]
     group = ["--group", str(homes[0] / "keys" / "group-1.bin")]
     crew = [
         start(
