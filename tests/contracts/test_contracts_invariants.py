@@ -588,7 +588,6 @@ class BondChain(Chain):
 
 _WORLD = hostile_world()
 _SETTINGS = settings(
-    max_examples=16,
     stateful_step_count=70,
     deadline=None,
     derandomize=True,
@@ -604,7 +603,13 @@ def run(machine: type[Chain], *functions: str, phases: Sequence[Phase] = tuple(P
     """Run a machine, and check that each of the given functions succeeded at least once."""
     machine.world = _WORLD
     went.clear()
-    run_state_machine_as_test(machine, settings=settings(_SETTINGS, phases=phases))
+    # Hypothesis also draws constants from the loaded modules, so its examples vary with the tests
+    # that ran before. A search that missed a function is repeated with more examples.
+    for examples in (16, 64, 160):
+        search = settings(_SETTINGS, phases=phases, max_examples=examples)
+        run_state_machine_as_test(machine, settings=search)
+        if all(went[name] for name in functions):
+            break
     assert not [name for name in functions if not went[name]]
 
 
