@@ -16,7 +16,6 @@ from keeper.venues.close_contract import DEPLOYER, SALT
 
 NAME = "ConditionalRepay"
 NOT_NEEDED = "repay: health factor not below bound"
-DEPLOY_GAS = 800_000
 _WAD_PER_PPM = 10**18 // PPM
 
 

@@ -22,7 +22,7 @@ class ServedRequest:
 
 
 class Meter:
-    """What a provider has served since the last `reset`."""
+    """The requests that a provider has served since the last `reset`."""
 
     def __init__(self) -> None:
         self.calls: Counter[str] = Counter()

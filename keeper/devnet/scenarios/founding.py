@@ -81,7 +81,7 @@ class Founding:
         self._wallets = {one.chain: BatchSender(one.rpc, one.chain, one.key(0)) for one in chains}
         self.folder = founder.home.parent
         self.dial_backs: dict[int, str] = {}
-        """What `keeper doctor` reported for each operator that ran it."""
+        """The report of `keeper doctor` for each operator that ran it."""
 
     async def deploy(self) -> Cluster:
         """Write and edit the plan, and deploy it."""
