@@ -16,11 +16,6 @@ from keeper.guard.rescue import GuardedAccount, Rescue
 
 FALLS_PPM = (100_000, 200_000, 300_000)
 """The price falls that `explain` and the dashboard show."""
-CALM_LEVELS = (
-    "these levels and figures are for a calm market; after a price swing the running keeper acts"
-    " earlier, and `keeper status` shows its plan"
-)
-"""A command reads a margin account only briefly, so it cannot measure the swing."""
 
 
 @dataclass(frozen=True, slots=True)

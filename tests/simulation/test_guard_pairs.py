@@ -154,6 +154,35 @@ async def test_an_expired_approval_is_named_with_its_remedy(autojump_clock, worl
         )
 
 
+@pytest.mark.parametrize("waited_s", [10, 13])
+async def test_a_new_approval_is_noticed_within_two_readings(autojump_clock, world, waited_s):
+    await world.open_pair()
+    agent = next(key for key, row in world.exchange.agents.items() if row[0] == SHORT)
+    approval = world.exchange.agents.pop(agent)
+    async with world.running() as guard:
+        await trio.sleep(waited_s)
+        assert "is not approved" in reasons(guard)
+        world.exchange.agents[agent] = approval
+        await trio.sleep(6)
+        assert "is not approved" not in reasons(guard)
+
+
+async def test_missing_approvals_of_all_accounts_leave_room_for_their_readings(
+    autojump_clock, world
+):
+    for number in range(1, MAX_READS + 1):
+        user = f"0x{number:040x}"
+        world.exchange.deposit(user, 10_000)
+        world.exchange.open(user, "ETH", 1)
+        world.guard(user)
+        await world.approve(user, days=0)
+    async with world.running() as guard:
+        await trio.sleep(200)
+        assert not any(status.error for status in guard.statuses())
+        assert all("has expired" in one.planned.state.advice for one in guard.statuses())
+    assert not world.exchange.limited
+
+
 async def test_a_refused_order_reveals_a_revoked_approval_at_once(autojump_clock, world):
     await world.open_pair()
     async with world.running() as guard:

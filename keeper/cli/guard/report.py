@@ -16,7 +16,7 @@ from keeper.guard.port import FundingSource
 from keeper.guard.protection import while_stopped
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
-from keeper.guard.status import CALM_LEVELS, FALLS_PPM, AccountStatus, draft_of
+from keeper.guard.status import FALLS_PPM, AccountStatus, draft_of
 from keeper.node.dashboard.guard_alerts import remedy_of
 
 Rows = list[tuple[str, str]]
@@ -55,7 +55,8 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         )
         plan = f"margin is added below {start}, and a pair is reduced below {end}"
         rows[3:5] = [("positions", holdings("perp")), ("distance", f"{now} to liquidation; {plan}")]
-        rows.append(("levels", CALM_LEVELS))
+        swing = f"for a recent price swing of {state.swing:.1%}; a wider swing raises them"
+        rows.append(("levels", swing))
     rows += [("pair", one.text or one.pair.name) for one in guard.hedging.of(account.key)]
     move = "move" if isinstance(state, MarginState) else "fall"
     for fall in FALLS_PPM:

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 from keeper.common.hashing import keccak
-from keeper.guard.adapters.hyperliquid_users import APPROVAL_S, RECHECK_S, HyperliquidUsers
+from keeper.guard.adapters.hyperliquid_users import APPROVAL_S, MISSING_APPROVAL_S, HyperliquidUsers
 from keeper.guard.margin.venue import KeyCheck
 from keeper.venues.hyperliquid.accounts import parsing
 from keeper.venues.hyperliquid.signing import AgentSigner
@@ -34,7 +34,9 @@ async def check_approval(
         needed: do not trust an old answer, and ask even if the rate limit has no headroom.
     """
     ends: list[int | None] = []
-    for max_age_s in (RECHECK_S,) if needed else (APPROVAL_S, RECHECK_S):
+    users.unapproved.discard(master)
+    recheck_s = MISSING_APPROVAL_S * (len(users.unapproved) + 1)
+    for max_age_s in (MISSING_APPROVAL_S,) if needed else (APPROVAL_S, recheck_s):
         listed = await users.cached("extraAgents", max_age_s, master, needed=needed)
         if listed is None:
             return KeyCheck("the approval has not been checked yet")
@@ -47,6 +49,7 @@ async def check_approval(
                 day = datetime.fromtimestamp(until_ms // 1000, UTC).date()
                 remedy = f"{command} --renew" if until_ms < users.now_ms() + WARN_MS else ""
                 return KeyCheck(f"the agent wallet is approved until {day}", remedy)
+    users.unapproved.add(master)
     if ends:
         text = f"the approval of the agent wallet {agent} has expired"
         return KeyCheck(text, f"{command} --renew", True)

@@ -22,7 +22,9 @@ from keeper.venues.margin_account import MarginAccount
 POLL_S, MAX_READS = 3.0, 15
 MODE_S, APPROVAL_S, MARKETS_S, FILLS_S = 300, 300, 900, 30
 RECHECK_S = 20
-"""How soon a mismatch or a missing approval leads to a new request."""
+"""How soon a mismatch leads to a new request."""
+MISSING_APPROVAL_S = 5
+"""How often a missing approval is requested. Several take turns, within 240 weight a minute."""
 
 
 @dataclass(slots=True)
@@ -52,6 +54,8 @@ class HyperliquidUsers:
         self._metas: Any = None
         self.markets = PerpMarkets({}, {})
         self.users: dict[str, HyperliquidUser] = {}
+        self.unapproved: set[str] = set()
+        """The addresses that had not approved their agent wallet at the last check."""
         self.time_ms = 0
         """The venue's time at the last reading."""
         self._offset_ms = 0

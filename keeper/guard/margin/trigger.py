@@ -51,21 +51,21 @@ def _rule(swing: float, scale: float) -> TriggerRule:
 
 
 class Swing:
-    """Measures the swing of one mark price."""
+    """Measures the swing of one mark price. `peak` is the last (time, swing) that raised it."""
 
-    def __init__(self) -> None:
+    def __init__(self, peak: tuple[float, float] = (0.0, 0.0)) -> None:
         self._recent: deque[tuple[float, float]] = deque()
-        self._value = 0.0
+        self.peak = peak
 
     def add(self, now: float, price: float) -> float:
         """Take a price, and return the swing as a fraction."""
-        if self._recent:
-            self._value *= math.exp2(min(self._recent[-1][0] - now, 0) / HALF_LIFE_S)
         # The last price before a gap stays, so that a move during an outage counts.
         while len(self._recent) > 1 and self._recent[0][0] < now - WINDOW_S:
             self._recent.popleft()
         if not self._recent or self._recent[-1] != (now, price):
             self._recent.append((now, price))
         prices = [seen for _, seen in self._recent]
-        self._value = max(self._value, max(prices) / min(prices) - 1)
-        return self._value
+        decayed = self.peak[1] * math.exp2(min(self.peak[0] - now, 0) / HALF_LIFE_S)
+        if (latest := max(prices) / min(prices) - 1) > decayed:
+            self.peak = now, latest
+        return max(latest, decayed)

@@ -10,7 +10,6 @@ a reading always includes the effect of the rescues that it reports as done.
 
 import json
 from abc import ABC, abstractmethod
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import ROUND_CEILING, Decimal
@@ -95,7 +94,7 @@ class MarginVenue(ABC):
     def __init__(self, context: VenueContext) -> None:
         self.context, self.name, self.clock = context, context.name, context.clock
         self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
-        self._swings: dict[str, Swing] = defaultdict(Swing)
+        self._swings: dict[str, Swing] = {}
         self._never_sent: set[bytes] = set()
         self._answers: dict[bytes, Answer] = {}
 
@@ -159,13 +158,23 @@ class MarginVenue(ABC):
 
     def observe(self, account: MarginAccount, advice: str = "") -> MarginState:
         """Return the state of an account that was just read, with its markets' weighted swing."""
-        now = float(int(self.clock()))
         weighted = sum(
-            self._swings[one.underlying].add(now, float(one.price)) * float(abs(one.value))
+            self._swing(one.underlying, float(one.price)) * float(abs(one.value))
             for one in account.holdings
             if one.underlying and one.price > 0
         )
         return MarginState(account, advice, weighted / float(account.exposure or 1))
+
+    def _swing(self, underlying: str, price: float) -> float:
+        """Take a price. Peaks are stored, so that commands and restarts use the same levels."""
+        key, store = f"swing {self.name} {underlying}", self.context.store
+        if underlying not in self._swings:
+            self._swings[underlying] = Swing(store.answer(key) or (0.0, 0.0))
+        swing = self._swings[underlying]
+        before, value = swing.peak, swing.add(float(int(self.clock())), price)
+        if swing.peak != before:
+            store.keep_answer(key, *swing.peak)
+        return value
 
     def state_of(self, key: bytes) -> MarginState:
         """Return an account's state at the last reading."""

@@ -3,11 +3,10 @@
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.guard.inspection import inspect
 from keeper.guard.margin.directory import AllVenues
-from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.venue import KeyCheck, MarginVenue
 from keeper.guard.protection import ProtectionState, while_stopped
 from keeper.guard.service import Guard
-from keeper.guard.status import CALM_LEVELS, AccountStatus
+from keeper.guard.status import AccountStatus
 from keeper.guard.wiring import guards_accounts
 from keeper.node.dashboard.formatting import short
 from keeper.node.dashboard.guard_alerts import remedy_of
@@ -61,8 +60,6 @@ def judge(status: AccountStatus, funding_address: str, *, live: bool, running: b
     shown = status.protection if running else while_stopped(status.protection)
     name = f"{short(status.account.owner)} at {status.account.venue}"
     text = f"{name} is {shown.state.value}: {shown.reason}"
-    if status.planned is not None and isinstance(status.planned.state, MarginState):
-        text += f" ({CALM_LEVELS})"
     if not running and (state is ProtectionState.PROTECTED or state in _TOLERABLE):
         return odd("guard", text, "Start the keeper: keeper run")
     if state is ProtectionState.PROTECTED:
