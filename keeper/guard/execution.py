@@ -52,6 +52,8 @@ class _Flight:
     Args:
         watched: this process sent it, so the time of its arrival is a measurement.
         transfer, block_hash: what left the origin, and in which block.
+        asked: the transfer that the current reading asks about; `execute` may replace `transfer`
+            while that reading waits for its answer.
         stage, since: its stage at the last reading, and the block at which that was first seen.
         checked: the last reading could have shown an arrival.
         attempt: the index of its delivery transaction; earlier ones failed.
@@ -61,6 +63,7 @@ class _Flight:
     watched: bool = False
     transfer: Transfer | None = None
     block_hash: bytes = b""
+    asked: Transfer | None = None
     stage: Stage | None = None
     since: int = 0
     checked: bool = False
@@ -213,6 +216,7 @@ class RescueTracker:
         bridge = self._bridge(rescue) if flight is not None else None
         if flight is None or flight.transfer is None or bridge is None:
             return []
+        flight.asked = flight.transfer
         return [read.call for read in bridge.arrival_reads(flight.transfer)]
 
     def progress(
@@ -267,7 +271,12 @@ class RescueTracker:
     ) -> Progress:
         assert rescue.crossing is not None
         flight, bridge, crossing = self._flight(rescue), self._bridge(rescue), rescue.crossing
-        if bridge is None or flight.transfer is None or not arrival:
+        if (
+            bridge is None
+            or flight.transfer is None
+            or flight.transfer != flight.asked
+            or not arrival
+        ):
             flight.checked = False
             phase = Phase.APPLIED if rescue.delivered else Phase.IN_TRANSIT
             return Progress(rescue, phase, debited, flight.delay)

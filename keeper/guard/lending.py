@@ -21,7 +21,7 @@ from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.guard import funding, repay_helper
 from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.execution import RescueTracker
-from keeper.guard.formatting import NO_DEBT, dollars, duration
+from keeper.guard.formatting import NO_DEBT, USD, dollars, duration
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import (
     AccountReading,
@@ -76,6 +76,7 @@ class LendingChain:
         self._positions: dict[bytes, tuple[LendingMarket, Position]] = {}
         self._allowances: dict[tuple[bytes, bytes], int] = {}
         self._promised: list[Rescue] = []
+        self._reverted: set[bytes] = set()
         self._suspects: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
             maxlen=MAX_SUSPECTS
         )
@@ -250,6 +251,7 @@ class LendingChain:
             for one in found.values()
             if not one.debited and one.phase is not Phase.FAILED
         ]
+        self._reverted = {key for key, one in found.items() if one.phase is Phase.REVERTED}
         return found
 
     def _note_suspects(
@@ -290,10 +292,12 @@ class LendingChain:
         """Ask for receipts, because the ledger may not have noticed a reorg yet."""
         tracker, number = self._services.tracker, self._funds.number
         tasks = [(rescue.id, await tracker.task(rescue)) for rescue in rescues]
-        mined = {name: task.outcome for name, task in tasks if task and task.outcome.succeeded}
+        mined = {name: task.outcome for name, task in tasks if task and task.outcome.block_hash}
+        # A rescue that lost its nonce to another transaction has no receipt.
+        replaced = {name for name, _ in tasks if name in self._reverted and name not in mined}
         chain = self._services.balances.chains[self.chain]
         receipts = await chain.receipts([outcome.transaction for outcome in mined.values()])
-        return {
+        return replaced | {
             name
             for (name, outcome), receipt in zip(mined.items(), receipts, strict=True)
             if receipt is not None
@@ -361,6 +365,16 @@ class LendingChain:
         units = min(funding.units_to_repay(debt, draft.amount), free[reserve])
         if units <= 0:
             raise ValueError(f"no {debt.symbol} is left")
+        others = [other for other in self._promised if other.reserve == reserve]
+        left = self._allowances[debt.token, market.contract]
+        if not self.conditional and self._is_retry(draft, others) and debt.value_of(left) >= USD:
+            # The retry takes only the allowance that the reverted repayment left. If a reorg lets
+            # that one succeed, the allowance is gone and the retry reverts.
+            amount = draft.amount if units <= left else debt.value_of(left)
+            units = min(units, left)
+            free[reserve] -= units
+            retry = market.repay(position.owner, debt, units, None)
+            return draft.changed(sends=(retry,), token=debt.token, amount=amount)
         free[reserve] -= units
         call = market.repay(
             position.owner, debt, units, draft.below_ppm if self.conditional else None
@@ -369,10 +383,14 @@ class LendingChain:
         # The helper pulls only from its caller, so one approval serves all repayments. The
         # venue's own contract is approved for the exact amount.
         wanted = funding.UNLIMITED if self.conditional else units
-        shared = any(other.reserve == reserve for other in self._promised)
-        covered = allowance > funding.UNLIMITED // 2 or (allowance >= units and not shared)
+        covered = allowance > funding.UNLIMITED // 2 or (allowance >= units and not others)
         first = [] if covered else funding.approvals(call, debt.token, allowance, wanted)
         return draft.changed(sends=(*first, call), token=debt.token)
+
+    def _is_retry(self, draft: Rescue, others: Sequence[Rescue]) -> bool:
+        """Return whether the account has a reverted repayment, and no other one is pending."""
+        own = any(other.account == draft.account for other in others)
+        return own and all(other.id in self._reverted for other in others)
 
     def _unwind(self, draft: Rescue, position: Position) -> Rescue:
         quote = self._services.order_quotes.use(draft.account)

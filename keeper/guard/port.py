@@ -227,7 +227,9 @@ class VenueReading:
 class GuardedVenue(Protocol):
     """Accounts that are read together, such as those of all lending markets on one chain.
 
-    The async methods raise `RemoteFault` if the venue cannot be reached.
+    The async methods raise `RemoteFault` if the venue cannot be reached. The guard calls `read`,
+    `confirm` and `prepare` one at a time, and any of them may be cancelled. Calls of `execute` run
+    concurrently with all of them.
     """
 
     async def read(
@@ -237,7 +239,7 @@ class GuardedVenue(Protocol):
         ...
 
     async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
-        """Return the ids of those applied rescues that the last reading is verified to include.
+        """Return the ids of those applied or reverted rescues whose outcome is verified to hold.
 
         The guard asks before it acts again for an account whose earlier rescue is not final.
         """

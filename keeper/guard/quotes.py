@@ -175,9 +175,11 @@ class OrderQuotes:
         for order in sorted(due, key=lambda one: one.position.health_ppm):
             market, position = order.market, order.position
             order.used = False
-            order.quote = await self._quote(
+            quote = await self._quote(
                 market.chain, order.signed, position, market.dex, self._sender
             )
+            # A reading during the request may have found collateral that changes the sale.
+            order.quote = quote if order.position.first_out == position.first_out else None
             order.checked_at, order.quoted_debt = self._clock(), position.debt
             order.quoted_health = position.health_ppm
 

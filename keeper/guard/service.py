@@ -57,13 +57,18 @@ KEPT_LIQUIDATIONS = 1_000
 
 @dataclass(slots=True)
 class _Watch:
-    """One venue, its accounts, and its last reading."""
+    """One venue, its accounts, and its last reading.
+
+    `lock` is held from the start of a reading until the guard has acted on it, because a venue
+    keeps state between the requests of one reading, and between a reading and `prepare`.
+    """
 
     venue: GuardedVenue
     accounts: list[GuardedAccount] = field(default_factory=list)
     reading: VenueReading | None = None
     urgent: bool = False
     running: bool = False
+    lock: trio.Lock = field(default_factory=trio.Lock)
 
 
 @dataclass(slots=True)
@@ -173,7 +178,8 @@ class Guard:
         while True:
             started = trio.current_time()
             try:
-                pause = await self._round(watch, nursery)
+                async with watch.lock:
+                    pause = await self._round(watch, nursery)
             except Exception as error:  # noqa: BLE001 one venue's failure must not end the guard
                 self._fail(watch, error)
                 pause = RETRY_S
@@ -201,9 +207,10 @@ class Guard:
         reading = await self._read(watch, rescues)
         await self._record(reading)
         self._plan(watch)
-        if await self._doubts_applied(watch):
-            self._plan(watch)
+        # Another venue's task may plan again at any await, but only these accounts are verified.
         acting = self._acting(watch)
+        if await self._finds_reorg(watch, acting):
+            self._plan(watch)
         for transfers in (False, True):  # a transfer waits for its quote, and a repayment must not
             await self._start(watch, acting, nursery, transfers=transfers)
         await self.hedging.save()
@@ -326,15 +333,18 @@ class Guard:
                 known.recorded.clear()
         return found
 
-    async def _doubts_applied(self, watch: _Watch) -> bool:
-        """Before an account is rescued again, verify that no reorg undid its earlier rescue."""
-        keys = {known.account.key for known in self._acting(watch)}
+    async def _finds_reorg(self, watch: _Watch, acting: Sequence[_Known]) -> bool:
+        """Before an account is rescued again, verify the outcomes of its earlier rescues.
+
+        After a reorg, a transaction is mined again and can succeed, even if it reverted before.
+        """
+        keys = {known.account.key for known in acting}
         earlier = [
             rescue
             for rescue in (self.journal.open() if keys else ())
             if rescue.account in keys
             and rescue.method is not RescueMethod.BRING
-            and phase_of(rescue, self.progress) is Phase.APPLIED
+            and phase_of(rescue, self.progress) in (Phase.APPLIED, Phase.REVERTED)
         ]
         confirmed = await watch.venue.confirm(earlier) if earlier else set()
         undone = [rescue for rescue in earlier if rescue.id not in confirmed]
@@ -394,12 +404,15 @@ class Guard:
         nursery.start_soon(drive)
 
     async def inspect(self) -> None:
-        """Read and plan once without storing or sending anything, for a command."""
+        """Read and plan once without sending anything. Only a running guard stores progress."""
 
         async def read_all() -> None:
-            for watch in self._watches.values():
+            for watch in list(self._watches.values()):
                 try:
-                    await self._read(watch, self._open_at(watch))
+                    async with watch.lock:
+                        reading = await self._read(watch, self._open_at(watch))
+                        if watch.running:  # a venue reports the end of a rescue only once
+                            await self._record(reading)
                 except (RemoteFault, ValueError, trio.TooSlowError) as error:
                     self._fail(watch, error)
 

@@ -53,9 +53,6 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
         unwind = await world.shop.own("Unwind", world.aave.pool.address)
         book.take_order(ward, await signed_by(world, OWNER, order_of(world, OWNER), unwind))
         guard, executor, chains = guard_of(world, {}, (), book, store)
-        nursery.start_soon(mine, anvil)
-        nursery.start_soon(executor.run)
-        nursery.start_soon(guard.run)
         debt = (await inspected(guard)).state.debts[0]
         chain, sender = chains[anvil.chain], bytes.fromhex(keeper[2:])
         repay = AaveMarket(
@@ -68,6 +65,9 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
         assert not book.rescues()
         (row,) = guard.status()
         assert row["health"] == "1.383", row
+        nursery.start_soon(mine, anvil)
+        nursery.start_soon(executor.run)
+        nursery.start_soon(guard.run)
         await world.fall(1750)  # 1.21
         (repaid,) = await until(book, 1)
         assert (repaid.method, repaid.state) == (RescueMethod.REPAY, RescueState.DONE)

@@ -11,6 +11,11 @@ def test_the_invariants_hold_under_faults():
     assert sum(bool(run.world.executor.tasks) for run in runs) > 80
 
 
+@pytest.mark.parametrize("seed", [5808, 9559])
+def test_a_reverted_repayment_that_a_reorg_revives_is_not_paid_twice(seed):
+    assert not play(seed).violations
+
+
 @pytest.mark.parametrize("name", FORMER_FAULTS)
 def test_the_simulation_detects_a_former_fault(name):
     assert first_detection(name, range(120)) is not None

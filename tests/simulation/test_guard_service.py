@@ -81,6 +81,63 @@ async def test_a_reorg_that_the_ledger_has_not_seen_is_not_paid_again(autojump_c
         assert dollars(world.repaid()) == NEED
 
 
+async def revert_the_first_repayment(world):
+    """The funds are missing in the block that has the repayment, and are back in the next one."""
+    await trio.sleep(8)
+    world.price = FALL
+    await until(lambda: world.home.mempool)
+    funds, world.home.state["funds"] = world.home.state["funds"], 0
+    height = len(world.home.blocks)
+    await until(lambda: len(world.home.blocks) > height)
+    assert list(world.home.blocks[height].mined.values()) == ["", "transfer failed"]
+    for block in world.home.blocks[height - 1 :]:
+        block.state["funds"] = funds
+    return height
+
+
+async def test_a_reverted_repayment_is_not_replaced_after_an_unseen_reorg(autojump_clock):
+    async with World(20_000).run() as world:
+        await revert_the_first_repayment(world)
+        world.home.reorg(1)
+        world.ledger_blind_until = now() + 16
+        await trio.sleep(60)
+        assert (dollars(world.repaid()), len(world.rescues())) == (NEED, 1)
+
+
+async def test_a_retry_reverts_if_a_reorg_lets_the_first_repayment_succeed(autojump_clock):
+    async with World(20_000).run() as world:
+        height = await revert_the_first_repayment(world)
+        await until(world.repaid)
+        assert {one.state for one in world.rescues()} == {RescueState.OPEN}
+        world.home.reorg(len(world.home.blocks) - height)
+        await trio.sleep(60)
+        assert dollars(world.repaid()) == NEED
+        assert [one.state for one in world.rescues()] == [RescueState.DONE, RescueState.FAILED]
+
+
+async def test_an_inspection_never_overlaps_a_reading_of_the_running_guard(autojump_clock):
+    async with World(5_000).run() as world:
+        venue, active, overlaps = world.guard.venues.for_account(world.accounts[0]), [], []
+
+        def slowed(method):
+            async def call(*arguments, **options):
+                overlaps.extend(active)
+                active.append(method.__name__)
+                await trio.sleep(3)
+                try:
+                    return await method(*arguments, **options)
+                finally:
+                    active.pop()
+
+            return call
+
+        venue.read, venue.prepare = slowed(venue.read), slowed(venue.prepare)
+        world.price = FALL
+        for _ in range(8):
+            await world.guard.inspect()
+        assert (overlaps, dollars(world.repaid())) == ([], NEED)
+
+
 async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(autojump_clock):
     async with World(5_000).run() as world:
         world.home.congested, world.price = True, FALL

@@ -73,17 +73,21 @@ class AaveMarket:
         self._checked_s: dict[bytes, int] = {}
 
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
-        """Load the reserves and the holdings that are missing or outdated."""
+        """Load the reserves and the holdings that are missing or outdated.
+
+        The caches change only after the last request, so a failure leaves them consistent.
+        """
         expired = self._loaded_s is None or now_s - self._loaded_s >= CACHE_S
-        if expired:
-            self._all = await read_reserves(self.chain, self._all, self._tokens)
-            self._holdings, self._account_reads, self._mismatches = {}, {}, {}
-            self._loaded_s = now_s
-        due = [one for one in owners if one not in self._holdings or one in self._outdated]
+        due = [o for o in owners if expired or o not in self._holdings or o in self._outdated]
         if not due and not expired:
             return False
-        self._holdings.update(zip(due, await self._load(due), strict=True))
-        self._outdated.clear()
+        pool = await read_reserves(self.chain, self._all, self._tokens) if expired else self._all
+        loaded = await self._load(pool, due)
+        if expired:
+            self._all, self._loaded_s = pool, now_s
+            self._holdings, self._account_reads, self._mismatches = {}, {}, {}
+        self._holdings.update(zip(due, loaded, strict=True))
+        self._outdated.difference_update(due)
         places = sum(1 << one.place for one in self._all.reserves if one.asset == self._coin)
         for holdings in self._holdings.values():
             places |= holdings.places
@@ -92,9 +96,8 @@ class AaveMarket:
             self._account_reads[owner] = aave_v3.account_data_read(self._all, owner)
         return True
 
-    async def _load(self, owners: Sequence[bytes]) -> list[_Holdings]:
+    async def _load(self, pool: aave_v3.AaveDeployment, owners: Sequence[bytes]) -> list[_Holdings]:
         """Read which reserves and which eMode each owner uses, and then the amounts."""
-        pool = self._all
         reads = [call for owner in owners for call in aave_v3.use_reads(pool, owner)]
         first = await read_outputs(self.chain, reads)
         places = [aave_v3.used_of(output).places for output in first[::2]]

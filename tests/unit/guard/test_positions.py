@@ -9,9 +9,9 @@ from keeper.chain.port import BlockRef, Call, Header, Simulation
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.adapters.aave_v3 import CACHE_S, AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket
-from keeper.guard.market import read_position
+from keeper.guard.market import read_outputs, read_position
 from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, AaveDeployment
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.unit.venues import test_morpho_markets as morpho
@@ -99,6 +99,23 @@ async def test_holdings_are_cached_until_the_pool_reports_other_totals() -> None
     assert chain.requests == 1
     chain.debt = 4
     assert (await read_position(market, OWNER)).debt == 4 * 10**6
+
+
+async def test_a_reading_is_decoded_at_any_point_of_the_hourly_reload() -> None:
+    chain: Any = Chain(ACTIVE, 0)
+    market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
+    position = await read_position(market, OWNER)
+    outputs, decoded = await read_outputs(chain, market.reads([OWNER])), []
+    calls = chain.calls
+
+    async def decode_first(*arguments: Any) -> Any:
+        decoded.extend(market.positions([OWNER], outputs, NOW_S))
+        return await calls(*arguments)
+
+    chain.calls = decode_first
+    assert await market.refresh([OWNER], NOW_S + CACHE_S)
+    assert len(decoded) >= 2
+    assert set(decoded) == {position}
 
 
 @pytest.mark.parametrize("price", [None, 0])

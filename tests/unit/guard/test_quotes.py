@@ -1,5 +1,6 @@
 """When the cached quote of an unwind order is renewed."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -29,3 +30,18 @@ async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds,
         quotes.get(b"key", "order", market, position)
         await quotes.refresh()
     assert len(asked) == 1 + renewed
+
+
+async def test_a_quote_is_dropped_if_the_collateral_changed_during_the_request():
+    market, dusted = SimpleNamespace(chain=1, dex=None), replace(loan(1_400_000), first_out=("D",))
+
+    async def quote(*_):
+        quotes.get(b"key", "order", market, dusted)
+        return SimpleNamespace(reason="")
+
+    quotes = OrderQuotes(b"", lambda: 0, quote)
+    quotes.get(b"key", "order", market, loan(1_400_000))
+    await quotes.refresh()
+    assert quotes.get(b"key", "order", market, dusted) is None
+    await quotes.refresh()
+    assert quotes.get(b"key", "order", market, dusted) is not None
