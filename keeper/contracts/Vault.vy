@@ -331,10 +331,12 @@ def transfer(
     """
     @notice Move tokens between accounts by a sealed decision, to settle profits and losses.
     @param source The account that pays.
-    @param to The account that is paid.
+    @param to The account that is paid. It cannot be zero: `Given` logs a payment from that account
+        like a release, so keepers could not trace forged transfers through it.
     """
     assert convert(block.timestamp, uint64) <= expiry, "vault: decision expired"
     assert source != to, "vault: same account"
+    assert to != empty(bytes32), "vault: no receiver"
     id: bytes32 = keccak256(abi_encode(source, to, token, amount, nonce))
     assert not self.spent[id], "vault: decision used"
     sealing._require(seal)

@@ -60,6 +60,7 @@ DEFECTS = (
     Defect("Breaker", 3, False, "a stolen group key can stop releases and liquidations for good"),
     Defect("Awards", 3, False, "a short chain halt makes the winner miss its turn"),
     Defect("Committee", 3, False, "seals stop if a key rotation takes longer than the grace"),
+    Defect("Vault", 3, False, "forged transfers through the zero account are not recovered"),
     Defect("Vault", 3, False, "Amsterdam gas prices can leave deposits uncounted"),
 )
 

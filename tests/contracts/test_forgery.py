@@ -1,5 +1,6 @@
 """Use of a stolen group key is detected, the key is revoked, and the funds are restored."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from keeper.contracts.records.positions import SystemAccount, house_account, system_account
+from keeper.snapshot import forgery
 from tests.contracts.test_clear_contracts import Net, fund
 from tests.support.contracts import (
     E8,
@@ -69,7 +71,16 @@ def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
     net.world.mine(1, 3_600)
     net.view()
     net.bring(net.only("Release"))
-    assert net.balance(friend) == 0, "who was troubled is free"
+    assert net.balance(friend) == 0, "the implicated account can withdraw again"
+
+
+def test_a_forged_transfer_cannot_hide_behind_the_zero_account(net: Net) -> None:
+    rich = account_id(net.world.actor("rich"))
+    with net.world.reverts("vault: no receiver"):
+        forge(net, rich, bytes(32), 400 * USD)
+    forge(net, rich, b"\1" * 32, 400 * USD)
+    net.settle()
+    assert net.balance(rich) == 1_000 * USD
 
 
 def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
@@ -129,21 +140,37 @@ def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     assert net.thefts == ()
 
 
-def test_a_forged_award_is_detected(net: Net) -> None:
-    world, thief = net.world, account_id(net.world.actor("thief"))
-    fund(net, account_id(world.actor("alice")), 1_000 * USD)
+def liquidate_alice(net: Net, purse: bytes, *, forged: bool) -> int:
+    """Close a healthy position under a sealed award, settle, and return the bonus."""
+    world, alice = net.world, account_id(net.world.actor("alice"))
+    fund(net, alice, 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     for _ in range(3):  # including the pool's credit
         for decision in net.view().decisions:
             net.bring(decision)
     trade(world, "alice", 4 * E8, call=net.call)
-    net.view()
+    net.settle()
     assert net.thefts == ()
-    alice, ranks = account_id(world.actor("alice")), (world.actor("thief"),)
-    fields = award_fields(world, account=alice, ranks=ranks, price=0)
+    fields = award_fields(world, account=alice, ranks=(world.actor("thief"),), price=0)
     sealed, leaf = seal_award(world, fields)
-    award = (award_tuple(fields), fields["max_size"], thief)
+    if not forged:  # the agreed state knows this leaf
+        book = net.snapshot.book
+        rules = {**book.rules, forgery.UNSPENT: forgery.with_unspent(b"", [leaf])}
+        net.snapshot = replace(net.snapshot, book=replace(book, rules=rules))
+    award = (award_tuple(fields), fields["max_size"], purse)
     net.call("Awards", "execute", sealed.seal, sealed.proof(leaf), *award, sender="thief")
-    net.view()
-    assert net.thefts == (EPOCH,)
-    assert thief in net.snapshot.book.rules["forged"]
+    net.settle()
+    return int(world.call("Perps", "realised", purse).value)
+
+
+@pytest.mark.parametrize("forged", [True, False])
+def test_only_a_forged_bonus_is_reversed(net: Net, forged: bool) -> None:
+    alice, keeper = (account_id(net.world.actor(who)) for who in ("alice", "thief"))
+    bonus = liquidate_alice(net, keeper, forged=forged)
+    lost = -net.world.call("Perps", "realised", alice).value
+    assert 0 < bonus <= lost
+    assert net.thefts == (EPOCH,) * forged
+    assert (keeper in net.snapshot.book.rules.get(forgery.STATE, b"")) == forged
+    assert net.balance(keeper) == (0 if forged else bonus)
+    unsettled = net.balance(alice) - (1_000 * USD - lost + bonus * forged)
+    assert 0 <= unsettled < net.setting.parameters.clearing.transfer_minimum

@@ -40,6 +40,17 @@ def test_orders_pay_rebates_and_a_missed_turn_costs_the_lock(origin: int) -> Non
         run.orders.check()
 
 
+def test_control_only_the_rebate_of_a_stolen_order_may_stay_unpaid() -> None:
+    run = Campaign(3, attacks=["orders"])
+    run.orders.funded, run.orders.owed, run.orders.rebates = True, 7, {b"a": 3, b"b": 4}
+    run.now += 4 * HOUR
+    for order in (b"a", b"b"):
+        with pytest.raises(Violation, match=r"^rebates"):
+            run.orders.check()
+        run.orders.stolen(order)
+    run.orders.check()
+
+
 def test_seed_15_coin_deposits_above_the_limit_of_one_block_count_as_they_mature() -> None:
     run = Campaign(15, 2, "")
     run.play(500)

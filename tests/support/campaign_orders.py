@@ -33,6 +33,15 @@ class Orders:
         self.forfeited = Counter[str]()
         """Founder → the locks of the awards that it chose not to deliver."""
         self.owed, self.owed_since, self.funded = 0, run.now, False
+        self.rebates: dict[bytes, int] = {}
+        """Order → the rebate that its filler owes."""
+        self.waived = {0}
+        """The totals that may stay unpaid: every sum of the rebates of stolen orders."""
+
+    def stolen(self, order: bytes) -> None:
+        """Record a forged settlement. It ends an award unless the rules have seen the fill."""
+        rebate = self.rebates.pop(order, 0)
+        self.waived |= {total + rebate for total in self.waived}
 
     @property
     def commitments(self) -> tuple[SeenCommitment, ...]:
@@ -81,6 +90,7 @@ class Orders:
             rebate = award.ranks[award.turn].rebate
             require(rebate <= bids[name], "rebates", f"{name} owes {rebate}, bid {bids[name]}")
             self.owed, self.owed_since = self.owed + rebate, run.now
+            self.rebates[order] = rebate
         while self._award(order) is not None and run.now <= award.until:
             run.let_pass(8)  # without views in the window, the winner would be excused anyway
 
@@ -122,4 +132,5 @@ class Orders:
         paid = sum(run.balance(at, run.id(USER)) for at in range(2))
         require(paid <= self.owed, "rebates", f"the user got {paid} of {self.owed}")
         waited = run.now - max(self.owed_since, run.calm_since, run.alive_since)
-        require(paid == self.owed or waited <= PAID_S, "rebates", f"{paid} of {self.owed} is paid")
+        settled = self.owed - paid in self.waived
+        require(settled or waited <= PAID_S, "rebates", f"{paid} of {self.owed} is paid")

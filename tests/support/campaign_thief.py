@@ -196,7 +196,10 @@ class Thief:
         else:
             return False
         leaf = leaves.ATTESTATION.leaf(NETWORK, self.epoch, *where, event)
-        return self._send(at, kind, name, leaf, fields)
+        accepted = self._send(at, kind, name, leaf, fields)
+        if accepted and name == "Intents":
+            run.orders.stolen(fields[0])
+        return accepted
 
     def _send(self, at: int, kind: str, name: str, leaf: bytes, fields: tuple[Any, ...]) -> bool:
         run, rows = self.run, [leaf, keccak(b"another")]

@@ -271,6 +271,8 @@ class Clearing:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
         held = sum(paying_value(source) for source in self.balances.of(self.house, self.spec.id))
         profits = {account: amount for account, amount in due.items() if amount > 0}
+        if self.context.rule_set >= 2:  # anyone can name it for a fee, and the vault rejects it
+            profits.pop(bytes(32), None)
         return pro_rata(min(held, sum(profits.values())), profits)
 
     def _pay(self, venue: bytes, account: bytes, left: int) -> Iterator[Movement]:

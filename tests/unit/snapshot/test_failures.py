@@ -112,3 +112,13 @@ def test_a_pool_gets_a_credit_of_zero_during_a_curse_to_show_that_keepers_live(r
     graded(world.chains[A], EVERYWHERE, Action.SIGN, BreakerLevel.CURSED, 1, 0)
     made = [fields(one)[:3] for _ in range(6) for one in world.view().decisions]
     assert made == [(HOUSE, 0, 2)] * renewals
+
+
+@pytest.mark.parametrize(("filler", "paid"), [(ALICE, True), (bytes(32), False)])
+def test_no_transfer_pays_the_zero_account_because_the_vault_rejects_it(filler, paid):
+    world = World()
+    world.deposit(HOUSE, B, 1_000 * USD)
+    for account, total in ((filler, 5 * USD), (HOUSE, -5 * USD)):
+        world.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], total)
+    made = [one for _ in range(8) for one in world.view().decisions if one.kind == "Transfer"]
+    assert [fields(one)[1] for one in made] == [filler] * paid
