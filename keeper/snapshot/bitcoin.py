@@ -6,8 +6,10 @@ exposure    a quorum can spend the coins, so they secure new credit only up to i
 rotation    keepers hold two group keys, so coins must move before the older key is dropped
 """
 
+from collections.abc import Iterable
 from dataclasses import replace
 
+from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.bonds import bonds
@@ -34,7 +36,7 @@ def fee_reserve(spec: ChainSpec) -> int:
     return (SPEND_VSIZE + INPUT_VSIZE) * NETWORKS[spec.ledger].stress_rate
 
 
-def has_unmoved_coins(context: Context, began_s: int) -> bool:
+def has_unmoved_coins(chains: Iterable[tuple[ChainSpec, Table]], began_s: int) -> bool:
     """Return whether coins that are worth moving are still under an earlier group key.
 
     Deposits that arrived after `began_s` do not count: their owners have an exit key, and could
@@ -47,7 +49,7 @@ def has_unmoved_coins(context: Context, began_s: int) -> bool:
         coin.committee != (table.get(spec.vault, VAULT_KEY) or b"")[:32]
         and coin.value >= min_payment(spec)
         and (coin.owner == NOBODY or coin.time <= began_s)
-        for spec, table in context.seen_chains()
+        for spec, table in chains
         if spec.ledger
         for _, data in table.records(spec.vault, COINS)
         for coin in decode_coins(data)

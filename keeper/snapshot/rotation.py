@@ -176,7 +176,8 @@ def _coins_must_move(context: Context, now: Rotation) -> bool:
     if context.rule_set < 2 or not context.network.has_coins:
         return False
     began_s = (context.network.genesis_time_ms + now.since * context.network.tick_ms) // 1000
-    return context.now_ms // 1000 < began_s + COIN_WAIT_S and has_unmoved_coins(context, began_s)
+    waits = context.now_ms // 1000 < began_s + COIN_WAIT_S
+    return waits and has_unmoved_coins(context.seen_chains(), began_s)
 
 
 def _wanted(context: Context, now: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:

@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 from itertools import pairwise
-from types import SimpleNamespace
 
 import pytest
 
@@ -111,8 +110,7 @@ def test_a_rotation_waits_for_old_coins_but_not_for_late_deposits():
     world = CoinWorld()
 
     def waits():
-        context = SimpleNamespace(seen_chains=lambda: [(world.spec, world.table)])
-        return has_unmoved_coins(context, began)
+        return has_unmoved_coins([(world.spec, world.table)], began)
 
     world.block(world.pay((0, COIN)))
     world.block(asked=[NewKey(2, KEYS[1])])

@@ -1,6 +1,6 @@
 """What a keeper waits for while a network is founded or its committee changes, and until when."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -8,13 +8,15 @@ from pathlib import Path
 
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
-from keeper.contracts.port import Records
-from keeper.contracts.records.committee import bonded, pending
+from keeper.contracts.records.committee import bonded, one_a_peer, pending
 from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import Setting, Snapshot
-from keeper.snapshot.rotation import Rotation, of_book
+from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, of_book
 from keeper.snapshot.seats import seat_price
+from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_text
 from p2p.port import PeerView
 
@@ -78,7 +80,7 @@ class SeatWaits:
     """Reads the waits of a committee change from a final snapshot and the chains' tables."""
 
     def __init__(
-        self, setting: Setting, snapshot: Snapshot, tables: Mapping[ChainId, Records], me: bytes
+        self, setting: Setting, snapshot: Snapshot, tables: Mapping[ChainId, Table], me: bytes
     ) -> None:
         self._setting, self._tables, self._me = setting, tables, me
         self._network, self._tick = setting.network, snapshot.header.tick
@@ -99,9 +101,8 @@ class SeatWaits:
             for address, until in state.barred
             if until > self._tick
         ]
-        if state.called:
-            return [*bars, self._change(state, missing, links)]
-        return [*bars, *(() if any(bar.code == "barred" for bar in bars) else self._seat(state))]
+        change = self._change(state, missing, links) if state.called else None
+        return [*bars, *filter(None, (change, self._seat(state)))]
 
     def _name(self, address: bytes) -> str:
         return "this keeper" if address == self._me else to_checksum_address(address)
@@ -127,24 +128,79 @@ class SeatWaits:
             return Wait("timelock", f"{who} waits for its timelock, to block {max(ready):,}")
         return Wait("timelock", f"{who} waits for its timelock", max(ready))
 
-    def _seat(self, state: Rotation) -> Iterator[Wait]:
+    def _seat(self, state: Rotation) -> Wait | None:
+        """Return why this keeper is neither a member nor called, or None if it is one of these."""
         members = self._setting.members
-        if self._me in members:
-            return
-        bonds = {
-            keeper: stake for keeper, (stake, _) in bonded(self._network, self._tables).items()
-        }
+        if self._me in members or any(one.address == self._me for one in state.called):
+            return None
+        bonds = bonded(self._network, self._tables)
         if self._me not in bonds:
-            yield Wait("bond", "this keeper has no final, active bond, so it does not bid")
-            return
-        sitting = [bonds[member] for member in members if member in bonds]
-        price = seat_price(sitting, self._setting.rule_set)
+            return Wait("bond", "this keeper has no final, active bond, so it does not bid")
+        barred = {address for address, until in state.barred if until > self._tick}
+        if self._me in barred:
+            return None  # the bar is a wait of its own
+        sitting = [bonds[member][0] for member in members if member in bonds]
+        price = needed = seat_price(sitting, self._setting.rule_set)
         if len(sitting) >= max(self._rules.seats, self._network.committee_size):
-            price = max(price, min(sitting) + 1)
-        if bonds[self._me] < price:
-            needed, held = (Decimal(wei) / 10**18 for wei in (price, bonds[self._me]))
-            yield Wait("seat_price", f"a seat needs a bond of {needed:f}; this keeper has {held:f}")
-        elif self._tick < (earliest := state.since + self._rules.epoch_ticks):
-            yield Wait(
-                "epoch", "this keeper waits for a seat: the epoch lasts", self._time(earliest)
+            needed = max(price, min(sitting) + 1)
+        if bonds[self._me][0] < needed:
+            least, held = (Decimal(wei) / 10**18 for wei in (needed, bonds[self._me][0]))
+            return Wait("seat_price", f"a seat needs a bond of {least:f}; this keeper has {held:f}")
+        eligible = {
+            keeper: bond
+            for keeper, bond in bonds.items()
+            if keeper not in barred and (bond[0] >= price or keeper in members)
+        }
+        return self._obstacle(one_a_peer(eligible, members)) or self._delay(state)
+
+    def _obstacle(self, eligible: Collection[bytes]) -> Wait | None:
+        """Return why no committee with this keeper can be formed from the eligible keepers."""
+        if self._me not in eligible:
+            return Wait(
+                "peer_id",
+                "this keeper gets no seat while a member or a larger bond has the same peer id",
             )
+        size = len(self._setting.members)
+        staying = sum(member in eligible for member in self._setting.members)
+        if staying < quorum(size):
+            return Wait(
+                "committee",
+                f"the committee cannot change: {quorum(size)} of its {size} members must stay,"
+                f" and only {staying} are bonded and not barred",
+            )
+        if not faults(staying + 1):
+            return Wait(
+                "committee",
+                f"this keeper gets no seat: a committee of {staying} can never grow, because it"
+                " would not tolerate one faulty newcomer; a network needs at least 3 members to"
+                " admit another",
+            )
+        if len(eligible) < self._network.committee_size:
+            needed = self._network.committee_size
+            return Wait(
+                "bonds", f"the next committee needs {needed} keepers; {len(eligible)} are eligible"
+            )
+        return None
+
+    def _delay(self, state: Rotation) -> Wait:
+        """Return the wait of a keeper that qualifies for a seat."""
+        start = "this keeper waits for a seat"
+        if state.called:
+            return Wait("selection", f"{start} in a later committee than the next one")
+        if self._tick < (earliest := state.since + self._rules.epoch_ticks):
+            return Wait("epoch", f"{start}: the epoch lasts", self._time(earliest))
+        began = self._time(state.since)
+        chains = [
+            (spec, self._tables[spec.id])
+            for spec in self._network.chains
+            if spec.id in self._tables
+        ]
+        waits_for_coins = self._setting.rule_set >= 2 and self._network.has_coins
+        if (
+            waits_for_coins
+            and self._time(self._tick) < began + COIN_WAIT_S
+            and has_unmoved_coins(chains, began)
+        ):
+            what = f"{start}: coins must first move to the current key, at most"
+            return Wait("coins", what, began + COIN_WAIT_S)
+        return Wait("selection", f"{start}: the members have not agreed on its bond's block yet")
