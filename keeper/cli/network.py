@@ -117,9 +117,12 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
     rows["a third of the seats"] = describe_takeover(
         plan.committee_size, numbers.rotation.seats, plan.min_bond
     )
+    rows["bond value"] = network_plan.describe_bond_value(plan, timings, numbers)
     made = _descriptor(path)
     if made.exists():
         spec = descriptor.load(made)
+        deployed = Parameters.decode(spec.parameters)
+        rows["bond value"] = f"{network_plan.bond_value(deployed)}, as deployed"
         versions = trio.run(_versions, plan, spec)
         rows["contracts"] = f"{sum(len(chain.contracts) for chain in spec.chains)}, as released"
         for chain, found in versions.items():
@@ -155,6 +158,7 @@ def deploy(path: File, key: Key) -> None:
             "the network is already deployed", where=str(made), remedy="keeper network verify"
         )
     timings, numbers = _checked(plan)
+    typer.echo(f"bond value: {network_plan.describe_bond_value(plan, timings, numbers)}", err=True)
     secret, notes = read_secret(key), path.with_suffix(".begun")
     if not notes.exists():
         notes.write_text(json.dumps(trio.run(_begin, plan, BatchSender.account(secret))) + "\n")

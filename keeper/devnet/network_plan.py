@@ -16,15 +16,16 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+from keeper.bridges.known import native_symbol
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.watcher import LATEST_ROUND
+from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND
 from keeper.chain.port import Call, Level
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.files import any_figure, json_of, read_text, toml_of
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
-from keeper.common.units import PPM, ChainId, ceil_div, symbol, symbol_text
+from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, symbol_text
 from keeper.devnet.deploy import (
     FILL_FEE,
     GAP_PPM,
@@ -44,7 +45,9 @@ SLOW_COST, FAST_COST = 500_000, 20_000
 0.06 gwei at 3,000 dollars."""
 WORTH_THE_GAS = 20
 """A transfer is at least this many times its transaction's cost."""
-_OPTIONAL = {"min_bond", "payout_s", "timelock_s"}
+_OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
+_WEI_PER_UNIT_E8 = 10 ** (18 + PRICE_DECIMALS) // PPM
+"""Divided by a native token's price in 10**-8 dollars, this gives the wei worth one µUSD."""
 _SPAN = 1_000
 """The number of blocks over which the block time is measured."""
 _MARGIN_S = 120
@@ -71,6 +74,9 @@ hub = {hub}
 # min_bond = "1"
 # payout_s = 86_400
 # timelock_s = 172_800
+# Optional. The price of the hub's native token in dollars, at which bonds are valued. By default it
+# is read from this plan's feed for that token, such as the feed of ETH-USD or WETH.
+# native_usd = "3000"
 {chains}"""
 HEARTBEAT_S = 86_400
 """A feed's default heartbeat: the longest in common use."""
@@ -149,6 +155,8 @@ class NetworkPlan:
     min_bond: int = MIN_BOND_WEI
     payout_s: int = DAY_S
     timelock_s: int = Delays.lasting().timelock
+    native_e8: int = 0
+    """The price of the hub's native token in 10**-8 dollars; 0 if the plan does not state it."""
 
     @property
     def id(self) -> bytes:
@@ -161,12 +169,14 @@ class BlockTiming:
     """A chain's block time, its finality delay, and whether contracts can read block hashes.
 
     `silent_s` is the age of each feed's last update, or None if the address is not a feed.
+    `prices_e8` has the price of each feed that reports a positive one, in 10**-8 dollars.
     """
 
     block_ms: int
     final_s: int
     tells_blocks: bool = True
     silent_s: Mapping[bytes, int | None] = field(default_factory=dict)
+    prices_e8: Mapping[bytes, int] = field(default_factory=dict)
 
 
 def _address(text: object, what: str) -> bytes:
@@ -193,12 +203,15 @@ def _whole(value: object, what: str) -> int:
     return value
 
 
-def _wei(value: object) -> int:
+def _amount(raw: Mapping[str, Any], key: str, decimals: int, default: int) -> int:
+    """Return an optional decimal amount in its smallest unit."""
+    if key not in raw:
+        return default
     with suppress(ArithmeticError):
-        wei = Decimal(str(value)) * 10**18
-        if 1 <= wei < 2**96 and wei == int(wei):
-            return int(wei)
-    raise ValueError(f'min_bond {value!r} is not a positive amount like "0.5"')
+        units = Decimal(str(raw[key])) * 10**decimals
+        if 1 <= units < 2**96 and units == int(units):
+            return int(units)
+    raise ValueError(f'{key} {raw[key]!r} is not a positive amount like "0.5"')
 
 
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
@@ -247,7 +260,8 @@ def read(path: Path) -> NetworkPlan:
     """
     try:
         raw = toml_of(read_text(path))
-        known = {field.name for field in dataclasses.fields(NetworkPlan)} - {"folder"}
+        known = {field.name for field in dataclasses.fields(NetworkPlan)}
+        known -= {"folder", "native_e8"}
         if unexpected := (set(raw) ^ known) - _OPTIONAL:
             odd = min(unexpected)
             raise ValueError(f"{odd!r} is {'unknown' if odd in raw else 'missing'}")
@@ -260,9 +274,10 @@ def read(path: Path) -> NetworkPlan:
             ChainId(int(raw["hub"])),
             tuple(sorted(chains, key=lambda one: one.id)),
             path.parent,
-            _wei(raw["min_bond"]) if "min_bond" in raw else MIN_BOND_WEI,
+            _amount(raw, "min_bond", 18, MIN_BOND_WEI),
             _whole(raw.get("payout_s", DAY_S), "payout_s"),
             _whole(raw.get("timelock_s", Delays.lasting().timelock), "timelock_s"),
+            _amount(raw, "native_usd", PRICE_DECIMALS, 0),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError("payout_s is at least one tick, and timelock_s from 1 s to 7 days")
@@ -298,16 +313,23 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
     tells = await _tells_blocks(chain, int(old.ref.number), old.ref.hash)
-    rounds = (
-        await chain.calls([Call(feed, LATEST_ROUND) for feed in feeds], head.ref) if feeds else ()
-    )
+    reads = [Call(feed, view) for feed in feeds for view in (LATEST_ROUND, DECIMALS)]
+    answers = await chain.calls(reads, head.ref) if feeds else ()
+    rounds, scales = answers[::2], answers[1::2]
     silent_s = {
         feed: head.timestamp - int.from_bytes(one.output[96:128], "big")
         if one.ok and len(one.output) == 160
         else None
         for feed, one in zip(feeds, rounds, strict=True)
     }
-    return BlockTiming(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s)
+    prices = {
+        feed: price
+        for feed, one, scale in zip(feeds, rounds, scales, strict=True)
+        if silent_s[feed] is not None and scale.ok and len(scale.output) == 32
+        for answer in (int.from_bytes(one.output[32:64], "big", signed=True),)
+        if (price := answer * 10**PRICE_DECIMALS // 10 ** scale.output[31]) > 0
+    }
+    return BlockTiming(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s, prices)
 
 
 async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool:
@@ -377,7 +399,7 @@ def main_set(base: Parameters, paces: Mapping[ChainId, BlockTiming]) -> Paramete
 def _with_costs(
     base: Parameters, plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]
 ) -> Parameters:
-    """Return a set with the plan's payout period, and with minimums that are worth the gas."""
+    """Return a set with the plan's payout period, bond value, and minimums worth the gas."""
     costs = {
         chain.id: chain.transaction_cost
         or (SLOW_COST if paces[chain.id].block_ms >= SLOW_BLOCK_MS else FAST_COST)
@@ -392,11 +414,54 @@ def _with_costs(
         for one in base.margin.chains
     )
     reward_ticks = 1000 * plan.payout_s // plan.tick_ms
+    price = native_price(plan, paces)
+    per_unit = ceil_div(_WEI_PER_UNIT_E8, price) if price else base.competition.bond_per_unit
     return dataclasses.replace(
         base,
         margin=dataclasses.replace(base.margin, chains=chains),
-        competition=dataclasses.replace(base.competition, reward_ticks=reward_ticks),
+        competition=dataclasses.replace(
+            base.competition, reward_ticks=reward_ticks, bond_per_unit=per_unit
+        ),
     )
+
+
+def native_price(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> int:
+    """Return the price of the hub's native token in 10**-8 dollars, or 0 if the plan has none.
+
+    A hub that is not built in is taken to use ether, as in a keeper's settings. Of several feeds
+    the lowest price counts, so that no bond is overvalued.
+    """
+    name = native_symbol(plan.hub) or "ETH"
+    prices = [
+        paces[chain.id].prices_e8.get(feed, 0)
+        for chain in plan.chains
+        for feed in (
+            *(one.feed for one in chain.tokens if one.symbol == f"W{name}"),
+            *(one.feed for one in chain.markets if one.symbol == symbol(f"{name}-USD")),
+        )
+    ]
+    return plan.native_e8 or min(filter(None, prices), default=0)
+
+
+def describe_bond_value(
+    plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming], numbers: Parameters
+) -> str:
+    """Return the price at which a parameter set values bonds, and the source of that price."""
+    if plan.set != "main":
+        source = "the set's bond_per_unit"
+    elif plan.native_e8:
+        source = "native_usd"
+    elif native_price(plan, paces):
+        source = "the plan's feed"
+    else:
+        source = "an assumption, because the plan has no feed for it: set native_usd"
+    return f"{bond_value(numbers)}, from {source}"
+
+
+def bond_value(numbers: Parameters) -> str:
+    """Return the price at which a parameter set values bonds."""
+    dollars = 10**18 / PPM / numbers.competition.bond_per_unit
+    return f"${dollars:,.6g} for one native token of the hub"
 
 
 def faults(
@@ -404,6 +469,9 @@ def faults(
 ) -> Iterator[str]:
     """Yield each reason why the plan cannot work, with the two conflicting values."""
     limits, clearing = numbers.breakers, numbers.clearing
+    native = native_symbol(plan.hub)
+    if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, paces):
+        yield f"bonds are in {native}, for which the plan has no feed: set native_usd to its price"
     for chain in plan.chains:
         pace = paces[chain.id]
         where = f"chain {chain.id}"

@@ -18,6 +18,7 @@ from keeper.contracts.records.committee import committee_of
 from keeper.devnet.chains import Anvil
 from keeper.node.epoch.ceremony import terms_of
 from keeper.settings import network
+from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from p2p.identity import peer_id_text
 from p2p.types import Member
@@ -113,6 +114,7 @@ async def test_a_network_is_made_of_one_file(
         spec = network.load(tmp_path / "mine.json")
         assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [HUB, VENUE])
         assert spec.chain(spec.hub).contract("Bonds")
+        assert Parameters.decode(spec.parameters).competition.bond_per_unit == 10**12, "ether at $1"
         assert [feed.heartbeat_s for feed in spec.chains[1].feeds] == [3_600, 86_400]
         assert [feed.market for feed in spec.chains[1].feeds] == [symbol("ETH-USD"), symbol("USDC")]
         assert "as released" in await invoke("verify", str(file))

@@ -1,0 +1,54 @@
+"""The main parameter set values bonds at the price of the hub's native token."""
+
+import pytest
+
+from keeper.common.errors import ConfigError
+from keeper.devnet import network_plan
+from keeper.devnet.network_plan import BlockTiming
+
+FEED = b"\2" * 20
+ETHEREUM, POLYGON = 1, 137
+
+
+def planned(folder, hub, token, extra=""):
+    """Return the wei per µUSD, its description and the faults, with a feed at $4,000."""
+    (folder / "plan").write_text(
+        f'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = {hub}\n{extra}\n'
+        f'[chains.{hub}]\nrpc = ["/ipc"]\n[chains.{hub}.tokens]\n'
+        f'{token} = {{ address = "0x{"01" * 20}", feed = "0x{FEED.hex()}" }}\n'
+    )
+    plan = network_plan.read(folder / "plan")
+    timings = {hub: BlockTiming(2_000, 60, prices_e8={FEED: 4_000 * 10**8})}
+    numbers = network_plan.parameters(plan, timings)
+    return (
+        numbers.competition.bond_per_unit,
+        network_plan.describe_bond_value(plan, timings, numbers),
+        list(network_plan.faults(plan, timings, numbers)),
+    )
+
+
+@pytest.mark.parametrize(
+    ("hub", "token", "extra", "wei", "price", "source"),
+    [
+        (ETHEREUM, "WETH", "", 250_000_000, "$4,000 ", "the plan's feed"),
+        (ETHEREUM, "WETH", 'native_usd = "2000"', 500_000_000, "$2,000 ", "native_usd"),
+        (ETHEREUM, "USDC", "", 400_000_000, "$2,500 ", "an assumption"),
+        (POLYGON, "WETH", "native_usd = 0.25", 4 * 10**12, "$0.25 ", "native_usd"),
+    ],
+)
+def test_the_price_comes_from_the_plan_or_its_feed(tmp_path, hub, token, extra, wei, price, source):
+    per_unit, text, faults = planned(tmp_path, hub, token, extra)
+    assert (per_unit, faults) == (wei, [])
+    assert text.startswith(price)
+    assert source in text
+
+
+def test_another_native_token_is_never_valued_as_ether(tmp_path):
+    (fault,) = planned(tmp_path, POLYGON, "WETH")[2]
+    assert "bonds are in POL" in fault
+
+
+@pytest.mark.parametrize("value", ["0", "-1", '"much"', "nan", "true"])
+def test_an_invalid_price_is_named(tmp_path, value):
+    with pytest.raises(ConfigError, match="native_usd"):
+        planned(tmp_path, ETHEREUM, "WETH", f"native_usd = {value}")
