@@ -8,6 +8,7 @@ round: open tasks are looked up on the chain before anything is sent again.
 """
 
 import math
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import count
@@ -112,6 +113,8 @@ class SenderWorker:
         self._seen: tuple[BlockRef, BlockRef, Mapping[bytes, TaskState]] | None = None
         self._accepted: set[bytes] = set()
         """Transactions whose last broadcast succeeded and that are not mined."""
+        self._refusal = ""
+        """Why broadcasts have failed since the last accepted one, without the numbers."""
         self._foreign = -1, 0
         """A pending nonce above ours, and the block at which it was first seen."""
 
@@ -148,6 +151,14 @@ class SenderWorker:
         if self.trouble != str(fault):
             self.trouble = str(fault)
             log.warning("lane_waits", chain=self.chain.id, lane=self.lane.value, error=self.trouble)
+
+    def _refused(self, fault: RemoteFault) -> None:
+        """Count a failed broadcast, and log its cause once. A lack of gas can last for days."""
+        cause = re.sub(r"0x\w+|\d+", "", str(fault))
+        if cause == self._refusal:
+            self.trouble = str(fault)
+        self._refusal = cause
+        self._fault(fault)
 
     async def _open_tasks(self) -> list[LedgerTask]:
         tasks = await trio.to_thread.run_sync(self.ledger.open_tasks, self.chain.id, self.lane)
@@ -270,8 +281,9 @@ class SenderWorker:
                 await self.chain.submit(attempt.raw)
         except RemoteFault as fault:
             self._accepted.discard(attempt.hash)
-            self._fault(fault)
+            self._refused(fault)
             return
+        self._refusal = ""
         self._accepted.add(attempt.hash)
         if fresh:
             outcome = task.outcome  # why a nonce was released is kept during its cancellation

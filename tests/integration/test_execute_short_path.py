@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.reads import read
@@ -67,3 +68,19 @@ async def test_a_commands_pending_transaction_keeps_its_nonce(anvil_binary, monk
         await anvil.mine()
         assert (await until(executor, FIRST, TaskState.SENT)).nonce == 1
         assert await anvil.rpc.call("eth_getTransactionReceipt", [command])
+
+
+async def test_a_lack_of_gas_is_logged_once_and_ends_with_a_deposit(anvil_binary, monkeypatch):  # noqa: F811
+    async with running(anvil_binary, monkeypatch) as (anvil, provider, _, executor, nursery):
+        account = "0x" + executor.address(CHAIN, SenderRole.URGENT).hex()
+        await anvil.rpc.call("anvil_setBalance", [account, "0x0"])
+        with capture_logs() as logs:
+            nursery.start_soon(executor.submit, FIRST)
+            while provider.meter.calls["eth_sendRawTransaction"] < 4:
+                await anvil.mine()
+                await trio.sleep(0.05)
+        (warning,) = [row for row in logs if row["log_level"] == "warning"]
+        assert "insufficient funds" in warning["error"].lower()
+        await anvil.rpc.call("anvil_setBalance", [account, hex(10**18)])
+        await anvil.mine()
+        await until(executor, FIRST, TaskState.SENT)

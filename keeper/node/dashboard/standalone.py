@@ -14,7 +14,7 @@ from keeper.node.dashboard.formatting import chain_name, count, dollars, sentenc
 from keeper.node.dashboard.receipts import book, tell_act
 from keeper.node.dashboard.venues import bids_say, venue_rows
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
-from keeper.node.monitoring.gas_balance import STANDALONE_EVERY_S, GasBalanceMonitor
+from keeper.node.monitoring.gas_balance import CLOCK_EVERY_S, LIQUIDATOR_EVERY_S, GasBalanceMonitor
 from keeper.node.monitoring.network_checks import machine, unread, unworked
 from keeper.policy_runtime.venue.runner import NOT_SENT
 from keeper.settings.config import Config
@@ -60,7 +60,7 @@ class StandaloneDashboard:
         # The guard reads its own gas with its other balances, so only liquidators are polled here.
         polled = {chain: chains[chain] for chain in liquidator_chains(config) if chain in chains}
         self._gas_balances = GasBalanceMonitor(
-            polled, paying, time.time, unsigned, STANDALONE_EVERY_S
+            polled, paying, time.time, unsigned, LIQUIDATOR_EVERY_S if paying else CLOCK_EVERY_S
         )
         self._money = Earnings(event_log, ledger, self._gas_balances, coin_price)
         self._event_log = event_log

@@ -17,8 +17,10 @@ from keeper.node.monitoring.alerts import Alert, Remedy
 
 EVERY_S = 12.0
 """The time between two reads of a network member. Each read is one billed call per chain."""
-STANDALONE_EVERY_S = 900.0
-"""A standalone keeper has a budget of 1,000 calls a day on a chain that only holds funds."""
+LIQUIDATOR_EVERY_S = 15.0
+"""The interval of a live standalone liquidator: 5,760 of its 150,000 calls a day."""
+CLOCK_EVERY_S = 900.0
+"""The interval of a standalone keeper that sends nothing, and so only checks its clock."""
 AGAIN_S = 5.0
 """The first interval while there is an alert. It then grows, because an alert can last for days."""
 _FEES_S = 4 * 3600

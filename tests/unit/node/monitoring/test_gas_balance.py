@@ -8,7 +8,7 @@ import trio
 
 from keeper.chain.port import Fees
 from keeper.common.units import ChainId, Wei
-from keeper.node.monitoring.gas_balance import GasBalanceMonitor
+from keeper.node.monitoring.gas_balance import LIQUIDATOR_EVERY_S, GasBalanceMonitor
 
 BASE = ChainId(8453)
 
@@ -59,3 +59,17 @@ async def test_gas_is_reported_in_the_chains_native_token(
     chains: Any = {BASE: Chain(wei)}
     told = await looked(GasBalanceMonitor(chains, {"urgent": b"\1" * 20}, lambda: 100.0))
     assert told == [(kind, f"the urgent account has {why}") for kind, why in found]
+
+
+async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_clock):
+    chain = Chain(10**18)
+    senders = {"urgent": b"\1" * 20}
+    monitor = GasBalanceMonitor({BASE: chain}, senders, lambda: 100.0, every_s=LIQUIDATOR_EVERY_S)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(monitor.run)
+        for wei, alerts in ((0, ["gas"]), (10**18, [])):
+            await trio.sleep(3_601)
+            chain.wei = wei
+            await trio.sleep(16)
+            assert [alert.kind for alert in monitor.troubles()] == alerts
+        nursery.cancel_scope.cancel()
