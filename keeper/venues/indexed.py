@@ -63,6 +63,8 @@ class IndexedVenue(ABC):
         """Whether the last view came from the book alone."""
         self.gas_units = gas_units
         """The gas of one liquidation with its sale: an assumption until one has been simulated."""
+        self.separate_gas_units = 0
+        """The gas of the last liquidation and sale that were mined separately; 0 if none was."""
         self.gas_cost_uusd = 0
         self.helper = Helper()
         self._tasks = OpenTasks(place)
@@ -108,7 +110,7 @@ class IndexedVenue(ABC):
 
     @abstractmethod
     async def _read_prices(self, reader: BlockReader) -> None:
-        """Read what can change health factors from one block to the next."""
+        """Read what can change health factors from one block to the next, and the helper."""
 
     @abstractmethod
     async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
@@ -262,8 +264,11 @@ class IndexedVenue(ABC):
         estimate, _ = await gather([fees, terms])
         self._fees = reader.head, estimate
 
-    async def _read_helper(self, reader: BlockReader) -> None:
-        self.helper = Helper.of(await reader(Helper.reads()))
+    def _set_helper(self, responses: Sequence[bytes]) -> None:
+        """Take the responses to `Helper.reads`, which are part of each block's read of prices."""
+        helper = Helper.of(responses)
+        if helper != self.helper:  # positions that waited for it are candidates again at once
+            self.helper, self._selector = helper, CandidateSelector()
         if self._sales is not None:
             self._sales.sandbox = not self.helper.outdated and (self.shadow or bool(self.helper))
 
@@ -308,10 +313,20 @@ class IndexedVenue(ABC):
         sandbox, amount = close_contract.sandbox_address(sender), counted(steps[1], "amount")
         return await self._sales.swaps(_pair(steps[1]), amount, sandbox, sender)
 
+    def note_gas(self, gas_used: int) -> None:
+        """Learn the gas of an act's single call from its simulation or its receipt."""
+        # One expensive route or token must not make every other position look small.
+        self.gas_units = min(gas_used, self.gas_units * 5 // 4)
+
+    def note_separate_gas(self, gas_used: int) -> None:
+        """Learn the gas of a liquidation and its separate sale from their receipts."""
+        known = self.separate_gas_units
+        self.separate_gas_units = min(gas_used, known * 5 // 4) if known else gas_used
+
     def note_simulation(self, steps: Sequence[Step], gas_used: int | None) -> None:
         """Learn from the simulation of an act's single call; None means that it failed."""
-        if gas_used:  # one expensive route or token must not make every other position look small
-            self.gas_units = min(gas_used, self.gas_units * 5 // 4)
+        if gas_used:
+            self.note_gas(gas_used)
         if self._sales is not None and len(steps) > 1:
             self._sales.note_result(_pair(steps[1]), succeeded=gas_used is not None)
 

@@ -17,7 +17,7 @@ from keeper.settings import config, template
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
-from keeper.venues.aave_v3.venue import AaveVenue
+from keeper.venues.aave_v3.venue import ASSUMED_GAS, AaveVenue
 from policies.api import Act, plan_of
 from policies.liquidation import Liquidation, LiquidationConfig
 from tests.support.anvil import anvil_binary
@@ -145,6 +145,7 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
         await node.tell(update(made.feed.address, [NEW * E8] * 5))
         await keeper.mine_until(lambda: bool(ahead.ended["won"]))
         assert ahead.ended == {"sent": 2, "lost": 1, "won": 1}
+        assert 300_000 < desk.venue.gas_units != ASSUMED_GAS, "the receipt prices the next bid"
         paid = await count("eth_getBalance", maker) - before
         assert paid > ETHER // 20, "nine tenths of some hundred dollars"
         assert 0 < ahead.realised < 200 * USD

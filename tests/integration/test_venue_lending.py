@@ -16,6 +16,7 @@ from keeper.devnet.morpho import deploy_morpho
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from policies.api import Act, Skip
+from policies.records.format import Received
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD
 from tests.support.venue_runner import CHAIN, Keeper, keeper_at
@@ -319,6 +320,8 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
             assert desk.ended == {"succeeded": 1}
             assert desk.realised > 0
             assert "sold" not in desk.status()["trouble"]
+            used = sum(entry.gas_used for entry in keeper.entries if isinstance(entry, Received))
+            assert desk.venue.separate_gas_units == used > 0, "receipts price the next task"
         assert await made.weth.call("balanceOf", me) == 0
         assert sold[-1] == 2
 
@@ -410,10 +413,21 @@ async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Pat
             assert desk.predicted > 100 * USD, "shadow mode says what it would have earned"
             assert "deploy-helper" in desk.status()["notes"], "and what is missing"
             assert not desk.status()["trouble"], "a keeper that does all it should is ready"
-        await keeper.helper()
         async with keeper.desk(section) as desk:
+            await keeper.mine_until(lambda: "deploy-helper" in desk.status()["trouble"])
+            await keeper.helper()
             await keeper.mine_until(lambda: bool(desk.ended))
             assert desk.ended == {"succeeded": 1}, desk.status()
             assert within(desk.realised, desk.predicted), desk.status()
         assert await made.usdc.call("balanceOf", shop.people[6]) > 100 * USD
         assert (await blue.blue.call("position", blue.id, user))[1] < 16_500 * USD * 10**6
+
+
+async def test_a_new_helper_is_noticed_in_its_own_block(anvil_binary: Path) -> None:
+    async with keeper_at(anvil_binary) as keeper:
+        venue = await keeper.venue()
+        await venue.view((), await keeper.chain.head())
+        assert "deploy-helper" in venue.lacks
+        await keeper.helper()
+        await venue.view((), await keeper.chain.head())
+        assert not venue.lacks

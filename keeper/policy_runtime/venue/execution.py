@@ -292,6 +292,8 @@ class _Work:
         if self._live:
             self.acts.end(plan.task)
         kept = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
+        if isinstance(self.venue, IndexedVenue) and len(receipts) == len(plan.steps):
+            self.venue.note_separate_gas(sum(receipt.gas_used for receipt in receipts))
         result = ActResult(plan.task, tuple(outcomes), (), self.begun.act.profit, 0)
         return self._counted(result, receipts, kept=kept)
 

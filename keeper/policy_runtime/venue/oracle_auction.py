@@ -238,6 +238,7 @@ class OracleAuctionBidder:
         """Count the profit of a mined bid. A reverted one paid only for gas."""
         earned = profit([receipt], sender, self._venue.coins).usd_e6
         if receipt.succeeded:
+            self._venue.note_gas(receipt.gas_used)  # a bid cannot be simulated before its price
             earned -= ceil_div(bid.tip * coin_price_of(self._venue), MICRO_PER_WEI)
         status = "won" if receipt.succeeded else "reverted"
         self.ended[status] += 1

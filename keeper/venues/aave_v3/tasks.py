@@ -15,7 +15,7 @@ UNLIMITED = 2**120
 MARGIN_PPM = 2_000
 """Added when a whole debt is repaid, for the interest until the call is mined."""
 TWO_STEP_GAS = 410_000
-"""The measured gas of a liquidation and a separate sale, which cannot be simulated together."""
+"""The gas of a liquidation and a separate sale under Osaka, used until receipts measure it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +27,14 @@ class TaskBuilder:
         deferred: decides when aTokens are taken.
         atomic: whether liquidation and sale are one call of the helper contract.
         gas_units: the gas of that call.
+        separate_gas_units: the measured gas of a liquidation and a separate sale, or 0.
     """
 
     state: PoolState
     deferred: DeferredSales
     atomic: bool
     gas_units: int
+    separate_gas_units: int = 0
 
     def takes_shares(self, borrower: Borrower) -> bool:
         """Return whether the borrower is liquidated for aTokens, which are sold later."""
@@ -90,7 +92,7 @@ class TaskBuilder:
             tuple(terms),
             0,
             0,
-            self.gas_units if uses_loan else TWO_STEP_GAS,
+            self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
             Wide(self._min_left(debt)),
             loan=Wide(lent),
             loan_ppm=premium,

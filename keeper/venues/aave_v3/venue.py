@@ -8,7 +8,6 @@ from its own funds and sells in a second transaction.
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
-from functools import partial
 
 import numpy as np
 
@@ -100,7 +99,7 @@ class AaveVenue(IndexedVenue):
         state = self._state
         lends = any(r.lends for r in state.market.reserves) or any(state.free.values())
         atomic = self._sales is not None and (bool(self.helper) or (self.shadow and lends))
-        return TaskBuilder(state, self._deferred, atomic, self.gas_units)
+        return TaskBuilder(state, self._deferred, atomic, self.gas_units, self.separate_gas_units)
 
     @property
     def _coin_price(self) -> int:
@@ -149,10 +148,16 @@ class AaveVenue(IndexedVenue):
         return {key for key in keys if len(key) != 20}
 
     async def _read_prices(self, reader: BlockReader) -> None:
-        await self._pool.read_prices(reader)
+        async def helper() -> None:
+            self._set_helper(await reader(close_contract.Helper.reads()))
+
+        async def prices() -> None:
+            await self._pool.read_prices(reader)
+
+        await gather([prices, helper])
 
     async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
-        await gather([partial(self._pool.read_terms, reader), partial(self._read_helper, reader)])
+        await self._pool.read_terms(reader)
 
     def _unit_values(self) -> Mapping[int, UnitValue]:
         return self._pool.unit_values(self._state)

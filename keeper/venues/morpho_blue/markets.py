@@ -139,19 +139,24 @@ class MarketTable:
                 self.markets.setdefault(each, Market(params, terms.get(each)))
         self.invalid |= set(new) - self.markets.keys()
 
-    async def read_prices(self, reader: BlockReader) -> None:
-        """Read the oracles of the watched markets, and everything about markets that are new."""
+    async def read_prices(self, reader: BlockReader, extra: Sequence[Read] = ()) -> list[bytes]:
+        """Read the oracles of the watched markets, and everything about markets that are new.
+
+        The views in `extra` share the oracles' billed call. Their first words are returned.
+        """
         await self.learn(self.offsets, reader)
         if new := [each for each in self.offsets if self._is_unread(each)]:
             await self.read_all(reader, new)
         watched = [market for market in self.markets.values() if market.watched]
         reads = [market.price_read for market in watched]
         coin = price_read(self._contracts.oracle, self._contracts.coin)
-        *prices, dollars = await _untrusted(reader, [*reads, coin])
+        found = await _untrusted(reader, [*extra, *reads, coin])
+        *prices, dollars = found[len(extra) :]
         self.dollars[self._contracts.coin] = bounded_price(dollars)
         for market, data in zip(watched, prices, strict=True):
             market.price = data
             self._check(market, reader.head.timestamp)
+        return found[: len(extra)]
 
     def _is_unread(self, market_id: bytes) -> bool:
         market = self.markets.get(market_id)

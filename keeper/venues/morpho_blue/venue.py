@@ -7,9 +7,7 @@ no flash loan. It does need the helper contract.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 
-from keeper.chain.concurrent import gather
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Chain, Header, Log, Receipt
 from keeper.common.abi import word
@@ -195,13 +193,13 @@ class MorphoVenue(IndexedVenue):
         return set(keys) - positions.keys()
 
     async def _read_prices(self, reader: BlockReader) -> None:
-        await self._table.read_prices(reader)
+        self._set_helper(await self._table.read_prices(reader, close_contract.Helper.reads()))
 
     async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
-        terms = partial(self._table.read_all, reader)
-        if keys is not None:
-            terms = partial(self._table.read_totals, reader, {key[:-20] for key in keys})
-        await gather([terms, partial(self._read_helper, reader)])
+        if keys is None:
+            await self._table.read_all(reader)
+        else:
+            await self._table.read_totals(reader, {key[:-20] for key in keys})
 
     def _unit_values(self) -> Mapping[int, UnitValue]:
         return self._table.unit_values()
