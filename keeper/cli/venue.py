@@ -19,6 +19,7 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call as Read
+from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import (
@@ -212,9 +213,23 @@ app.command(name="import")(import_borrowers)
 app.command(name="export")(export_borrowers)
 
 
+def _parse_chain(text: str) -> int:
+    chain = chain_id(text)
+    if chain is None:
+        raise typer.BadParameter(f"{text!r} is neither a chain id nor a known name, such as base")
+    return chain
+
+
 @app.command(name="deploy-helper")
 def deploy_helper(
-    chain: Annotated[int, typer.Option(help="The chain id. One deployment serves every keeper.")],
+    chain: Annotated[
+        int,
+        typer.Option(
+            parser=_parse_chain,
+            metavar="CHAIN",
+            help="The chain's name or id. One deployment serves every keeper.",
+        ),
+    ],
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:

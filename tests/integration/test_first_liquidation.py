@@ -20,8 +20,8 @@ PAGE = (ROOT / "docs/tutorials/first-liquidation.md").read_text(encoding="utf-8"
 
 async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, monkeypatch):
     commands = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
-    init, add, run, status, report, export, deploy, go_live, run_again, withdraw = commands
-    assert run == run_again == "keeper run --home ~/keeper"
+    init, add, run, status, report, export, deploy, go_live, withdraw = commands
+    assert run == "keeper run --home ~/keeper"
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
         made, anvil = user.made, user.made.shop.anvil
@@ -73,11 +73,11 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
                 while "gas" not in dict((await keeper.status())["health"]["reasons"]):
                     await anvil.mine()
                     await trio.sleep(0.1)
-            await keeper.stop()
 
             await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
+            assert "neither a chain id" in await user.types(deploy + "e", fails=True)
             await user.types(deploy)
-            await keeper.start()
+            await until(lambda venue: venue.get("notes") == "")
             await made.fall(1_790)
             await until(lambda venue: venue.get("acts", {}).get("succeeded"))
         finally:
