@@ -322,3 +322,76 @@ def test_a_sandbox_runs_only_its_owners_swaps(scene: Scene) -> None:
         data = scene.close.load_swaps.prepare_calldata(owner, [sale(scene, other)])
         done = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
         assert b"not the caller's sandbox" in done.output
+
+
+def calls_of(computation: Any) -> Iterator[Any]:
+    """Yield the messages of a transaction at every depth."""
+    yield computation.msg
+    for child in computation.children:
+        yield from calls_of(child)
+
+
+def test_a_swap_is_called_only_by_the_sandbox(scene: Scene) -> None:
+    swapped(scene, [sale(scene, scene.me)])
+    router, close = (bytes.fromhex(each.address[2:]) for each in (scene.router, scene.close))
+    messages = list(calls_of(scene.close._computation))
+    callers = {"0x" + message.sender.hex() for message in messages if message.to == router}
+    assert callers == {sandbox_of(scene, scene.me)}
+    run_as_close = {m.code_address for m in messages if m.storage_address == close}
+    assert run_as_close == {close}, "the delegate call runs no other contract's code"
+
+
+def test_swaps_cannot_reach_the_own_funds_that_close_holds(scene: Scene) -> None:
+    close, debt, nowhere = scene.close, scene.debt, ("0x" + "00" * 20, False, b"")
+    debt.mint(scene.me, 1_000 * USD)
+    debt.approve(close.address, 2**256 - 1, sender=scene.me)
+    job = (scene.pool.address, scene.me, debt.address, scene.collateral.address, 1_000 * USD)
+    action = close.close.prepare_calldata(job, nowhere, scene.lender.address, 0, 0)
+    empty_job = (scene.pool.address, scene.me, debt.address, debt.address, 0)
+    version = close.version.prepare_calldata()
+
+    def run(data: bytes) -> int:
+        """Call `Close` from the sandbox, while `Close` holds the half that the pool left."""
+        first = (debt.address, close.address, close.address, 0, data)
+        return int(close.with_swaps([first, sale(scene, scene.me)], action, sender=scene.me))
+
+    for data in (
+        close.close.prepare_calldata(empty_job, nowhere, scene.lender.address, 0, 0),
+        close.redeem.prepare_calldata(empty_job, debt.address, nowhere, 0),
+        close.with_swaps.prepare_calldata([], version),
+        close.load_swaps.prepare_calldata(scene.me, []),
+        close.run_swaps.prepare_calldata(debt.address),
+        close.executeOperation.prepare_calldata(debt.address, USD, 0, scene.me, b""),
+        close.onMorphoFlashLoan.prepare_calldata(USD, b""),
+        close.onMorphoLiquidate.prepare_calldata(USD, b""),
+        close.onPreLiquidate.prepare_calldata(USD, b""),
+    ):
+        with pytest.raises(boa.BoaError):
+            run(data)
+        to_close = [m for m in calls_of(close._computation) if bytes(m.data) == data]
+        assert list(calls_of(close._computation))[-1] is to_close[-1], "it failed at its entry"
+    assert run(version) == 25 * USD, "the control"
+    assert debt.balanceOf(scene.me) == 1_025 * USD
+
+
+def test_a_lender_cannot_redirect_a_sale_to_its_own_sandbox(scene: Scene) -> None:
+    lender = scene.lender.address
+    nested = scene.close.with_swaps.prepare_calldata([], scene.close.version.prepare_calldata())
+    scene.lender.lie(0, False, nested)
+    assert scene.call() == 25 * USD
+    assert boa.env.get_code(sandbox_of(scene, lender)), "the nested call ran"
+    assert scene.collateral.balanceOf(sandbox_of(scene, lender)) == 0
+    with boa.reverts("close: swaps are already running"):
+        swapped(scene, [sale(scene, scene.me)])
+
+
+def test_a_sandboxs_delegate_call_accepts_no_swaps_from_another_caller(scene: Scene) -> None:
+    other, close = boa.env.generate_address("other"), scene.close
+    swapped(scene, [sale(scene, scene.me)])
+    for action in (
+        close.load_swaps.prepare_calldata(scene.me, [sale(scene, other)]),
+        close.run_swaps.prepare_calldata(scene.debt.address),
+    ):
+        data = close.with_swaps.prepare_calldata([], action)
+        done = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
+        assert b"not the caller's sandbox" in done.output
