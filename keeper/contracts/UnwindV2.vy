@@ -12,6 +12,9 @@
     rises, and all uses of the order together repay at most `maxAmount`. The order is kept in transient storage so
     that a callee cannot change it. The contract has no owner, keeps no tokens and leaves no allowance.
 
+    An order with a `maxSold` is a hedge order. Once the account has no debt, it may sell further collateral at the
+    same price limit, and the proceeds go to the owner. All its uses together sell at most `maxSold`.
+
     An order is valid while its nonce is at least the owner's. Using an order cancels those with a lower nonce.
 """
 from ethereum.ercs import IERC20
@@ -71,10 +74,11 @@ struct Order:
     owner: address
     collateral: address
     debt: address
-    below: uint256  # the order applies only below this health factor; 10**18 is 1.0
+    below: uint256  # the order applies only below this health factor; 10**18 is 1.0, and the maximum is no limit
     above: uint256  # the health factor must not end above this
     slip: uint256  # basis points that the collateral may cost above the oracle price
     maxAmount: uint256  # of the debt token, over all uses of the order
+    maxSold: uint256  # of the collateral, over all uses; zero sets no such limit and allows no sale beyond the debt
     allowFull: bool  # whether the account's whole debt may be repaid, regardless of `above`
     executor: address  # the only account that may use the order; zero allows any
     nonce: uint256
@@ -91,6 +95,7 @@ event Unwound:
     debt: indexed(address)
     repaid: uint256
     sold: uint256
+    surplus: uint256
     actor: address
 
 event Cancelled:
@@ -98,7 +103,7 @@ event Cancelled:
     nonce: uint256
 
 ORDER: constant(bytes32) = keccak256(
-    "Order(address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip,uint256 maxAmount,bool allowFull,address executor,uint256 nonce,uint256 until)"
+    "Order(address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip,uint256 maxAmount,uint256 maxSold,bool allowFull,address executor,uint256 nonce,uint256 until)"
 )
 DOMAIN: constant(bytes32) = keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)")
 VALID: constant(bytes4) = 0x1626ba7e  # ERC-1271
@@ -112,11 +117,13 @@ POOL: immutable(address)
 
 nonces: public(HashMap[address, uint256])
 repaid: public(HashMap[bytes32, uint256])  # by the order's EIP-712 digest
+total_sold: HashMap[bytes32, uint256]  # the same, for hedge orders
 
 lender: transient(address)  # the account that may call back, once
 order: transient(Order)
 route: transient(Route)
 amount: transient(uint256)  # of the debt token
+surplus: transient(uint256)  # the part of `amount` that exceeds the debt
 max_sold: transient(uint256)
 sold: transient(uint256)
 
@@ -151,6 +158,24 @@ def remaining(order: Order, signature: Bytes[2048]) -> uint256:
 
 
 @external
+@view
+def sellable(order: Order) -> uint256:
+    """
+    @notice Return how much collateral a hedge order may still sell.
+    """
+    return order.maxSold - self.total_sold[self._digest(order)]
+
+
+@external
+@view
+def price(token: address) -> uint256:
+    """
+    @notice Return a token's price at the pool's oracle.
+    """
+    return staticcall self._oracle().getAssetPrice(token)
+
+
+@external
 def cancel():
     """
     @notice Cancel every order that the caller has signed.
@@ -164,6 +189,7 @@ def cancel():
 def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, permit: Bytes[224]) -> (uint256, uint256):
     """
     @notice Repay `amount` of the owner's debt, or all of it if it is less, with the owner's collateral.
+    @param amount With a hedge order, the part that exceeds the debt is paid to the owner. The maximum means the debt.
     @param signature The owner's (EIP-712, or ERC-1271 for a contract). It is not read if the owner calls.
     @param permit Empty, or the encoded arguments of the aToken's `permit`.
     @return The debt repaid and the collateral sold.
@@ -174,11 +200,13 @@ def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, 
         assert order.executor in [empty(address), msg.sender], "unwind: wrong executor"
         assert self._signed(order.owner, digest, signature), "unwind: invalid signature"
     before: uint256 = self._health(order.owner)
-    assert before < order.below, "unwind: healthy"
+    assert before < order.below or order.below == max_value(uint256), "unwind: healthy"
     debt_token: address = (staticcall Aave(POOL).getReserveData(order.debt)).variable_debt_token
-    self.amount = min(amount, staticcall IERC20(debt_token).balanceOf(order.owner))
+    repaid: uint256 = min(amount, staticcall IERC20(debt_token).balanceOf(order.owner))
+    self.amount = amount if order.maxSold != 0 and amount != max_value(uint256) else repaid
+    self.surplus = self.amount - repaid
     assert self.amount != 0, "unwind: no such debt"
-    self.repaid[digest] += self.amount
+    self.repaid[digest] += repaid
     assert self.repaid[digest] <= order.maxAmount, "unwind: maximum amount exceeded"
     self.nonces[order.owner] = order.nonce
     if len(permit) != 0:
@@ -202,12 +230,24 @@ def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, 
         extcall Aave(POOL).flashLoanSimple(self, order.debt, self.amount, b"", 0)
     assert self.lender == empty(address), "unwind: no callback"
     after: uint256 = self._health(order.owner)
-    assert after > before, "unwind: health factor did not rise"
+    if self.surplus == 0:
+        assert after > before, "unwind: health factor did not rise"
+    else:
+        assert after == max_value(uint256), "unwind: other debt remains"
     assert after <= order.above or (order.allowFull and after == max_value(uint256)), "unwind: too much"
+    if order.maxSold != 0:
+        self.total_sold[digest] += self.sold
+        assert self.total_sold[digest] <= order.maxSold, "unwind: maximum sale exceeded"
     log Unwound(
-        owner=order.owner, collateral=order.collateral, debt=order.debt, repaid=self.amount, sold=self.sold, actor=msg.sender
+        owner=order.owner,
+        collateral=order.collateral,
+        debt=order.debt,
+        repaid=repaid,
+        sold=self.sold,
+        surplus=self.surplus,
+        actor=msg.sender,
     )
-    return self.amount, self.sold
+    return repaid, self.sold
 
 
 @external
@@ -253,8 +293,12 @@ def executeOperation(asset: address, amount: uint256, premium: uint256, initiato
 def _repay():
     assert msg.sender == self.lender, "unwind: unexpected callback"
     self.lender = empty(address)
-    self._approve(self.order.debt, POOL, self.amount)
-    assert extcall Aave(POOL).repay(self.order.debt, self.amount, VARIABLE, self.order.owner) == self.amount
+    owed: uint256 = self.amount - self.surplus
+    if owed != 0:
+        self._approve(self.order.debt, POOL, owed)
+        assert extcall Aave(POOL).repay(self.order.debt, owed, VARIABLE, self.order.owner) == owed
+    if self.surplus != 0:
+        assert extcall IERC20(self.order.debt).transfer(self.order.owner, self.surplus, default_return_value=True)
 
 
 @internal
@@ -299,10 +343,16 @@ def _health(owner: address) -> uint256:
 
 @internal
 @view
+def _oracle() -> Oracle:
+    return Oracle(staticcall AddressesProvider(staticcall Aave(POOL).ADDRESSES_PROVIDER()).getPriceOracle())
+
+
+@internal
+@view
 def _at_oracle_price(order: Order, amount: uint256) -> uint256:
-    oracle: address = staticcall AddressesProvider(staticcall Aave(POOL).ADDRESSES_PROVIDER()).getPriceOracle()
-    value: uint256 = amount * staticcall Oracle(oracle).getAssetPrice(order.debt) * self._unit(order.collateral)
-    return value // (staticcall Oracle(oracle).getAssetPrice(order.collateral) * self._unit(order.debt))
+    oracle: Oracle = self._oracle()
+    value: uint256 = amount * staticcall oracle.getAssetPrice(order.debt) * self._unit(order.collateral)
+    return value // (staticcall oracle.getAssetPrice(order.collateral) * self._unit(order.debt))
 
 
 @internal

@@ -157,14 +157,14 @@ class SourceFinder:
         if quote is None or quote.reason:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
         order = quote.signed.order
-        debt = find(position.debts, order.debt)
+        debt = quote.debt_of(position)
         sold = find(position.collaterals, order.collateral)
         if debt is None or sold is None:
             return replace(source, unusable="the position lacks the order's debt or collateral")
         return replace(
             source,
             name=f"a sale of the position's {sold.symbol}",
-            capacity=debt.value if quote.can_close(position) else debt.value_of(quote.capacity),
+            capacity=quote.value(position),
             fixed_cost=self._balances.gas_cost(self._chain, quote.gas),
             cost_ppm=quote.cost_ppm,
             unusable=_closed(debt)

@@ -139,7 +139,8 @@ class LendingChain:
             if account.key in self._positions:
                 market, position = self._positions[account.key]
                 sources = finder.of(account, position)
-                if position.debts and (signed := orders.get(account.key)) is not None:
+                signed = orders.get(account.key)
+                if signed is not None and (position.debts or signed.order.max_sold):
                     quote = services.order_quotes.get(account.key, signed, market, position)
                     sources.append(finder.unwind(position, quote))
                 found[account.key] = AccountReading(position, tuple(sources))
@@ -325,7 +326,9 @@ class LendingChain:
                 prepared.append(str(error))
                 continue
             chain = rescue.sends[-1].chain
-            fee_cap = self._services.balances.to_wei(chain, position.at_stake)
+            # A hedge order's sale beyond the debt avoids no penalty, but closes an open delta.
+            at_stake = max(position.at_stake, (rescue.amount - position.debt) // 20)
+            fee_cap = self._services.balances.to_wei(chain, at_stake)
             rescue = rescue.changed(
                 deadline=self._services.tracker.deadline(chain), fee_cap=fee_cap
             )
@@ -394,11 +397,11 @@ class LendingChain:
 
     def _unwind(self, draft: Rescue, position: Position) -> Rescue:
         quote = self._services.order_quotes.use(draft.account)
-        debt = funding.find(position.debts, quote.signed.order.debt) if quote else None
+        debt = quote.debt_of(position) if quote else None
         if quote is None or debt is None or quote.reason:
             raise ValueError(quote.reason if quote else "the order was withdrawn")
-        whole = draft.amount >= debt.value
-        units = debt.amount if whole else min(debt.units(draft.amount), quote.max_repay(position))
+        whole = debt.amount if draft.amount >= debt.value else 0
+        units = max(whole, min(debt.units(draft.amount), quote.max_repay(position)))
         sends = quote.calls(position, units)
         if not sends:
             raise ValueError("the order allows no sale at this health factor")

@@ -11,7 +11,7 @@ from keeper.bridges.known import chain_name
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.quotes import GasFunds, RouteQuote, check_routes
 from keeper.bridges.services import Fetch
-from keeper.common.units import symbol_text
+from keeper.common.units import PPM, symbol_text
 from keeper.guard.balances import NEVER, Balances
 from keeper.guard.market import LendingMarket
 from keeper.guard.position import Position
@@ -23,6 +23,8 @@ ROUTE_FAULTY_S = 900
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S, ORDER_RETRY_S = 3_600, 600, 60, 4
 PRICE_MOVE_PPM = 5_000
 """A change of the health factor after which an unusable order is quoted again at once."""
+HEDGE_MOVE_PPM = 50_000
+"""A change of the collateral's value after which a usable hedge order is quoted again."""
 
 
 @dataclass(eq=False, slots=True)
@@ -129,6 +131,7 @@ class _Order:
     quote: UnwindQuote | None = None
     quoted_debt: int = 0
     quoted_health: int = 0
+    quoted_collateral: int = 0
     checked_at: float = NEVER
     used: bool = False
 
@@ -181,7 +184,7 @@ class OrderQuotes:
             # A reading during the request may have found collateral that changes the sale.
             order.quote = quote if order.position.first_out == position.first_out else None
             order.checked_at, order.quoted_debt = self._clock(), position.debt
-            order.quoted_health = position.health_ppm
+            order.quoted_health, order.quoted_collateral = position.health_ppm, _held(position)
 
     def _is_due(self, order: _Order) -> bool:
         position, age = order.position, self._clock() - order.checked_at
@@ -193,8 +196,17 @@ class OrderQuotes:
             return True
         if order.used or abs(position.debt - order.quoted_debt) * 20 > order.quoted_debt:
             return age >= ORDER_RETRY_S
+        # A hedge order is needed at any health factor, and its size follows the collateral's value.
+        moved = abs(_held(position) - order.quoted_collateral) * PPM
+        tolerated = PRICE_MOVE_PPM if faulty else HEDGE_MOVE_PPM
+        if order.signed.order.max_sold and moved > order.quoted_collateral * tolerated:
+            return age >= ORDER_RETRY_S
         if position.health_ppm < rule.unwind_below_ppm and faulty:
             return age >= ORDER_RETRY_S
         if position.health_ppm < rule.unwind_to_ppm:
             return age >= ORDER_NEAR_S
         return age >= (ORDER_FAULTY_S if faulty else ORDER_IDLE_S)
+
+
+def _held(position: Position) -> int:
+    return sum(part.value for part in position.collaterals)

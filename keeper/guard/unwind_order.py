@@ -15,6 +15,7 @@ from keeper.common.abi import calldata
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import deploy_data, encode_call
+from keeper.guard.formatting import NO_DEBT
 from keeper.venues.close_contract import DEPLOYER, SALT
 
 UNLIMITED = 2**256 - 1
@@ -26,7 +27,8 @@ _DOMAIN = "string name,string version,uint256 chainId,address verifyingContract"
 _SHARED = "address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip"
 _ORDER = {
     1: f"{_SHARED},uint256 fee,uint256 until",
-    2: f"{_SHARED},uint256 maxAmount,bool allowFull,address executor,uint256 nonce,uint256 until",
+    2: f"{_SHARED},uint256 maxAmount,uint256 maxSold,bool allowFull,address executor,"
+    "uint256 nonce,uint256 until",
 }
 _PERMIT = "address owner,address spender,uint256 value,uint256 nonce,uint256 deadline"
 
@@ -38,7 +40,7 @@ class UnwindOrder:
     Args:
         owner, collateral, debt: addresses of the borrower, the token sold and the token repaid.
         below_ppm: the order applies only below this health factor.
-        above_ppm: the health factor must not end above this.
+        above_ppm: the health factor must not end above this. `NO_DEBT` lifts either limit.
         slip_bps: how much the collateral may cost above the oracle price.
         until: Unix seconds.
         version: of the helper contract. The remaining fields apply from version 2.
@@ -46,6 +48,8 @@ class UnwindOrder:
         allow_full: whether the account's whole debt may be repaid, regardless of `above_ppm`.
         executor: the only account that may use the order; zero allows any.
         nonce: using an order cancels the owner's orders with a lower one.
+        max_sold: makes it a hedge order, which also sells beyond the debt and pays the proceeds to
+            the owner. All its uses together sell at most these units of the collateral.
     """
 
     owner: bytes
@@ -60,14 +64,19 @@ class UnwindOrder:
     allow_full: bool = False
     executor: bytes = bytes(20)
     nonce: int = 0
+    max_sold: int = 0
 
     def row(self) -> tuple[Any, ...]:
         """Return the contract's struct. A version 1 order pays no fee to its executor."""
-        scale = 10**18 // PPM
-        limits = (self.max_amount, self.allow_full, "0x" + self.executor.hex(), self.nonce)
+        below, above = (
+            UNLIMITED if ppm >= NO_DEBT else ppm * (10**18 // PPM)
+            for ppm in (self.below_ppm, self.above_ppm)
+        )
+        executor = "0x" + self.executor.hex()
+        limits = (self.max_amount, self.max_sold, self.allow_full, executor, self.nonce)
         return (
             "0x" + self.owner.hex(), "0x" + self.collateral.hex(), "0x" + self.debt.hex(),
-            self.below_ppm * scale, self.above_ppm * scale, self.slip_bps,
+            below, above, self.slip_bps,
             *((0,) if self.version == 1 else limits), self.until,
         )  # fmt: skip
 

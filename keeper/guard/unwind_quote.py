@@ -16,9 +16,18 @@ from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts import encode_call
+from keeper.guard.formatting import NO_DEBT
 from keeper.guard.position import Position, TokenPosition, to_unwind
-from keeper.guard.unwind_order import UNLIMITED, SignedOrder, normalized, permit_call, unwind_call
+from keeper.guard.unwind_order import (
+    UNLIMITED,
+    SignedOrder,
+    UnwindOrder,
+    normalized,
+    permit_call,
+    unwind_call,
+)
 from keeper.venues.port import outputs
+from keeper.venues.tokens import name_of, name_read
 from keeper.venues.uniswap_v3 import Dex, candidates, quoted, router_read
 
 GAS = 1_000_000
@@ -64,6 +73,7 @@ class UnwindQuote:
         gas: of the simulated unwind.
         whole_only: the venue releases the collateral only if the whole debt is repaid.
         warning: a limitation that leaves the order usable.
+        proceeds: the debt token with an amount of zero, for a hedge order of a repaid loan.
     """
 
     chain: ChainId
@@ -75,10 +85,11 @@ class UnwindQuote:
     gas: int = GAS
     whole_only: bool = False
     warning: str = ""
+    proceeds: TokenPosition | None = None
 
     @property
     def capacity(self) -> int:
-        """Debt token units that one unwind can repay within the order's slippage."""
+        """Debt token units that one unwind can raise within the order's slippage."""
         return self.offers[-1].amount if self.offers and not self.reason else 0
 
     @property
@@ -86,15 +97,27 @@ class UnwindQuote:
         """The cost of selling `capacity`, relative to the oracle price; never negative."""
         return max(self.offers[-1].cost_ppm, 0) if self.offers else 0
 
+    def debt_of(self, position: Position) -> TokenPosition | None:
+        """Return the position's debt in the order's token. For a hedge order it may be zero."""
+        return _find(position.debts, self.signed.order.debt) or self.proceeds
+
+    def value(self, position: Position) -> int:
+        """Return the µUSD that one unwind can raise now, apart from the health factor limits."""
+        if (debt := self.debt_of(position)) is None:
+            return 0
+        closing = debt.value if self.can_close(position) else 0
+        if self.signed.order.max_sold:
+            return max(closing, debt.value_of(self.max_repay(position)))
+        return closing or debt.value_of(self.capacity)
+
     def max_repay(self, position: Position) -> int:
-        """Return the units that can be repaid now without exceeding the order's health factor."""
+        """Return the units that can be raised now without exceeding the order's limits."""
         order = self.signed.order
-        debt, sold = (
-            _find(position.debts, order.debt),
-            _find(position.collaterals, order.collateral),
-        )
+        debt, sold = self.debt_of(position), _find(position.collaterals, order.collateral)
         if debt is None or sold is None or not self.capacity:
             return 0
+        if _sells_beyond_debt(order, position):
+            return min(self.capacity, _covered(order, debt, sold))
         if self.whole_only:
             return debt.amount if self.can_close(position) else 0
         # A cheaper sale raises the health factor more, so assume the cheapest one. Over a router,
@@ -115,7 +138,10 @@ class UnwindQuote:
     def calls(self, position: Position, amount: int) -> tuple[BridgeCall, ...]:
         """Return the transactions that repay an amount, reduced to `max_repay`; none if it is 0."""
         order = self.signed.order
-        if self.can_close(position) and (self.whole_only or amount >= position.debts[0].amount):
+        owed = sum(debt.amount for debt in position.debts)
+        if min(amount, self.max_repay(position)) > owed + owed // 1000:
+            amount = min(amount, self.max_repay(position))  # a hedge order, beyond the debt
+        elif self.can_close(position) and (self.whole_only or amount >= owed):
             amount = UNLIMITED  # the contract repays the debt including the latest interest
         else:
             amount = min(amount, self.max_repay(position))
@@ -156,6 +182,9 @@ async def _quote(
     order = signed.order
     debt, sold = _find(position.debts, order.debt), _find(position.collaterals, order.collateral)
     quote = UnwindQuote(chain.id, signed)
+    if sold is not None and _sells_beyond_debt(order, position):
+        debt = debt or await _debt_token(chain, signed)
+        quote = replace(quote, proceeds=debt and replace(debt, amount=0))
     if debt is None or sold is None:
         return replace(quote, reason="the position no longer has the order's debt and collateral")
     if dex is None:
@@ -172,27 +201,30 @@ async def _quote(
         Call(dex.router, calldata("factory()")),
         Call(dex.router, calldata("WETH9()")),
         router_read(dex.router),
+        *([_sellable_read(signed)] if order.max_sold else []),
         *([Call(signed.share, permit_call(signed))] if signed.permit else []),
     ]
-    valid, allowed, factory, wrapped, router02, *permit = await chain.calls(reads, at)
+    valid, allowed, factory, wrapped, router02, *rest = await chain.calls(reads, at)
+    unsold = quoted(rest.pop(0).output) if order.max_sold else UNLIMITED
     refusal = next((text for key, text in _REFUSALS.items() if key in valid.reason), "")
     remaining = UNLIMITED if order.version == 1 else quoted(valid.output) if valid.ok else 0
     if order.version > 1 and not valid.ok:  # a contract wallet may revert with its own error
         refusal = refusal or f"{_REFUSALS['invalid signature']}: {valid.reason}"
     if refusal:
         return replace(quote, reason=refusal)
-    if not remaining:
+    if (debt.amount and not remaining) or not unsold:
         return replace(quote, reason="the order's maximum amount is used up")
     allowance = quoted(allowed.output)
-    needs_permit = allowance < sold.amount and any(simulation.ok for simulation in permit)
+    needs_permit = allowance < sold.amount and any(simulation.ok for simulation in rest)
     if not allowance and not needs_permit:
         return replace(quote, reason=f"the owner has not approved the helper for {sold.symbol}")
     quote = replace(
         quote, needs_permit=needs_permit, router02=bool(router02.ok and router02.output)
     )
-    sellable = sold if needs_permit else replace(sold, amount=min(sold.amount, allowance))
-    covered = debt.units(sellable.value * PPM // (PPM + order.slip_bps * 100))
-    largest = min(debt.amount, covered, remaining)
+    sellable = min(sold.amount, unsold, UNLIMITED if needs_permit else allowance)
+    largest = _covered(order, debt, replace(sold, amount=sellable))
+    if quote.proceeds is None or remaining < debt.amount:
+        largest = min(largest, debt.amount, remaining)
     via = [wrapped.output[12:32], known.tokens(chain.id).get("USDC", b"")]
     paths = candidates(debt.token, sold.token, filter(None, via))
     if order.version == 1 and not quote.router02:
@@ -216,9 +248,37 @@ async def _quote(
         quote = replace(
             quote, warning=f"only ${dollars:,} sell at once within the order's slippage"
         )
-    if blocked := position.held_back(sold.symbol):
+    if position.debts and (blocked := position.held_back(sold.symbol)):
         quote = replace(quote, whole_only=True, reason="" if quote.can_close(position) else blocked)
     return quote if quote.reason else await _simulated(chain, quote, debt, at)
+
+
+def _sells_beyond_debt(order: UnwindOrder, position: Position) -> bool:
+    """Return whether it is a hedge order, and no debt in another token needs the collateral."""
+    return order.max_sold > 0 and all(debt.token == order.debt for debt in position.debts)
+
+
+def _covered(order: UnwindOrder, debt: TokenPosition, sold: TokenPosition) -> int:
+    """Return the debt token units that collateral raises at the order's worst price."""
+    return max(debt.units(sold.value * PPM // (PPM + order.slip_bps * 100)) - 1, 0)
+
+
+async def _debt_token(chain: Chain, signed: SignedOrder) -> TokenPosition | None:
+    """Read the order's debt token, which a repaid position no longer describes."""
+    token = signed.order.debt
+    reads = [
+        name_read(token),
+        Call(token, calldata("decimals()")),
+        Call(signed.helper, calldata("price(address)", token)),
+    ]
+    name, decimals, price = await outputs(chain, reads, (await chain.head()).ref)
+    if not decimals or not quoted(price):
+        return None
+    return TokenPosition(token, name_of(name), quoted(decimals), 0, quoted(price))
+
+
+def _sellable_read(signed: SignedOrder) -> Call:
+    return Call(signed.helper, encode_call("UnwindV2", "sellable", signed.order.row()))
 
 
 def _validity_read(signed: SignedOrder, sender: bytes) -> Call:
@@ -281,11 +341,10 @@ async def _simulated(
     signed = quote.signed
     if quote.needs_permit and signed.order.version == 1:
         return quote
-    no_limit = UNLIMITED // 10**12
     lifted = replace(
-        signed.order, below_ppm=no_limit, above_ppm=no_limit, allow_full=True, max_amount=UNLIMITED
+        signed.order, below_ppm=NO_DEBT, above_ppm=NO_DEBT, allow_full=True, max_amount=UNLIMITED
     )
-    amount = UNLIMITED if quote.capacity >= debt.amount else quote.capacity
+    amount = UNLIMITED if quote.capacity == debt.amount else quote.capacity
     data = quote.call_data(replace(signed, order=lifted), amount)
     result = await chain.simulate(Call(signed.helper, data, signed.order.owner), at)
     if result.ok:

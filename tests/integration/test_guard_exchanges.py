@@ -15,7 +15,10 @@ from tests.support.exchanges import CentralExchange
 from tests.support.guard_pairs import SHORT, PairWorld
 from tests.support.hyperliquid import now
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::ResourceWarning")]
+pytestmark = [
+    pytest.mark.xdist_group("ccxt"),
+    pytest.mark.filterwarnings("ignore::ResourceWarning"),
+]
 
 
 @pytest.fixture(params=["binance", "bybit", "okx"])

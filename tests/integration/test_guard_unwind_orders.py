@@ -15,6 +15,7 @@ from keeper.chain.evm.connect import over
 from keeper.cli.common import wallet
 from keeper.cli.guard.context import GuardContext
 from keeper.devnet.chains import free_port
+from keeper.guard.formatting import NO_DEBT
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import helper_data
 from keeper.guard.unwind_quote import quote_unwind
@@ -47,8 +48,8 @@ async def quoted(world, signed, token, price, router=None):
     held = await (await world.aave.share(token)).call("balanceOf", owner)
     owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
     position = Position(
-        raw(owner), anvil.chain, await world.aave.health(owner) // 10**12,
-        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),),
+        raw(owner), anvil.chain, min(await world.aave.health(owner) // 10**12, NO_DEBT),
+        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
         (TokenPosition(token.raw, "COLLATERAL", 18, held, price * E8, 830_000),),
     )  # fmt: skip
     dex = Dex(anvil.chain, (router or world.dex.router02).raw, world.dex.quoter.raw)
@@ -120,6 +121,69 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         await unwind.tx("cancel", sender=owner)
         assert "cancelled" in await why(unused, 500)
         assert "cancelled" in (await quoted(world, unused, world.weth, 1_900))[1].reason
+
+
+async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_binary: Path) -> None:
+    async with lending(anvil_binary) as world:
+        shop = world.shop
+        owner, guard = shop.people[OWNER], shop.people[GUARD]
+        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 8_000 * USD)
+        share = await world.aave.share(world.weth)
+        pool = await world.dex.pool(world.weth, world.usdc)
+        await share.tx("approve", unwind.address, 2**255, sender=owner)
+        unbounded = {"below_ppm": NO_DEBT, "above_ppm": NO_DEBT, "allow_full": True}
+        plain, hedge = [
+            await signed_by(world, OWNER, v2_order(world, **unbounded, max_sold=most), unwind)
+            for most in (0, 8 * ETHER)
+        ]
+        cash = await world.usdc.call("balanceOf", owner)
+
+        async def received():
+            return (await world.usdc.call("balanceOf", owner) - cash) / USD
+
+        def args(signed, units, venue=pool.address, path=b""):
+            return signed.order.row(), signed.signature, units, (venue, path, True), b""
+
+        async def why(*words):
+            return await refusal(unwind, "unwind", *args(*words), sender=guard)
+
+        for signed, units in ((plain, 10_000 * USD), (hedge, 2**256 - 1)):
+            async with undone(shop):
+                await unwind.tx("unwind", *args(signed, units), sender=guard)
+                assert await received() == 0, "only the debt is repaid"
+                assert "no such debt" in await why(plain, 100 * USD)
+        async with undone(shop):
+            await world.aave.borrow(owner, world.weth, ETHER, world.weth, ETHER // 10)
+            assert "other debt remains" in await why(hedge, 10_000 * USD)
+
+        for dollars, total in ((10_000, 2_000), (1_000, 3_000)):
+            position, quote = await quoted(world, hedge, world.weth, 2_000)
+            assert not quote.reason
+            await send(world, quote.calls(position, dollars * USD))
+            assert await received() == pytest.approx(total, abs=0.01)
+        assert not position.debts
+        assert (quote.proceeds.symbol, quote.proceeds.price) == ("USDC", E8)
+        fee = await pool.call("fee")
+        path = world.usdc.raw + fee.to_bytes(3, "big") + world.weth.raw
+        await unwind.tx(
+            "unwind", *args(hedge, 1_000 * USD, world.dex.router02.address, path), sender=guard
+        )
+        assert await received() == pytest.approx(4_000, abs=0.01)
+
+        code = compile_code(
+            (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
+        )
+        false = await shop.deploy(code["abi"], code["bytecode"], world.usdc.address)
+        await world.usdc.tx("mint", false.address, 100_000 * USD)
+        await false.tx("prepare", ETHER // 2 * 10_101 // 10_000, b"", False)
+        assert "slippage exceeded" in await why(hedge, 1_000 * USD, false.address)
+        assert "maximum sale exceeded" in await why(hedge, 4_100 * USD)
+        position, quote = await quoted(world, hedge, world.weth, 2_000)
+        await send(world, quote.calls(position, 99_000 * USD))
+        assert await unwind.call("sellable", hedge.order.row()) < ETHER // 20
+        for token in (world.weth, world.usdc, share):
+            assert await token.call("balanceOf", unwind.address) == 0
 
 
 async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_binary: Path) -> None:

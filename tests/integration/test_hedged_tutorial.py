@@ -64,15 +64,24 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         assert "it has no unwind order" in await step("guard pair")
         await step("mode live")
         await step("guard deploy-helper")
+        narrow = await run(*shlex.split(Template(lines[0]).substitute(values))[1:], "--below", "2")
+        assert "applies at any health factor" in str(narrow.exception)
         typed = json.loads(await step("guard order"))
         values |= {name.upper(): basis.signed(stage, typed[name]) for name in ("order", "permit")}
         values["UNTIL"] = typed["until"]
         await step("guard order")
         table = await step("guard pairs")
         assert "│ matched" in table
-        assert "aave0 can follow a reduction of at most $14,000 of its $20,000" in table
         assert key["agent"] in (await run("guard", "key", "Hyperliquid")).stdout
 
+        async def matched_below(size):
+            with fail_after(90):
+                matched = False
+                while not (matched and stage.deposits):
+                    await trio.sleep(0.2)
+                    matched = max(await stage.sizes()) < size and await stage.delta() <= basis.BAND
+
+        cash = await stage.town.usdc.call("balanceOf", stage.town.shop.people[basis.GUARDED])
         assert lines.pop(0) == "keeper run"
         await stage.town.price(2_195)
         with stage.lock:
@@ -81,11 +90,17 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         nursery.start_soon(stage.forward)
         await keeper.start()
         try:
-            with fail_after(60):
-                matched = False
-                while not (matched and stage.deposits):
-                    await trio.sleep(0.2)
-                    matched = max(await stage.sizes()) < 9.9 and await stage.delta() <= basis.BAND
+            await matched_below(9.9)
+            # The first cut exceeds the debt, and the second finds a loan that is already repaid.
+            for left in (2, 1):
+                with stage.lock:
+                    short = -stage.exchange.traders[trader].positions["ETH"].size
+                    stage.exchange.deleverage(trader, "ETH", short - left)
+                await matched_below(left + 0.1)
+            owner = stage.town.shop.people[basis.GUARDED]
+            assert await stage.town.aave.health(owner) == 2**256 - 1
+            proceeds = await stage.town.usdc.call("balanceOf", owner) - cash
+            assert proceeds / 10**6 == pytest.approx(9 * 2_195 - basis.DEBT, abs=400)
             page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
             assert len(page.json()["portfolio"]["accounts"]) == 2
         finally:

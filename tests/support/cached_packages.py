@@ -1,5 +1,6 @@
 """Packages that cannot be dependencies of the project, installed once into an ignored cache."""
 
+import fcntl
 import shutil
 import subprocess
 import sys
@@ -13,11 +14,14 @@ CCXT, HYPERLIQUID_SDK = "ccxt==4.5.98", "hyperliquid-python-sdk==0.24.0"
 def installed(name: str, *arguments: str) -> Path:
     """Return a folder with what `pip install` makes of the arguments."""
     target = ROOT / ".cache" / name
-    if not (target / "complete").exists():
-        shutil.rmtree(target, ignore_errors=True)
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
-        subprocess.run(
-            [*pip, str(target), *arguments], check=True, capture_output=True, timeout=400
-        )
-        (target / "complete").touch()
+    target.parent.mkdir(exist_ok=True)
+    with (target.parent / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # several test processes may need it at once
+        if not (target / "complete").exists():
+            shutil.rmtree(target, ignore_errors=True)
+            pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
+            subprocess.run(
+                [*pip, str(target), *arguments], check=True, capture_output=True, timeout=400
+            )
+            (target / "complete").touch()
     return target

@@ -35,12 +35,11 @@ from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import GuardedVenue
 from keeper.guard.portfolio.view import micro, size_text
-from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
+from keeper.guard.rescue import AUTO, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
 from keeper.venues.hyperliquid import signing
-from keeper.venues.margin_account import ZERO
 from keeper.venues.underlyings import underlying_of
 
 DEFAULTS = GuardSettings(PPM, AUTO, int(DAILY_LIMIT) * PPM)
@@ -277,28 +276,6 @@ def pair(
     pairs(home, as_json)
 
 
-def _loan_limits(running: Guard, pair: Pair) -> list[str]:
-    """Describe each loan whose unwind order cannot sell the whole leg."""
-    found = []
-    for leg in pair.legs:
-        status = running.status_of(leg.account)
-        planned = status.planned if status else None
-        margin = margin_account_of(planned.state) if planned else None
-        if planned is None or margin is None or isinstance(planned.state, MarginState):
-            continue
-        value = micro(
-            sum((one.value for one in margin.holdings if one.underlying == pair.underlying), ZERO)
-        )
-        found += [
-            f"{leg.venue} can follow a reduction of at most {dollars(source.capacity)} of its"
-            f" {dollars(value)}, because its unwind order sells collateral only to repay debt."
-            " A larger reduction of the other leg leaves an open delta for you to close."
-            for source in planned.sources
-            if source.method is RescueMethod.UNWIND and 0 < source.capacity < value - pair.band
-        ]
-    return found
-
-
 def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the hedged pairs with their open deltas."""
 
@@ -319,7 +296,6 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 "band_uusd": one.pair.band,
                 "max_reduce_ppm": one.pair.max_reduce_ppm,
                 "state": unread(one.pair) or one.text or one.weakness or "matched",
-                "notes": _loan_limits(running, one.pair),
             }
             for one in running.hedging.statuses
         ]
@@ -340,8 +316,6 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
         print_table(
             ("id", "pair", "declared", "last matched", "band", "may close", "state"), cells, "Pairs"
         )
-        for note in (note for row in rows for note in row["notes"]):
-            console().print(note, markup=False)
 
 
 def unpair(

@@ -26,6 +26,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts import encode_call
 from keeper.guard import repay_helper
+from keeper.guard.formatting import NO_DEBT
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.unwind_order import (
     CURRENT,
@@ -73,6 +74,14 @@ def order(
     allow_full: Annotated[
         bool, typer.Option("--allow-full", help="Allow the whole debt to be repaid at once.")
     ] = False,
+    hedge: Annotated[
+        bool,
+        typer.Option(
+            "--hedge",
+            help="For the long leg of a pair: allow sales at any health factor, and beyond the"
+            " debt. Proceeds beyond the debt go to the owner's wallet.",
+        ),
+    ] = False,
     days: Annotated[int, typer.Option(min=1, max=3650, help="Days until it expires.")] = DAYS,
     browser: Annotated[
         bool, typer.Option("--browser", help="Sign with a browser wallet, in one step.")
@@ -89,6 +98,14 @@ def order(
     (eth_signTypedData_v4); repeat it with the printed --until and the signatures. The order is
     simulated before it is accepted.
     """
+    sources = {name: context.get_parameter_source(name) for name in ("below", "above")}
+    given = [name for name, source in sources.items() if source and source.name != "DEFAULT"]
+    if hedge and given:
+        raise ConfigError(
+            "a hedge order applies at any health factor",
+            where=f"--{given[0]}",
+            remedy="leave out --below and --above, or --hedge",
+        )
     guard = GuardContext(home)
     account, previous = _account(guard, address, venue)
     pool, position = guard.pool(account.venue), guard.position(account)
@@ -97,8 +114,7 @@ def order(
     facts: Signing = _on_chain(
         guard, chain, lambda port: signing_of(port, pool, position, collateral, debt)
     )
-    source = context.get_parameter_source("below")
-    automatic = below.strip() == "auto" or (browser and getattr(source, "name", "") == "DEFAULT")
+    automatic = below.strip() == "auto" or (browser and "below" not in given)
     made = UnwindOrder(
         account.owner, facts.collateral.token, facts.debt.token,
         RECOMMENDED_BELOW_PPM if automatic else number_of(below, "--below", "1.001", "2"),
@@ -107,17 +123,21 @@ def order(
     )  # fmt: skip
     draft = guard.settings.home / DRAFT.format(owner=account.owner.hex())
     if facts.version == CURRENT:
-        made = _with_limits(made, facts, previous, _drafted(draft, made.until), max_amount)
-        made = replace(made, allow_full=allow_full, executor=sender)
+        drafted = _drafted(draft, made.until)
+        made = _with_limits(made, facts, previous, drafted, max_amount)
+        made = replace(made, allow_full=allow_full or hedge, executor=sender)
+        if hedge:
+            max_sold = drafted.get("max_sold") or _with_interest(facts.collateral.amount)
+            made = replace(made, below_ppm=NO_DEBT, above_ppm=NO_DEBT, max_sold=max_sold)
     else:
-        _older_helper(wants_limit=bool(max_amount))
+        _older_helper("--hedge" if hedge else "--max-amount" if max_amount else "")
     if signature:
         signatures = _hex(signature, "--signature"), _hex(permit, "--permit")
     elif browser:
         signatures = sign_order_in_browser(_page(made, facts), port)
     else:
         row = {"until": made.until, "max_amount": made.max_amount, "nonce": made.nonce}
-        draft.write_text(json.dumps(row))
+        draft.write_text(json.dumps(row | {"max_sold": made.max_sold}))
         _print_unsigned(made, facts)
         return
     try:
@@ -155,7 +175,7 @@ def _on_chain(guard: GuardContext, chain: ChainId, work: Any) -> Any:
 def _drafted(path: Path, until: int) -> dict[str, int]:
     try:
         row = json.loads(path.read_bytes())
-        return {key: int(row[key]) for key in ("max_amount", "nonce") if row["until"] == until}
+        return {key: int(value) for key, value in dict(row).items() if row["until"] == until}
     except (OSError, ValueError, KeyError, TypeError):
         return {}  # the values are computed again, and the signature check catches a difference
 
@@ -170,21 +190,26 @@ def _with_limits(
     """Return the order with a maximum amount, and a nonce above that of every earlier order."""
     if max_amount:
         limit = units_of(max_amount, facts.debt.decimals, "--max-amount")
-    else:  # the debt with room for interest, rounded up to two digits
-        owed = facts.debt.amount * 101 // 100
-        step = 10 ** max(len(str(owed)) - 2, 0)
-        limit = drafted.get("max_amount") or ceil_div(owed, step) * step
+    else:
+        limit = drafted.get("max_amount") or _with_interest(facts.debt.amount)
     nonce = drafted.get("nonce") or 1 + max(
         facts.order_nonce, previous.order.nonce if previous else 0
     )
     return replace(made, version=CURRENT, max_amount=limit, nonce=nonce)
 
 
-def _older_helper(*, wants_limit: bool) -> None:
+def _with_interest(units: int) -> int:
+    """Return an amount with 1 % of room for interest, rounded up to two digits."""
+    grown = units * 101 // 100
+    step: int = 10 ** max(len(str(grown)) - 2, 0)
+    return ceil_div(grown, step) * step
+
+
+def _older_helper(needed_by: str) -> None:
     text = "the pool has only the first helper contract, whose orders have no maximum amount"
     remedy = "`keeper guard deploy-helper` deploys the current one"
-    if wants_limit:
-        raise ConfigError(text, where="--max-amount", remedy=remedy)
+    if needed_by:
+        raise ConfigError(text, where=needed_by, remedy=remedy)
     console(err=True).print(f"note: {text}; {remedy}")
 
 
@@ -211,11 +236,20 @@ def _print_unsigned(made: UnwindOrder, facts: Signing) -> None:
 def _page(made: UnwindOrder, facts: Signing) -> dict[str, Any]:
     """Return the summary and the wallet requests for the signing page."""
     limit = f"{amount_text(made.max_amount, facts.debt.decimals)} {facts.debt.symbol}"
+    bounds = [
+        ("Only below a health factor of", f"{made.below_ppm / PPM:g}"),
+        ("Up to a health factor of", f"{made.above_ppm / PPM:g}"),
+    ]
+    if made.max_sold:
+        sold = amount_text(made.max_sold, facts.collateral.decimals)
+        bounds = [
+            ("Maximum sold, at any health factor", f"{sold} {facts.collateral.symbol}"),
+            ("Proceeds beyond the debt", "go to this account"),
+        ]
     rows = [
         ("Account", to_checksum_address(made.owner)),
         ("Sells", f"{facts.collateral.symbol} to repay {facts.debt.symbol}"),
-        ("Only below a health factor of", f"{made.below_ppm / PPM:g}"),
-        ("Up to a health factor of", f"{made.above_ppm / PPM:g}"),
+        *bounds,
         ("May close the loan", "yes" if made.allow_full or made.version == 1 else "no"),
         ("Maximum slippage", f"{made.slip_bps / 100:g} %"),
         ("Maximum repaid in total", limit if made.version == CURRENT else "no limit"),
@@ -249,7 +283,8 @@ def _accept(
     out, made = console(), quote.signed.order
     out.print(f"the order stands until {_date(made.until)}")
     out.print(
-        f"it can repay {amount_text(quote.capacity, facts.debt.decimals)} {facts.debt.symbol} now,"
+        f"it can {'sell collateral for' if made.max_sold else 'repay'}"
+        f" {amount_text(quote.capacity, facts.debt.decimals)} {facts.debt.symbol} now,"
         f" at a cost of {quote.cost_ppm / 10_000:.2f} %",
         markup=False,
     )

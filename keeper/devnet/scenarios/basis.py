@@ -184,7 +184,7 @@ async def _guard_pair(stage: BasisStage, home: Path) -> None:
     await command(home, "mode", "live")
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
     order = "guard", "order", owner, "--venue", "aave0", "--collateral", "WETH", "--debt", "USDC"
-    words = *order, "--below", "2", "--above", "20"
+    words = *order, "--hedge"
     typed = json.loads(await command(home, *words))
     signatures = (
         "--signature",

@@ -88,7 +88,8 @@ class Hedging:
                 protection = replace(
                     protection, state=state, reason=reason, open_delta=status.delta
                 )
-            elif status.weakness and state in (ProtectionState.PROTECTED, ProtectionState.DEGRADED):
+            elif status.weakness and state is not ProtectionState.UNKNOWN:
+                state = ProtectionState.DEGRADED if state is ProtectionState.PROTECTED else state
                 reason = f"{protection.reason}; {status.weakness}"
-                protection = replace(protection, state=ProtectionState.DEGRADED, reason=reason)
+                protection = replace(protection, state=state, reason=reason)
         return protection

@@ -32,6 +32,9 @@ about to change the other leg."""
 RECENT_S = 120
 """A leg that shrinks within this time after a reduction is taken to shrink because of it."""
 SHRUNK_PPM = 10
+SELLABLE_PPM = 800_000
+"""One sale of a hedge order should cover this part of a leg. A second sale takes what the slippage
+limit and the age of the quote have left."""
 MIN_ORDER = 11 * USD
 MIN_WITHDRAWAL = 50 * USD
 
@@ -204,10 +207,32 @@ def _obstacle(pair: Pair, side: _Side, account: PlannedAccount | None) -> str:
         return "it has not been read"
     source = _reduction(pair, account)
     if source is None:
-        return "it has no unwind order; see `keeper guard order`"
+        return "it has no unwind order; see `keeper guard order --hedge`"
     if not source.unusable and NO_DEBT > source.below_ppm <= account.state.health_ppm:
-        return f"its unwind order applies only below a health factor of {ratio(source.below_ppm)}"
+        return (
+            f"its unwind order applies only below a health factor of {ratio(source.below_ppm)};"
+            " sign one with `keeper guard order --hedge`"
+        )
     return source.unusable
+
+
+def _loan_limit(pair: Pair, side: _Side, account: PlannedAccount) -> str:
+    """Return why a loan with a usable order could follow only a part of the way, if that is so."""
+    source, value = _reduction(pair, account), side.value(side.scale)
+    if source is None or not source.threshold_ppm:
+        return ""
+    if source.below_ppm < NO_DEBT:
+        return (
+            f"its unwind order sells at most {dollars(min(source.capacity, value))} of its"
+            f" {dollars(value)}, and only below a health factor of {ratio(source.below_ppm)}, so"
+            " the rest could be left unhedged; sign one with `keeper guard order --hedge`"
+        )
+    if source.capacity * PPM < value * SELLABLE_PPM:
+        return (
+            f"its unwind order can sell only {dollars(source.capacity)} of its {dollars(value)}"
+            " now, because of its limits, the pools' depth, or a debt in another token"
+        )
+    return ""
 
 
 def _match(
@@ -232,9 +257,10 @@ def _match(
     )
     obstacles = [(side, _obstacle(pair, side, accounts.get(side.leg.account))) for side in sides]
     weakness = "; ".join(
-        f"{side.leg.venue} cannot be reduced with its partner: {text}"
-        for side, text in obstacles
-        if text and side.scale > 0
+        f"{side.leg.venue} cannot {'' if obstacle else 'fully '}follow its partner: {text}"
+        for side, obstacle in obstacles
+        if side.scale > 0
+        and (text := obstacle or _loan_limit(pair, side, accounts[side.leg.account]))
     )
     if abs(delta) <= max(pair.band, MIN_ORDER, micro(max(small.lot, large.lot) * price)):
         scale = max(micro(small.scale), 0)
@@ -264,7 +290,7 @@ def _match(
     )
     if not busy and (ours or now_s - since_s >= SETTLE_S):
         amount = large.value(large.scale - max(small.scale, ZERO))
-        if source.threshold_ppm:  # a loan's amount is the debt that the sale repays
+        if source.threshold_ppm:  # a loan's amount is what the sale raises
             amount = amount * PPM // (PPM + source.cost_ppm)
         amount = min(amount, source.capacity)
         why = f"{text}: close {dollars(amount)} at {large.leg.venue} to match the other leg"

@@ -5,8 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import OrderQuotes
 from tests.unit.guard.test_planner import loan
+
+
+def signed(max_sold=0):
+    return SimpleNamespace(order=SimpleNamespace(max_sold=max_sold))
 
 
 @pytest.mark.parametrize(
@@ -27,7 +33,7 @@ async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds,
 
     quotes, market = OrderQuotes(b"", lambda: now[0], quote), SimpleNamespace(chain=1, dex=None)
     for now[0], position in ((0, loan(1_400_000)), (seconds, loan(health))):
-        quotes.get(b"key", "order", market, position)
+        quotes.get(b"key", signed(), market, position)
         await quotes.refresh()
     assert len(asked) == 1 + renewed
 
@@ -36,12 +42,33 @@ async def test_a_quote_is_dropped_if_the_collateral_changed_during_the_request()
     market, dusted = SimpleNamespace(chain=1, dex=None), replace(loan(1_400_000), first_out=("D",))
 
     async def quote(*_):
-        quotes.get(b"key", "order", market, dusted)
+        quotes.get(b"key", signed(), market, dusted)
         return SimpleNamespace(reason="")
 
     quotes = OrderQuotes(b"", lambda: 0, quote)
-    quotes.get(b"key", "order", market, loan(1_400_000))
+    quotes.get(b"key", signed(), market, loan(1_400_000))
     await quotes.refresh()
-    assert quotes.get(b"key", "order", market, dusted) is None
+    assert quotes.get(b"key", signed(), market, dusted) is None
     await quotes.refresh()
-    assert quotes.get(b"key", "order", market, dusted) is not None
+    assert quotes.get(b"key", signed(), market, dusted) is not None
+
+
+@pytest.mark.parametrize(
+    ("reason", "price", "renewed"),
+    [("", 2_080, False), ("", 2_120, True), ("too expensive", 2_020, True)],
+)
+async def test_a_hedge_order_without_debt_is_quoted_again_after_a_price_move(
+    reason, price, renewed
+):
+    asked, now = [], [0]
+
+    async def quote(*arguments):
+        asked.append(arguments)
+        return SimpleNamespace(reason=reason)
+
+    quotes, market = OrderQuotes(b"", lambda: now[0], quote), SimpleNamespace(chain=1, dex=None)
+    for now[0], dollars in ((0, 2_000), (10, price)):
+        held = TokenPosition(b"w", "WETH", 18, 10**18, dollars * 10**8, 830_000)
+        quotes.get(b"key", signed(1), market, Position(b"", 1, NO_DEBT, (), (held,)))
+        await quotes.refresh()
+    assert len(asked) == 1 + renewed

@@ -1,14 +1,24 @@
 """The commands and the dashboard describe a margin account correctly."""
 
+from decimal import Decimal
 from types import SimpleNamespace
 
 import pytest
 import trio
 
 from keeper.cli.guard.report import explanation
+from keeper.common.units import ChainId
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits
+from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.margin.pairs import HedgeFacts, Pair, PairLeg, plan_hedged
+from keeper.guard.margin.state import MarginState
+from keeper.guard.planner import PlannedAccount
+from keeper.guard.port import AccountReading, FundingSource
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
 from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.doctor.guard import judge
+from keeper.venues.margin_account import Holding, MarginAccount
 from tests.support.guard_memory import AWAY, USDC, World, now
 from tests.support.guard_pairs import PairWorld
 
@@ -41,6 +51,40 @@ async def test_a_command_or_a_restart_uses_the_levels_of_the_running_guard(autoj
             await trio.sleep(1)
             assert reports(other) == reports(guard)
             assert "swing of 2.4%" in dict(reports(other)[0])["levels"]
+
+
+@pytest.mark.parametrize(
+    ("below_ppm", "capacity", "warning"),
+    [
+        (2_000_000, 14_000, "sells at most $14,000 of its $20,000"),
+        (1_100_000, 14_000, "sign one with `keeper guard order --hedge`"),
+        (NO_DEBT, 9_000, "can sell only $9,000 of its $20,000"),
+        (NO_DEBT, 19_800, ""),
+    ],
+)
+def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
+    below_ppm, capacity, warning
+):
+    debt = TokenPosition(b"u", "USDC", 6, 14_000 * USD, 10**8)
+    held = TokenPosition(b"w", "WETH", 18, 10**19, 2_000 * 10**8, 830_000)
+    loan = Position(bytes(20), ChainId(1), 1_185_000, (debt,), (held,))
+    order = FundingSource(
+        RescueMethod.UNWIND, "unwind", "", capacity * USD, 4, threshold_ppm=830_000,
+        below_ppm=below_ppm, underlying="ETH",
+    )  # fmt: skip
+    holding = Holding("ETH", "ETH", Decimal(-10), Decimal(2_000))
+    short = MarginState(MarginAccount("hyperliquid", "cross", (holding,), Decimal(5_000)))
+    legs = PairLeg(b"l", "aave", Decimal(10)), PairLeg(b"s", "hyperliquid", Decimal(-10))
+    settings = GuardSettings(1_000_000, AUTO, 0)
+    accounts = {
+        b"l": PlannedAccount(settings, loan, (order,)),
+        b"s": PlannedAccount(settings, short, short.reductions()),
+    }
+    readings = {key: AccountReading(one.state, ()) for key, one in accounts.items()}
+    pair = Pair(b"p", "ETH", legs, 200 * USD)
+    (status,) = plan_hedged(accounts, {}, [pair], HedgeFacts(0, readings, accounts))[2]
+    assert warning in status.weakness
+    assert bool(warning) == bool(status.weakness)
 
 
 @pytest.mark.parametrize(
