@@ -19,6 +19,8 @@ from eth_abi.abi import encode
 from keeper.chain.index.table import IndexedLog
 from keeper.common.hashing import BACKEND, keccak, type_hash
 from keeper.common.merkle import merkle_root, verify_proof
+from keeper.contracts.records.perps import CREDIT_REQUESTED
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED
 from keeper.margin.positions import Positions
 from keeper.margin.tree import STATE_TYPE, Tree
 from keeper.node.epoch.member import rules
@@ -206,8 +208,22 @@ def crowd(traders: int, resting: int = 0) -> World:
     held = [(i, 1_000 * USD if i < traders else 1) for i in range(traders + resting)]
     net.chains[A].table = net.chains[A].table.apply([coin(net, *one) for one in held])
     net.chains[B].table = net.chains[B].table.apply(positions)
+    open_requests(net, range(traders, traders + resting))
     net.view()  # registers the new accounts
     return net
+
+
+def open_requests(net: World, numbers: range) -> None:
+    """Open a withdrawal request and a credit request for each of these accounts."""
+    withdrawal = encode(["uint256", "address", "uint64"], [1, bytes(20), 1])
+    credit, token = encode(["uint256", "uint64"], [USD, 1]), net.token(A).rjust(32, b"\0")
+    vault, venue = address(A, "Vault"), address(B, "Perps")
+    net.chains[A].table = net.chains[A].table.apply(
+        IndexedLog(vault, (WITHDRAW_REQUESTED, trader(i), token), withdrawal) for i in numbers
+    )
+    net.chains[B].table = net.chains[B].table.apply(
+        IndexedLog(venue, (CREDIT_REQUESTED, trader(i)), credit) for i in numbers
+    )
 
 
 def agreed_view(count: int = 4_000) -> None:
@@ -216,7 +232,10 @@ def agreed_view(count: int = 4_000) -> None:
 
 
 def dust(count: int = 20_000) -> None:
-    """Compare the CPU time of a view with 60 traders, with and without dust accounts."""
+    """Compare the CPU time of a view with 60 traders, with and without dust accounts.
+
+    Each dust account has an open withdrawal request and an open credit request.
+    """
     nets = crowd(60), crowd(60, count)
 
     def price(net: World) -> None:
@@ -234,6 +253,9 @@ def dust(count: int = 20_000) -> None:
         "stablecoin": stablecoin,
         "new_account": partial(deposit, 100_000, 1_000 * USD),
         "new_dust": partial(deposit, 200_000, 1),
+        "new_request": lambda net: open_requests(
+            net, range(300_000 + net.number, 300_001 + net.number)
+        ),
     }
     for name, change in changes.items():
         took = [float("inf")] * 2

@@ -11,7 +11,7 @@ Realised(account, total)                           cumulative µUSD; Σ over acc
 Funding(market, index)                             10**-12
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
@@ -22,6 +22,7 @@ from keeper.common.memoize import once
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import Piece, rows, signed, unsigned, whole
+from keeper.contracts.records.request_index import cached_index
 from keeper.settings.network import ChainSpec
 
 VENUES_HELD, PIECES_HELD = 64, 1024
@@ -86,10 +87,15 @@ def markets(spec: ChainSpec, records: Records) -> tuple[bytes, ...]:
 
 def credit_requests(spec: ChainSpec, records: Records) -> Iterator[CreditRequest]:
     """Yield the last request per account, sorted by account."""
+    yield from credit_request_index(spec, records).values()
+
+
+def credit_request_index(spec: ChainSpec, records: Records) -> Mapping[bytes, CreditRequest]:
+    """Return account → its last request, sorted by account."""
     venue = spec.contract("Perps")
-    if venue is not None:
-        read = _requests_at(spec.id, venue)
-        yield from chain.from_iterable(map(read, records.pieces(venue, CREDIT_REQUESTED)))
+    if venue is None:
+        return {}
+    return _requests_at(spec.id, venue)(records.pieces(venue, CREDIT_REQUESTED))
 
 
 def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]:
@@ -106,13 +112,14 @@ def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]
 
 
 @lru_cache(maxsize=VENUES_HELD)
-def _requests_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditRequest, ...]]:
-    return once(
-        lambda piece: tuple(
-            CreditRequest(chain, venue, account, unsigned(data, 0), unsigned(data, 1))
+def _requests_at(
+    chain: ChainId, venue: bytes
+) -> Callable[[Iterable[Piece]], Mapping[bytes, CreditRequest]]:
+    return cached_index(
+        lambda piece: {
+            account: CreditRequest(chain, venue, account, unsigned(data, 0), unsigned(data, 1))
             for (account,), data in whole(piece, 1, 2)
-        ),
-        PIECES_HELD,
+        }
     )
 
 

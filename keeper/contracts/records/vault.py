@@ -9,8 +9,9 @@ A vault can migrate to a successor. Funds are then in one of the two, never in b
 returns one ChainSpec per vault, and a reader of a single vault reads the one that it is given.
 """
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Protocol
 
 from keeper.common.abi import word
@@ -19,7 +20,17 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import once
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
-from keeper.contracts.records.events import WORD, address, address_at, rows, unsigned
+from keeper.contracts.records.events import (
+    WORD,
+    Piece,
+    Row,
+    address,
+    address_at,
+    rows,
+    unsigned,
+    whole,
+)
+from keeper.contracts.records.request_index import among, cached_index
 from keeper.settings.network import ChainSpec
 
 BALANCE = type_hash("Balance(bytes32,address,uint256)")
@@ -95,10 +106,40 @@ def withdraw_requests(
     spec: ChainSpec, records: Records, accounts: Container[bytes] | None = None
 ) -> Iterator[WithdrawRequest]:
     """Yield the open requests of all or some accounts, sorted by account and token."""
-    for (account, token), data in rows(records, spec.contract("Vault"), WITHDRAW_REQUESTED, 2, 3):
-        if (accounts is None or account in accounts) and (amount := unsigned(data, 0)):
+    if (vault := spec.contract("Vault")) is not None:
+        found = _open_requests(spec.id, vault, records.records(vault, WITHDRAW_REQUESTED))
+        yield from (one for one in found if accounts is None or one.account in accounts)
+
+
+def listed_requests(
+    spec: ChainSpec, records: Records, accounts: Collection[bytes]
+) -> list[WithdrawRequest]:
+    """Return these accounts' open requests for the descriptor's tokens, without reading others."""
+    if (vault := spec.contract("Vault")) is None:
+        return []
+    found, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED)
+    for token in spec.tokens:
+        index = _request_index(spec.id, vault, token.address)(pieces)
+        found += [index[account] for account in among(index, accounts)]
+    return sorted(found, key=lambda one: (one.account, one.token))
+
+
+def _open_requests(chain: ChainId, vault: bytes, found: Iterable[Row]) -> Iterator[WithdrawRequest]:
+    for (account, token), data in whole(found, 2, 3):
+        if amount := unsigned(data, 0):
             to, nonce = address_at(data, 1), unsigned(data, 2)
-            yield WithdrawRequest(spec.id, spec.vault, account, address(token), amount, to, nonce)
+            yield WithdrawRequest(chain, vault, account, address(token), amount, to, nonce)
+
+
+@lru_cache(maxsize=256)
+def _request_index(
+    chain: ChainId, vault: bytes, token: bytes
+) -> Callable[[Iterable[Piece]], Mapping[bytes, WithdrawRequest]]:
+    return cached_index(
+        lambda piece: {
+            one.account: one for one in _open_requests(chain, vault, piece) if one.token == token
+        }
+    )
 
 
 def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, bytes, int]]:

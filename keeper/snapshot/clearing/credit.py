@@ -10,7 +10,7 @@ an insolvent account without positions, and a forged one. See docs/explanation/c
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
@@ -22,6 +22,7 @@ from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.perps import CreditRequest
 from keeper.contracts.records.positions import system_accounts
+from keeper.contracts.records.request_index import among
 from keeper.contracts.records.vault import exiting
 from keeper.margin.breaker import Action
 from keeper.settings.network import SECONDS, ChainSpec
@@ -30,6 +31,7 @@ from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, s
 from keeper.snapshot.breaker_levels import countable, slowed, stopped
 from keeper.snapshot.clearing.outstanding import (
     active_limits,
+    field_bytes,
     field_int,
     free_collateral,
     is_fresh,
@@ -133,7 +135,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
     }
     made, system = [], system_accounts(context.network)
     for spec, records in context.seen_chains():
-        now, asked = clock.at_cut(context, spec.id), dict[bytes, int]()
+        now, asked = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
         latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
         for account, given in perps.credit_limits(spec, records).items():
             place = (spec.id, account)
@@ -141,10 +143,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
                 continue
             if place not in forged and given.expiry <= latest and not _insolvent(context, account):
                 continue
-            asked = asked or {
-                request.account: request.nonce for request in perps.credit_requests(spec, records)
-            }
-            nonce = max(given.nonce + 1, asked.get(account, 0))
+            nonce = max(given.nonce + 1, asked[account].nonce if account in asked else 0)
             if nonce <= MAX_NONCE:
                 request = CreditRequest(spec.id, given.venue, account, 0, nonce)
                 made.append(_decision(context, request))
@@ -188,13 +187,18 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
         return []
     given = perps.credit_limits(spec, records)
     in_flight = {
-        (decision.fields[0], field_int(decision, 2))
+        (field_bytes(decision, 0), field_int(decision, 2))
         for decision in context.outstanding
         if decision.kind == "Credit" and decision.chain == spec.id
     }
     busy = Counter(account for account, _ in in_flight)
-    found = []
-    for request in perps.credit_requests(spec, records):
+    found, index = [], perps.credit_request_index(spec, records)
+    accounts: Iterable[bytes] = index
+    if context.rule_set >= 2:  # an account without legs can only give a credit back
+        with_credit = {account for account, known in given.items() if known.limit}
+        groups = (context.legs, with_credit, busy)
+        accounts = sorted({account for group in groups for account in among(index, group)})
+    for request in map(index.__getitem__, accounts):
         known = given.get(request.account)
         new = known is None or request.nonce > known.nonce
         useful = request.limit or request.account in busy or (known is not None and known.limit)

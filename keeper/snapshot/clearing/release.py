@@ -17,7 +17,12 @@ from dataclasses import dataclass
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.leaves import RELEASE
-from keeper.contracts.records.vault import WithdrawRequest, balance, withdraw_requests
+from keeper.contracts.records.vault import (
+    WithdrawRequest,
+    balance,
+    listed_requests,
+    withdraw_requests,
+)
 from keeper.margin.breaker import Action
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
@@ -88,7 +93,11 @@ def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
     return {
         name_of(request): request
         for spec, records in context.seen_vaults()
-        for request in withdraw_requests(spec, records, funded)
+        for request in (
+            withdraw_requests(spec, records)
+            if funded is None
+            else listed_requests(spec, records, funded)
+        )
         if asset_of(spec, request.token)
         and request.amount >= min_payment(spec)
         and (

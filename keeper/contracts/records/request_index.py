@@ -1,0 +1,38 @@
+"""Look up the requests of known accounts without reading those of all others.
+
+Anyone can leave any number of requests from empty accounts, and they stay in the table. The index
+of an event is therefore built once per version of its records, from pieces that are decoded once.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import TypeVar
+
+from keeper.common.memoize import once
+from keeper.contracts.records.events import Piece
+
+Key = TypeVar("Key")
+Request = TypeVar("Request")
+
+PIECES_HELD, VERSIONS_HELD = 4_096, 4
+"""Cache sizes per contract: about 250,000 requests, and the versions that open views read."""
+
+
+def cached_index(
+    decode: Callable[[Piece], Mapping[Key, Request]],
+) -> Callable[[Iterable[Piece]], Mapping[Key, Request]]:
+    """Return a cached function that turns the pieces of one event into a single mapping."""
+    decoded = once(decode, PIECES_HELD)
+
+    def merge(pieces: Iterable[Piece]) -> Mapping[Key, Request]:
+        found: dict[Key, Request] = {}
+        for piece in pieces:
+            found.update(decoded(piece))
+        return found
+
+    return once(merge, VERSIONS_HELD)
+
+
+def among(index: Mapping[bytes, Request], accounts: Collection[bytes]) -> list[bytes]:
+    """Return the accounts that are in an index, in time proportional to the smaller of the two."""
+    few, many = (index, accounts) if len(index) <= len(accounts) else (accounts, index)
+    return [account for account in few if account in many]

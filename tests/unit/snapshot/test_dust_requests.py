@@ -1,0 +1,34 @@
+"""Open requests of empty accounts are not read again in every view."""
+
+import pytest
+
+from keeper.contracts.records import perps, vault
+from tests.support.clearing_model import USD, A, World, fields, trader
+
+ALICE = trader(1)
+
+
+@pytest.mark.parametrize(
+    ("module", "record", "kind"),
+    [(vault, "WithdrawRequest", "Release"), (perps, "CreditRequest", "Credit")],
+)
+def test_a_request_is_read_once_and_answered_when_its_account_is_funded(
+    monkeypatch, module, record, kind
+):
+    world = World()
+    for number in range(300):
+        if kind == "Release":
+            world.request_withdraw(trader(number), A, 10 * USD)
+        else:
+            world.request_credit(trader(number), 10 * USD)
+    assert not world.view().decisions
+
+    def unexpected(*_):
+        raise AssertionError("the requests were read again")
+
+    monkeypatch.setattr(module, record, unexpected)
+    monkeypatch.setattr(module, "credit_requests", unexpected, raising=False)
+    world.deposit(ALICE, A, 100 * USD)
+    snapshot = world.view()
+    assert not snapshot.failures
+    assert [(one.kind, fields(one)[0]) for one in snapshot.decisions] == [(kind, ALICE)]
