@@ -13,6 +13,8 @@ from keeper.cli.intent import app as cli_intent
 from keeper.cli.intent import gasless
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError, LocalError
+from keeper.common.hashing import keccak
+from keeper.common.store import Store
 from keeper.common.units import ChainId, Wei
 from keeper.contracts import encode_call
 from keeper.contracts.records.intents import orders
@@ -20,8 +22,11 @@ from keeper.settings import config
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Envelope, Signer
+from p2p.consensus.wal import StoreLog
+from p2p.types import Certificate, Kind, Proposal
+from p2p.wire import digest_of
 from tests.contracts.test_flow_cli import Home, deployed, hexed, home, prepare, stages
-from tests.support.contracts import Reverted
+from tests.support.contracts import EPOCH, Reverted, World, compact, vote_digest
 from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE
 
 __all__ = ["deployed", "home"]
@@ -62,6 +67,35 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
     assert outcomes == [1, 1]
     home.view()
     assert home.run("snapshot", "bring") == []
+
+
+@pytest.mark.parametrize("signers", [3, 2], ids=["a quorum", "too few"])
+def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> None:
+    home.draft()
+    prepare(home)
+    home.net.mine(LAG)
+    home.view()
+    log, decision = StoreLog(Store(home.store_file)), home.net.outstanding()[0]
+    words = ("snapshot", "bring", decision.leaf.hex(), "--key", str(home.folder / "alice.key"))
+    assert "are here yet" in refused(home, *words, "--votes")
+
+    _, view, root, *_ = home.net.sealed[decision.leaf][0]
+    block = Proposal(EPOCH, view, view - 1, keccak(b"parent"), 7, b"", root, (), (), 0, bytes(64))
+    digest = vote_digest(EPOCH, keccak(b"config"), 3, view, digest_of(block))
+    votes = tuple(b"".join(compact(World.key(f"operator {i}"), digest)) for i in range(signers))
+    log.write(
+        [block, Certificate(EPOCH, Kind.FINALIZE, view, digest_of(block), 2**signers - 1, votes)]
+    )
+    assert "are here yet" in refused(home, *words)
+    home.run(*words, "--votes")
+    del home.sent[2:]  # `run` repeats the command without --json
+    if signers < 3:
+        with pytest.raises(Reverted):
+            home.play("alice")
+    else:
+        home.play("alice")
+    outcome = home.net.worlds[decision.chain - FIRST].call("Escrow", "outcome", home.flow.id).value
+    assert outcome == (signers == 3)
 
 
 def test_an_unpayable_leg_does_not_block_the_others(

@@ -1,12 +1,13 @@
 """Deriving a snapshot does not raise, whatever the chains hold."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
 from keeper.chain.index.table import FOLDING
 from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
 from keeper.node.epoch.member import rules
+from keeper.settings.parameters import Parameters
 from keeper.snapshot import forgery, rotation
 from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
 from keeper.snapshot.competition import award, payout
@@ -15,7 +16,8 @@ from keeper.snapshot.derive import MAX_DECISIONS, derive
 from keeper.snapshot.holdings import MAX_LEG
 from keeper.snapshot.settlement import attest, flow
 from tests.simulation.test_margin_breaker_rule import BreakerWorld, graded, patient
-from tests.support.clearing_model import HOUSE, USD, A, B, World, fields, trader
+from tests.support import clearing_model
+from tests.support.clearing_model import HOUSE, NETWORK, USD, A, B, World, fields, trader
 
 ALICE = trader(1)
 
@@ -25,10 +27,10 @@ def set_credit(world, account, limit, nonce, expiry):
     world.chains[B].log("Perps", event, [account], types, limit, nonce, expiry)
 
 
-def given(world, contract, leaf, account=bytes(32)):
+def given(world, contract, leaf, account=bytes(32), epoch=1):
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)"
     types = ["uint32", "bytes32", "address", "uint256"]
-    world.chains[B].log(contract, event, [leaf, account], types, 1, bytes(32), bytes(20), 0)
+    world.chains[B].log(contract, event, [leaf, account], types, epoch, bytes(32), bytes(20), 0)
 
 
 @pytest.mark.parametrize("rule_set", [1, 2])
@@ -55,6 +57,23 @@ def test_the_bounds_of_all_rules_fit_into_one_view_for_any_number_of_chains():
     )
     assert len(bounds) == len(rules())
     assert sum(bounds) <= MAX_DECISIONS
+
+
+@pytest.mark.parametrize(("chains", "counts"), [(5, [10, 0, 0]), (12, [16, 8, 0])])
+def test_revocations_for_many_chains_are_spread_over_views(chains, counts):
+    ids = [A, B, *range(B + 1, A + chains)]
+    network = replace(NETWORK, chains=tuple(map(clearing_model._spec, ids)))
+    world = World(network=network, rules=rules(), parameters=Parameters.devnet(ids))
+    world.chains = {chain: clearing_model.ModelChain(chain, network) for chain in ids}
+    world.chains[B].table = FOLDING
+    for epoch in (1, 2):
+        given(world, "Breaker", bytes([epoch]) * 32, epoch=epoch)
+    views = [world.view() for _ in counts]
+    assert not any(view.failures for view in views)
+    made = [[one for one in view.decisions if one.kind == "Revocation"] for view in views]
+    assert [len(some) for some in made] == counts
+    revoked = sorted((one.chain, fields(one)[0]) for some in made for one in some)
+    assert revoked == [(chain, epoch) for chain in ids for epoch in (1, 2)]
 
 
 @dataclass(frozen=True)
