@@ -4,6 +4,7 @@ ask ─▶ margins.json, sign.json ─ wallet ─▶ prove ─▶ a file ─┬�
 └▶ open, by an auditor
 """
 
+import itertools
 import json
 import math
 import os
@@ -87,6 +88,7 @@ def ask(
     except ValueError as error:
         raise ConfigError(str(error), where="the statement") from error
     folder.mkdir(parents=True, exist_ok=True)
+    earlier = _set_aside(folder)
     (folder / MARGINS).write_text(json.dumps(body))
     _private(folder / SIGN, json.dumps(typed_data(claim, secret), indent=1))
     count = sum(
@@ -99,6 +101,8 @@ def ask(
         "lacks": _lacks(claim),
         "next": f"keeper standing prove {folder} --browser --out statement.json",
     }
+    if earlier is not None:
+        value["earlier statement moved to"] = str(earlier)
     print_value("Statement to sign", value, as_json=as_json)
     if count < MIN_OWNERS and not as_json:
         console(err=True).print(
@@ -281,6 +285,18 @@ def _signature(path: Path) -> bytes:
             remedy="give the wallet's signature of sign.json, 65 bytes in hex",
         ) from error
     return raw
+
+
+def _set_aside(folder: Path) -> Path | None:
+    """Move the files of an earlier `ask` to a new subfolder, where `prove` can still use them."""
+    if not (folder / SIGN).exists():
+        return None
+    kept = next(one for n in itertools.count(1) if not (one := folder / f"earlier-{n}").exists())
+    kept.mkdir(mode=0o700)
+    for name in (SIGN, MARGINS):
+        if (folder / name).exists():
+            (folder / name).rename(kept / name)
+    return kept
 
 
 def _private(path: Path, text: str) -> None:

@@ -134,3 +134,17 @@ def test_a_claim_that_too_few_meet_is_reported_before_signing(tmp_path) -> None:
     claim = ("ask", tmp_path, "--health", 1.3, "--reader", "A Lender", "--equity")
     assert "0 accounts meet this claim" in run(*claim, 5_000_000).stderr
     assert not run(*claim, 250_000).stderr
+
+
+@pytest.mark.usefixtures("node")
+def test_a_second_ask_keeps_the_statement_that_may_be_signed_already(tmp_path: Path) -> None:
+    folder, signed = tmp_path / "s", tmp_path / "signature"
+    assert "earlier" not in ask(folder).stdout
+    typed = json.loads((folder / "sign.json").read_text())
+    found = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
+    signed.write_text(found.signature.hex())
+    moved = [json.loads(ask(folder).stdout)["earlier statement moved to"] for _ in range(2)]
+    assert moved == [str(folder / "earlier-1"), str(folder / "earlier-2")]
+    assert json.loads((folder / "sign.json").read_text()) != typed
+    made = run("prove", moved[0], "--out", tmp_path / "file.json", "--signature", signed)
+    assert made.exit_code == 0, made.output
