@@ -219,6 +219,11 @@ class Chain(Protocol):
         """How many calls a day the busiest endpoint gets, 0 before that is known."""
         ...
 
+    @property
+    def progress(self) -> str:
+        """A description of a catch-up that is under way, or an empty string."""
+        ...
+
     async def run(self, emit: Emit) -> None:
         """Follow the chain until cancelled; return only after a DeepReorg beyond the window."""
         ...

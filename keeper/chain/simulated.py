@@ -159,6 +159,11 @@ class SimulatedChain:
         """Return 0, because there are no endpoints."""
         return 0
 
+    @property
+    def progress(self) -> str:
+        """Return an empty string, because there is nothing to catch up on."""
+        return ""
+
     # knobs -----------------------------------------------------------------------------------
 
     def mine(self, blocks: int = 1, *, empty: bool = False) -> BlockRef:

@@ -65,7 +65,7 @@ class Watched:
 
     def __init__(self, at: ChainId, troubles: dict[ChainId, str]) -> None:
         self._at, self._troubles = at, troubles
-        self.chain, self.index = SimpleNamespace(calls_a_day=0), None
+        self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
 
     @property
     def trouble(self) -> str:

@@ -144,6 +144,11 @@ class EvmChain:
         return max(endpoint.rpc.calls_a_day for endpoint in self.endpoints.health)
 
     @property
+    def progress(self) -> str:
+        """Return an empty string, because an EVM chain is followed from its current head."""
+        return ""
+
+    @property
     def blocks_per_log_query(self) -> int:
         """Return the width of a log query, as far as it has been learned from the provider."""
         return self._logs.blocks_per_query

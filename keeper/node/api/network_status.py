@@ -87,9 +87,8 @@ class NetworkStatus:
     def trouble(self, chain: ChainId) -> str:
         """Return a chain's catch-up progress and its endpoint or light-client error, if any."""
         watcher, client = self._parts.watchers[chain], self._light_clients.get(chain)
-        progress: str = getattr(watcher.chain, "progress", "")  # only Bitcoin chains have it
         error = watcher.trouble or (client.trouble if client else "")
-        return "; ".join(filter(None, (progress, error)))
+        return "; ".join(filter(None, (watcher.chain.progress, error)))
 
     def status(self) -> dict[str, Any]:
         """Return this keeper's part of /status."""

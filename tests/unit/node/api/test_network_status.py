@@ -1,13 +1,68 @@
-"""The status of a chain shows a Bitcoin catch-up without hiding an error."""
+"""The status of a network keeper shows a Bitcoin chain's catch-up."""
 
-from types import SimpleNamespace
+from dataclasses import replace
+from unittest.mock import MagicMock
 
-from keeper.node.api.network_status import NetworkStatus
+import pytest
+import trio
+
+from keeper.chain.bitcoin import daemons
+from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.simulated import SimulatedChain
+from keeper.common.errors import RemoteFault
+from keeper.common.store import Store
+from keeper.node.api import network_status
+from tests.support.bitcoin_daemon import FakeDaemon, mined
+from tests.support.clearing_model import NETWORK, A
+from tests.support.coins import COINS, HUB, Hub
 
 
-def test_a_catch_up_is_shown_beside_the_error():
-    watcher = SimpleNamespace(chain=SimpleNamespace(progress="catching up"), trouble="no answer")
-    status = SimpleNamespace(_parts=SimpleNamespace(watchers={2: watcher}), _light_clients={})
-    assert NetworkStatus.trouble(status, 2) == "catching up; no answer"
-    watcher.chain, watcher.trouble = object(), ""
-    assert NetworkStatus.trouble(status, 2) == ""
+class StallingDaemon(FakeDaemon):
+    """Has 2,500 blocks, and stops answering after 1,000 headers while `stalls` is set."""
+
+    def __init__(self):
+        super().__init__()
+        self.served, self.stalls = 0, True
+        for _ in range(2_500):
+            last = self.blocks[-1][0]
+            self.blocks.append((mined(last, last.time + 600, bytes(32)), ()))
+        self._by_id = {block[0].id[::-1].hex(): block for block in self.blocks}
+
+    def _find(self, block):
+        self.served += 1
+        return self._by_id[block]
+
+    async def batch(self, requests):
+        await trio.sleep(10**6 if self.stalls and self.served >= 1_000 else 0)
+        return await super().batch(requests)
+
+
+async def test_a_catch_up_is_shown_until_it_ends(monkeypatch, autojump_clock):
+    async def inline(function, *arguments):
+        return function(*arguments)
+
+    daemon = StallingDaemon()
+    monkeypatch.setattr(trio.to_thread, "run_sync", inline)
+    monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
+    monkeypatch.setattr(network_status, "peer_id_text", str)
+    monkeypatch.setattr(network_status, "account_of", lambda *_: b"")
+    spec, store = replace(COINS, ledger="bitcoin-regtest"), Store(":memory:")
+    bitcoin = CoinChain(spec, ["daemon"], store, Hub(), HUB)
+    watchers = {spec.id: Watcher(spec, bitcoin), A: Watcher(NETWORK.chain(A), SimulatedChain(A))}
+    parts = MagicMock(watchers=watchers, **{"archive.counts.return_value": (0, 0)})
+    status = network_status.NetworkStatus(parts, MagicMock(), MagicMock(work=None), {}, list, int)
+
+    def troubles():
+        chains = status.status()["chains"]
+        return [chains[str(chain)]["trouble"] for chain in watchers]
+
+    unread = "no final block is read yet"
+    with pytest.raises(RemoteFault):
+        await bitcoin.head()
+    assert troubles() == ["catching up: validated header 1,000 of 2,500; " + unread, unread]
+    daemon.stalls = False
+    await trio.sleep(600)  # the daemon's backoff
+    await bitcoin.head()
+    assert troubles() == [unread, unread]
+    store.close()
