@@ -17,7 +17,8 @@ from keeper.cli.status import fetch
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.reasons import Reason
-from keeper.node.doctor import chains, guard, home, machine, peers, signer
+from keeper.common.units import ChainId
+from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
 from keeper.node.doctor.chains import ASK_S, ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, bad, fine, fit, odd
 from keeper.settings.config import Config, rungs_text
@@ -96,6 +97,8 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     if spec is not None:
         seen = trio.run(_chains, settings, spec, mine, status is not None)
         yield from seen.found
+        for chain, client in sorted(settings.light_client.items()):
+            yield trio.run(light_clients.check_gloas, ChainId(chain), client)
         yield machine.clock(time.time(), seen.heads)
         yield from trio.run(guard.examine, settings, mine, is_running(settings.home))
 

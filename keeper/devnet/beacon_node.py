@@ -2,6 +2,7 @@
 
     python -m keeper.devnet.beacon_node --rpc http://127.0.0.1:8545 --port 5052
 
+    /eth/v1/config/spec                                 JSON: only the Gloas fork
     /eth/v1/beacon/genesis                              JSON
     /eth/v1/beacon/headers/finalized                    JSON: the root to start a client from
     /eth/v1/beacon/light_client/bootstrap/{root}        SSZ
@@ -32,7 +33,7 @@ from keeper.chain.light_client.rest import SSZ
 from keeper.chain.light_client.ssz import Update
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault, UnreachableError
-from keeper.devnet.beacon import FORK_VERSION, SimulatedBeacon
+from keeper.devnet.beacon import FORK_VERSION, GLOAS_VERSION, SimulatedBeacon
 from keeper.devnet.chains import free_port
 from keeper.devnet.reaper import Guard
 from keeper.settings.sections import LightClientConfig, Root, Version
@@ -98,6 +99,7 @@ class BeaconNode:
 
     def _routes(self) -> dict[str, Route]:
         return {
+            "/eth/v1/config/spec": self._spec,
             "/eth/v1/beacon/genesis": self._genesis,
             "/eth/v1/beacon/headers/finalized": self._finalized,
             f"{LIGHT}/updates": self._updates,
@@ -109,6 +111,15 @@ class BeaconNode:
             ),
             "/devnet/faults": self._faults,
         }
+
+    def _spec(self, _: str) -> Response:
+        epoch = self.beacon.spec.gloas_epoch
+        return _data(
+            {
+                "GLOAS_FORK_EPOCH": str(2**64 - 1 if epoch is None else epoch),
+                "GLOAS_FORK_VERSION": "0x" + GLOAS_VERSION.hex(),
+            }
+        )
 
     def _genesis(self, _: str) -> Response:
         return _data(

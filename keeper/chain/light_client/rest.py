@@ -2,13 +2,16 @@
 
     /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update   optimistic_update
 
+It also reads the node's fork schedule from /eth/v1/config/spec, which is JSON and is not verified.
 Each request opens a connection, because a light client makes only a few per epoch. The caller
 verifies the responses and sets the timeouts. https URLs use TLS.
 Source: ethereum/beacon-APIs, light client.
 """
 
+import json
 import math
 import ssl
+from dataclasses import dataclass
 
 from keeper.chain.light_client.ssz import (
     Bootstrap,
@@ -30,6 +33,16 @@ MAX_BODY = 4 << 20
 _LIGHT = "/eth/v1/beacon/light_client"
 _CONTEXT = 4
 """The fork digest before each update. It is skipped, because the length selects the layout."""
+_NEVER = 2**64 - 1
+"""The epoch of a fork that is not scheduled."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduledFork:
+    """A fork's first epoch and its version."""
+
+    epoch: int
+    version: bytes
 
 
 class BeaconRest:
@@ -98,15 +111,31 @@ class BeaconRest:
         except ValueError as error:
             raise self._malformed(error) from error
 
+    async def gloas(self) -> ScheduledFork | None:
+        """Return the node's Gloas fork, or None if it has none scheduled.
+
+        Raises:
+            RemoteFault: the request failed, or the data is malformed.
+        """
+        body = await self._get("/eth/v1/config/spec", "application/json")
+        try:
+            spec = json.loads(body)["data"]
+            epoch = int(spec.get("GLOAS_FORK_EPOCH", _NEVER))
+            if epoch == _NEVER:
+                return None
+            return ScheduledFork(epoch, bytes.fromhex(spec["GLOAS_FORK_VERSION"][2:]))
+        except (ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError):
+            raise self._malformed(ValueError("config/spec has no valid Gloas fork")) from None
+
     def _malformed(self, error: ValueError) -> RemoteFault:
         return RemoteFault(self.name, Reason.MALFORMED, str(error))
 
-    async def _get(self, path: str) -> bytes:
+    async def _get(self, path: str, accept: str = SSZ) -> bytes:
         response = await request(
             "GET",
             self._at,
             path=path,
-            headers={"Accept": SSZ},
+            headers={"Accept": accept},
             timeout_s=math.inf,
             max_bytes=MAX_BODY,
             tls=self._tls,
@@ -115,6 +144,6 @@ class BeaconRest:
             detail = f"HTTP status {response.status} for {path}"
             raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, detail)
         kind = printable(response.headers.get("content-type", "")[:80])
-        if not kind.startswith(SSZ):
+        if accept == SSZ and not kind.startswith(SSZ):
             raise RemoteFault(self.name, Reason.MALFORMED, f"answers {kind or 'nothing'}, not SSZ")
         return response.body
