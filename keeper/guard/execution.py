@@ -31,13 +31,14 @@ log = structlog.get_logger(__name__)
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
-GAS_LIMITS = {
+MIN_GAS = {
     RescueMethod.REPAY: 700_000,
     RescueMethod.BRING: 500_000,
     RescueMethod.UNWIND: 1_500_000,
 }
-"""For a call that follows an approval, because it cannot be estimated before that is mined."""
-APPROVAL_GAS = 120_000
+"""For a call that follows an approval. The executor raises the limit to its simulation of the whole
+sequence, so these amounts decide only at an endpoint that cannot estimate with a state override."""
+MIN_APPROVAL_GAS = 200_000
 POLL_S, SLOW_POLL_S = 1.0, 10.0
 FINALITY_POLL_S = 10.0
 RENEW_S = 60.0
@@ -119,7 +120,7 @@ class RescueTracker:
         if rescue.sends[-1].chain not in self._balances.chains:
             raise ValueError(f"keeper.toml has no endpoint of chain {rescue.sends[-1].chain}")
         last = len(rescue.sends) - 1
-        limits = [APPROVAL_GAS] * last + [GAS_LIMITS[rescue.method]]
+        limits = [MIN_APPROVAL_GAS] * last + [MIN_GAS[rescue.method]]
         intents = [
             _intent(rescue, index, call, limits[index] if index else 0)
             for index, call in enumerate(rescue.sends)

@@ -19,7 +19,7 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
-from keeper.transactions.fees import Schedule
+from keeper.transactions.fees import Schedule, dependent_gas
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, Planned, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, equip
@@ -144,8 +144,10 @@ class Executor:
     ) -> list[TaskOutcome]:
         """Send dependent calls, such as an approval and a repayment, at once and in nonce order.
 
-        Only the first intent can be simulated, so each later one must have `Intent.gas`. If one is
-        refused or dropped before it is signed, the later ones are not sent.
+        A later intent cannot be estimated alone. Its gas limit is the estimate for the whole
+        sequence plus the usual margin, and at least `Intent.gas`, which also serves an endpoint
+        without state overrides. If an intent is refused or dropped before it is signed, the later
+        ones are not sent.
 
         Raises:
             ValueError: the intents have different senders, or a later one has no gas limit.
@@ -174,7 +176,7 @@ class Executor:
         if stored[0] is None:
             with priority(Priority.EXECUTOR):
                 if lane is not None and certified is None:
-                    prepared = await lane.preparer.one(first)
+                    prepared = await lane.preparer.one(first, intents[1:])
                 ran = await self._simulation(first, certified, prepared)
                 if on_simulated is not None:
                     chain = self._chains[first.chain]
@@ -191,8 +193,9 @@ class Executor:
         for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if each.urgent else lane.schedule
+                gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0, each.gas)
                 lane.hints[each.key] = (
-                    Hints(schedule, after=intents[index - 1].key, gas=each.gas)
+                    Hints(schedule, after=intents[index - 1].key, gas=gas)
                     if index
                     else Hints(schedule, prepared)
                 )

@@ -1,12 +1,13 @@
 """Simulate intents and read the fees and the nonce for them, sharing requests between callers."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 import trio
 
 from keeper.chain.port import Call, Chain, Simulation
 from keeper.chain.preflight import Preflight, preflight
+from keeper.chain.sequence import in_sequence
 from keeper.common.errors import RemoteFault
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent
@@ -24,17 +25,21 @@ class Prepared:
         simulation: of the intent, or the fault that prevented it.
         done: the intent's `effect` is already on the chain.
         at: the trio time at which this was read.
+        sequence_gas: the estimate for the intent and its dependent calls together; 0 if it has
+            none, or if they could not be estimated.
     """
 
     state: Preflight
     simulation: Simulation | RemoteFault
     done: bool
     at: float
+    sequence_gas: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class _Waiter:
     intent: Intent
+    dependents: Sequence[Intent]
     result: Prepared | RemoteFault | None = None
     answered: trio.Event = field(default_factory=trio.Event)
 
@@ -47,16 +52,29 @@ class Preparer:
         self._queue: list[_Waiter] = []
         self._slots = trio.Semaphore(_CONCURRENT)
 
-    async def all(self, intents: Sequence[Intent]) -> tuple[Preflight, dict[bytes, Prepared]]:
-        """Prepare these intents with one preflight.
+    async def all(
+        self, intents: Sequence[Intent], dependents: Mapping[bytes, Sequence[Intent]] | None = None
+    ) -> tuple[Preflight, dict[bytes, Prepared]]:
+        """Prepare these intents with one preflight. `dependents` follow the intent with their key.
 
         Raises:
             RemoteFault: the chain cannot be read.
         """
-        calls = [Call(each.to, each.data, self._sender, each.value) for each in intents]
+        sequences = {
+            each.key: in_sequence(self._sender, map(self._call, (each, *later)))
+            for each in intents
+            if (later := (dependents or {}).get(each.key))
+        }
+        calls = [*map(self._call, intents), *sequences.values()]
         effects = {each.key: each.effect for each in intents if each.effect is not None}
         views = [Call(effect.to, effect.data) for effect in effects.values()]
         state = await preflight(self._chain, self._sender, calls, views)
+        gas = {
+            key: ran.gas
+            for key, ran in zip(sequences, state.simulations[len(intents) :], strict=True)
+            if isinstance(ran, Simulation) and ran.ok and any(ran.output)
+        }
+        state = replace(state, simulations=state.simulations[: len(intents)])
         done = {
             key
             for (key, effect), shown in zip(effects.items(), state.views, strict=True)
@@ -64,18 +82,21 @@ class Preparer:
         }
         now = trio.current_time()
         return state, {
-            each.key: Prepared(state, simulation, each.key in done, now)
+            each.key: Prepared(state, simulation, each.key in done, now, gas.get(each.key, 0))
             for each, simulation in zip(intents, state.simulations, strict=True)
         }
 
-    async def one(self, intent: Intent) -> Prepared:
+    def _call(self, intent: Intent) -> Call:
+        return Call(intent.to, intent.data, self._sender, intent.value)
+
+    async def one(self, intent: Intent, dependents: Sequence[Intent] = ()) -> Prepared:
         """Prepare an intent together with those that other tasks bring at the same time.
 
         Raises:
             RemoteFault: the chain cannot be read.
         """
         while True:
-            waiter = _Waiter(intent)
+            waiter = _Waiter(intent, dependents)
             self._queue.append(waiter)
             try:
                 async with self._slots:
@@ -94,7 +115,8 @@ class Preparer:
     async def _serve(self) -> None:
         served, self._queue = self._queue[:MAX_IN_FLIGHT], self._queue[MAX_IN_FLIGHT:]
         try:
-            _, prepared = await self.all([waiter.intent for waiter in served])
+            dependents = {waiter.intent.key: waiter.dependents for waiter in served}
+            _, prepared = await self.all([waiter.intent for waiter in served], dependents)
             for waiter in served:
                 waiter.result = prepared[waiter.intent.key]
         except RemoteFault as fault:

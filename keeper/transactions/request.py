@@ -75,8 +75,7 @@ class Intent:
         cap_usd: replaces `fee_cap` when the native token's price is known; 0 for none.
         sender: the account to simulate from, in a mode that loads no key.
         code: a code override for `to` in such a mode, if the contract is not deployed yet.
-        gas: the gas limit of a call that depends on an earlier one of `submit_together`, and
-            therefore cannot be estimated.
+        gas: the minimum gas limit of a call that depends on an earlier one of `submit_together`.
         urgent: offer the fees of the urgent sender, whichever account sends it.
     """
 

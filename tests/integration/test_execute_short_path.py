@@ -55,7 +55,19 @@ async def test_a_read_and_two_dependent_calls_take_three_round_trips(anvil_binar
         nursery.start_soon(executor.submit_together, [FIRST, SECOND])
         await until(executor, SECOND, TaskState.SENT)
         assert provider.meter.round_trips() == 3
-        assert provider.meter.calls["eth_estimateGas"] == 1
+        assert provider.meter.calls["eth_estimateGas"] == 2, "the first call, and the sequence"
+
+
+async def test_a_dependent_call_gets_the_gas_that_it_needs(anvil_binary, monkeypatch):  # noqa: F811
+    async with running(anvil_binary, monkeypatch) as (anvil, _, _, executor, nursery):
+        # Stores 1 in the slot that the length of the call data names.
+        await anvil.rpc.call("anvil_setCode", ["0x" + FIRST.to.hex(), "0x6001365500"])
+        second = replace(SECOND, data=b"\x01", gas=22_000)
+        nursery.start_soon(executor.submit_together, [FIRST, second])
+        await until(executor, FIRST, TaskState.SENT)
+        await until(executor, second, TaskState.SENT)
+        await anvil.mine()
+        assert (await executor.wait(second.key, settled=False)).succeeded
 
 
 async def test_a_commands_pending_transaction_keeps_its_nonce(anvil_binary, monkeypatch):  # noqa: F811

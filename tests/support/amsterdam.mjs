@@ -4,7 +4,7 @@ import { createBlock } from '@ethereumjs/block'
 import { Mainnet, createCustomCommon } from '@ethereumjs/common'
 import { SimpleStateManager } from '@ethereumjs/statemanager'
 import { createLegacyTx } from '@ethereumjs/tx'
-import { Account, bytesToHex, createAddressFromString } from '@ethereumjs/util'
+import { Account, bytesToHex, createAddressFromString, hexToBytes } from '@ethereumjs/util'
 import { createVM, runTx } from '@ethereumjs/vm'
 
 const machines = new Map()
@@ -26,6 +26,7 @@ async function execute(request) {
   account.nonce = BigInt(request.nonce)
   account.balance = 10n ** 27n
   await stateManager.putAccount(from, account)
+  if (request.code) await stateManager.putCode(createAddressFromString(request.to), hexToBytes(request.code))
   const fields = { nonce: account.nonce, gasPrice: 0n, gasLimit: BigInt(request.gas) }
   const tx = createLegacyTx(
     { ...fields, to: request.to ?? undefined, data: request.data, value: BigInt(request.value) },

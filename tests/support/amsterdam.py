@@ -45,7 +45,10 @@ Log = tuple[bytes, tuple[bytes, ...], bytes]
 
 @dataclass(frozen=True)
 class Transaction:
-    """A transaction and the block that it runs in. Addresses and data are hex strings."""
+    """A transaction and the block that it runs in. Addresses and data are hex strings.
+
+    `code` overrides the code at `to`.
+    """
 
     sender: str
     to: str | None
@@ -54,6 +57,7 @@ class Transaction:
     nonce: int
     number: int
     time: int
+    code: str = ""
 
 
 @dataclass(frozen=True)
@@ -96,6 +100,17 @@ class Machine:
         output = bytes.fromhex(answer["output"][2:])
         return Result(answer["error"], output, answer["gas"], answer["execution"], logs)
 
+    def estimate(self, tx: Transaction) -> int:
+        """Return the lowest gas limit with which a transaction succeeds, within 2 %."""
+        result = self.run(tx, keep=False)
+        assert not result.error, result.error
+        low, high = result.gas - 1, 4 * result.gas
+        assert not self.run(tx, high, keep=False).error
+        while (high - low) * 50 > high:
+            middle = (low + high) // 2
+            low, high = (middle, high) if self.run(tx, middle, keep=False).error else (low, middle)
+        return high
+
 
 def _log(row: Sequence[str]) -> Log:
     at, *topics, data = (bytes.fromhex(text[2:]) for text in row)
@@ -134,23 +149,25 @@ def node_process() -> Iterator[subprocess.Popen[str]]:
 
 async def replay(anvil: Anvil) -> dict[str, int]:
     """Repeat a local chain's transactions under Amsterdam, and return transaction hash → gas."""
-    ask, used = anvil.rpc.call, {}
     with node_process() as process:
-        machine = Machine(process, "amsterdam", int(await ask("eth_chainId"), 16))
-        for number in range(1, int(await ask("eth_blockNumber"), 16) + 1):
-            block = await ask("eth_getBlockByNumber", [hex(number), True])
-            for row in block["transactions"]:
-                numbers = (int(row["value"], 16), int(row["nonce"], 16), number)
-                time = int(block["timestamp"], 16)
-                receipt = await ask("eth_getTransactionReceipt", [row["hash"]])
-                creates = int(receipt["gasUsed"], 16) > 1_000_000  # such as a pool's factory
-                tx = Transaction(row["from"], row["to"], row["input"], *numbers, time)
-                result = machine.run(tx, CREATE_GAS if creates else None)
-                logs = [
-                    _log([log["address"], *log["topics"], log["data"]]) for log in receipt["logs"]
-                ]
-                where = f"block {number}, call {row['input'][:10]} to {row['to']}: {result.error}"
-                assert (not result.error) == (receipt["status"] == "0x1"), where
-                assert list(result.logs) == logs, where
-                used[row["hash"]] = result.gas
+        return await replay_on(Machine(process, "amsterdam", anvil.chain), anvil)
+
+
+async def replay_on(machine: Machine, anvil: Anvil) -> dict[str, int]:
+    """Like `replay`, on a machine that the caller goes on using."""
+    ask, used = anvil.rpc.call, {}
+    for number in range(1, int(await ask("eth_blockNumber"), 16) + 1):
+        block = await ask("eth_getBlockByNumber", [hex(number), True])
+        for row in block["transactions"]:
+            numbers = (int(row["value"], 16), int(row["nonce"], 16), number)
+            time = int(block["timestamp"], 16)
+            receipt = await ask("eth_getTransactionReceipt", [row["hash"]])
+            creates = int(receipt["gasUsed"], 16) > 1_000_000  # such as a pool's factory
+            tx = Transaction(row["from"], row["to"], row["input"], *numbers, time)
+            result = machine.run(tx, CREATE_GAS if creates else None)
+            logs = [_log([log["address"], *log["topics"], log["data"]]) for log in receipt["logs"]]
+            where = f"block {number}, call {row['input'][:10]} to {row['to']}: {result.error}"
+            assert (not result.error) == (receipt["status"] == "0x1"), where
+            assert list(result.logs) == logs, where
+            used[row["hash"]] = result.gas
     return used
