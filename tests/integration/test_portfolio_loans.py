@@ -46,3 +46,13 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
             1_000, 1e-4
         )
         assert found.to_json()["net_delta"][0]["size"] == "15"
+
+        saver = world.shop.people[2]
+        await aave.lend(world.weth, 3 * ETHER, saver)
+        await aave.pool.tx("setUserUseReserveAsCollateral", world.weth.address, False, sender=saver)
+        options = PortfolioOptions(["pool"], rpc={anvil.chain: [anvil.url]}, sections=sections)
+        for person, accounts, trips in ((saver, ["supplied"], 3), ("0x" + "12" * 20, [], 2)):
+            reads.clear()
+            found = await fetch_portfolio(person, options)
+            assert ([one.name for one in found.accounts], len(reads)) == (accounts, trips)
+            assert [row["size"] for row in found.to_json()["net_delta"]] == ["3"] * len(accounts)

@@ -1,8 +1,9 @@
 """Loans on Aave v3 and Morpho Blue as margin accounts, read without a cache."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from decimal import Decimal
-from itertools import islice
+from itertools import compress, islice
 from typing import Any
 
 from keeper.chain.port import Call, Chain
@@ -60,7 +61,9 @@ def _symbol(output: bytes, token: bytes) -> str:
 async def read_aave(
     chain: Chain, section: Mapping[str, Any], venue: str, owner: bytes
 ) -> list[MarginAccount]:
-    """Return an owner's account in an Aave v3 pool, if it has one, in two round trips.
+    """Return an owner's loan in an Aave v3 pool, and its supplied assets that are not collateral.
+
+    That takes two round trips, or three for an owner who has only such assets.
 
     Raises:
         RemoteFault: the chain cannot be read.
@@ -71,27 +74,37 @@ async def read_aave(
     (listed, totals), _ = await _outputs(
         chain, [Call(pool, calldata("getReservesList()")), totals_read]
     )
-    if not any(_words(totals, 2, "getUserAccountData of the pool")):
-        return []
+    has_loan = any(_words(totals, 2, "getUserAccountData of the pool"))
     tokens, calls = [address(one) for one in answers(("address[]",), listed)[0]], [totals_read]
+
+    def held_read(token: bytes) -> Call:
+        return Call(data, calldata("getUserReserveData(address,address)", token, owner))
+
+    if not has_loan:  # the usual case in most pools, so ask public endpoints for little
+        rows, _ = await _outputs(chain, [held_read(token) for token in tokens])
+        used = (any(_words(row, 3, "getUserReserveData")) for row in rows)
+        if not (tokens := list(compress(tokens, used))):
+            return []
     for token in tokens:
         calls += [
-            Call(data, calldata("getUserReserveData(address,address)", token, owner)),
+            held_read(token),
             Call(data, calldata("getReserveConfigurationData(address)", token)),
             price_read(oracle, token),
             name_read(token),
         ]
     (totals, *rest), _ = await _outputs(chain, calls)
-    outputs, pledged, debts = iter(rest), [], []
+    outputs, pledged, debts, idle = iter(rest), [], [], []
     for token in tokens:
         held, terms, price, name = islice(outputs, 4)
         supplied, stable, variable, *_, enabled = _words(held, 9, "getUserReserveData")
-        if not ((supplied and enabled) or stable or variable):
+        if not (supplied or stable or variable):
             continue
         decimals, _, threshold_bps = _words(terms, 3, "getReserveConfigurationData")
         facts, (usd,) = (token, _symbol(name, token), decimals), _words(price, 1, "getAssetPrice")
         if supplied and enabled:
             pledged.append(TokenPosition(*facts, supplied, usd, threshold_bps * 100))
+        elif supplied:
+            idle.append(TokenPosition(*facts, supplied, usd))
         if stable or variable:
             debts.append(TokenPosition(*facts, stable + variable, usd))
     # An efficiency mode raises the thresholds. The pool reports their true weighted average.
@@ -102,7 +115,12 @@ async def read_aave(
         TokenPosition(p.token, p.symbol, p.decimals, p.amount, p.price, p.threshold_ppm + raised)
         for p in pledged
     ]
-    return [loan_account(venue, "loan", collaterals, debts)]
+    found = [loan_account(venue, "loan", collaterals, debts)] if collaterals or debts else []
+    if idle:
+        balance = loan_account(venue, "supplied", idle, ())
+        holdings = tuple(replace(one, kind="spot") for one in balance.holdings)
+        found.append(replace(balance, holdings=holdings))
+    return found
 
 
 async def read_morpho(

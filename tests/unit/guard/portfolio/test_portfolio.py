@@ -1,6 +1,7 @@
 import asyncio
 import json
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -60,6 +61,21 @@ def test_json_has_the_given_moves(venue):
     assert found["net_delta"] == [
         {"underlying": "ETH", "size": "-100", "value_uusd": -300_000 * 10**6}
     ]
+
+
+def test_watch_prints_a_new_view_until_it_is_interrupted(venue, monkeypatch):
+    exchange, url = venue
+    marks = [3_100]
+
+    async def pause(_):
+        if not marks:
+            raise KeyboardInterrupt
+        exchange.set_mark("ETH", marks.pop())
+
+    monkeypatch.setattr("keeper.cli.portfolio.trio", SimpleNamespace(run=trio.run, sleep=pause))
+    views = [json.loads(line) for line in run(url, "--watch", "--json").stdout.splitlines()]
+    values = [one["net_delta"][0]["value_uusd"] // 10**6 for one in views]
+    assert values == [-300_000, -310_000]
 
 
 def test_a_venue_that_cannot_be_read_is_unknown_and_not_empty(venue):
