@@ -5,6 +5,8 @@ import subprocess
 import sys
 from decimal import Decimal
 
+import pytest
+
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
 from keeper.settings.keys import address_of
@@ -24,6 +26,7 @@ def with_positions(**options):
     return exchange
 
 
+@pytest.mark.long
 def test_the_official_sdk_and_ccxt_trade_against_the_stand_in():
     packages, exchange = installed("hyperliquid-clients", CCXT, HYPERLIQUID_SDK), with_positions()
     # -S hides this environment's packages, whose eth-account the SDK does not accept.
