@@ -83,7 +83,9 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     before = await _owned(cluster, [old], everybody.traders)
     first = await _view(cluster)
     new = await _hand_over(cluster, say)
-    await until("empty old vaults", partial(_empty, cluster, old), 90)
+    await until("the keepers' move of the balances", partial(_only_dust, cluster), 90)
+    await _move_dust(cluster, say)
+    await until("empty old vaults", partial(_empty, cluster, old), 20)
     after = await _owned(cluster, [old, new], everybody.traders)
     last = await _view(cluster)
     say("the old vaults are empty; the market falls")
@@ -194,6 +196,31 @@ async def _held(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> dict[Chain
         call = {"to": "0x" + token.hex(), "data": "0x" + balance_of(vault).hex()}
         found[chain] = int(await cluster.chains[chain].rpc.call("eth_call", [call, "latest"]), 16)
     return found
+
+
+async def _only_dust(cluster: Cluster) -> bool:
+    """Return whether the old vaults hold only balances that are not worth the keepers' gas."""
+    minimum = cluster.parameters.clearing.transfer_minimum
+    return all(
+        not queued_leaves(facts.table, facts.spec.vault)
+        and all(amount < minimum for *_, amount in balances(facts.spec, facts.table))
+        for facts in (await read_chains(cluster)).values()
+    )
+
+
+async def _move_dust(cluster: Cluster, say: Say) -> None:
+    """Move what keepers leave, such as the rest of the members' fees, like `keeper vault move`."""
+    for chain, facts in (await read_chains(cluster)).items():
+        calls = [
+            BatchCall(facts.spec.vault, encode_call("Vault", "move", account, token), gas=500_000)
+            for account, token, amount in balances(facts.spec, facts.table)
+            if amount
+        ]
+        if calls:
+            say(f"the deployer moves {len(calls)} balance(s) below one cent on chain {chain}")
+            there = cluster.chains[chain]
+            wallet = BatchSender(there.rpc, chain, there.key(DEPLOYER))
+            await broadcast(there.rpc, await wallet.sign(calls))
 
 
 async def _empty(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> bool:
