@@ -7,12 +7,15 @@ import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.units import PPM
+from keeper.contracts.gas import amsterdam_increase
 from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
 from keeper.devnet.deploy import FEE_PPM
 
 DAYS = 30
 HEADER_GAS, TRANSFER_GAS, CREDIT_GAS = 65_000, 110_000, 57_000
-"""Gas of posting a header, of a vault transfer and of a credit, rounded up."""
+"""Gas of posting a header, of a vault transfer and of a credit under Osaka, rounded up."""
+INCREASES = ("Snapshots.ensure_votes, n = 64", "Vault.transfer", "Perps.apply_credit")
+"""The operations whose increase under Amsterdam is added. The first stores a root like a header."""
 CREDITS_A_DAY = 48
 """Renewals of the liquidity pool's credit, which the members share."""
 
@@ -31,7 +34,13 @@ class MemberCosts:
 
 
 def member_costs(
-    members: int, server: float, rpc: float, hub_gas: float, venue_gas: float, trade: float
+    members: int,
+    server: float,
+    rpc: float,
+    hub_gas: float,
+    venue_gas: float,
+    trade: float,
+    amsterdam: bool = False,
 ) -> MemberCosts:
     """Return the costs on one hub and one venue; `hub_gas` and `venue_gas` are dollars per gas.
 
@@ -39,10 +48,14 @@ def member_costs(
     by one transfer on the hub. Auction income and gas refunds are left out, as a quiet month has
     none.
     """
-    hub = (HEADER_GAS + TRANSFER_GAS) * hub_gas
-    venue = (HEADER_GAS + CREDITS_A_DAY * CREDIT_GAS / members) * venue_gas
+    header, transfer, credit = (
+        gas + (amsterdam_increase(name) if amsterdam else 0)
+        for gas, name in zip((HEADER_GAS, TRANSFER_GAS, CREDIT_GAS), INCREASES, strict=True)
+    )
+    hub = (header + transfer) * hub_gas
+    venue = (header + CREDITS_A_DAY * credit / members) * venue_gas
     gas = DAYS * (hub + venue)
-    margin = (FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100 - TRANSFER_GAS * hub_gas / trade) / members
+    margin = (FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100 - transfer * hub_gas / trade) / members
     total = server + rpc + gas
     return MemberCosts(
         server, rpc, gas, total, margin * 1e6, total / margin if margin > 0 else None
@@ -58,6 +71,9 @@ def costs(
     venue_gwei: Annotated[float, typer.Option(min=0, help="Gas price on the venue.")] = 0.02,
     token_price: Annotated[float, typer.Option(min=0, help="Dollars per native token.")] = 3_000,
     trade: Annotated[float, typer.Option(min=1, help="Dollars in an average trade.")] = 10_000,
+    amsterdam: Annotated[
+        bool, typer.Option("--amsterdam", help="Use Amsterdam's gas schedule.")
+    ] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Compute a member's monthly cost and the trading volume at which it breaks even.
@@ -65,7 +81,7 @@ def costs(
     The default prices are assumptions. Replace them with your own.
     """
     rpc, gwei = DAYS * calls * rpc_price / 1e6, token_price / 1e9
-    found = member_costs(members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade)
+    found = member_costs(members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade, amsterdam)
     if as_json:
         print_json(asdict(found))
         return

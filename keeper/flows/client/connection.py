@@ -46,10 +46,11 @@ class ContractCall:
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """A block's number and timestamp."""
+    """A block's number and timestamp, and whether Amsterdam's gas schedule applies to it."""
 
     number: int
     timestamp: int
+    amsterdam: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +208,8 @@ class Connection:
         block = self.request(chain, "eth_getBlockByNumber", tag, False)
         if block is None:
             raise UnreachableError(f"the endpoint has no block {tag}", where=f"chain {chain}")
-        return Head(int(block["number"], 16), int(block["timestamp"], 16))
+        amsterdam = bool(block.get("blockAccessListHash"))  # EIP-7928
+        return Head(int(block["number"], 16), int(block["timestamp"], 16), amsterdam)
 
     def clock(self, chain: ChainId) -> int:
         """Return the time as the chain's contracts count it."""

@@ -18,8 +18,6 @@ from keeper.settings.network import ChainSpec, Token
 
 MIN_WITHIN_S, MAX_WITHIN_S = 10, 30 * 86_400
 """An order's deadline. The upper bound catches a timestamp that was given as a duration."""
-_GAS = {"withdraw": 100_000, "order": 350_000, "trade": 250_000, "monitor": 0}
-"""Approximate gas of each action, including its approval or credit request."""
 
 
 @dataclass
@@ -40,7 +38,7 @@ class Planner:
         for step in self.steps:
             if step.chain:
                 chain = self.connection.chain(step.chain)
-                gas += settler.gas_cost(self.connection, chain, _GAS[step.action], self.prices)
+                gas += settler.gas_cost(self.connection, chain, step.action, self.prices)
                 if not self.connection.gas_balance(chain.id):
                     raise RefusedError(
                         "the wallet has no native token to pay for gas",
@@ -67,7 +65,7 @@ class Planner:
     ) -> int:
         """Return what an order must lock so that `amount` is delivered."""
         same = ceil_div(amount * 10**given.decimals, 10**asked.decimals)
-        gas = settler.gas_cost(self.connection, there, settler.FILL_GAS, self.prices)
+        gas = settler.gas_cost(self.connection, there, "fill", self.prices)
         usual = settler.default_fee(same, given, self._price(given), gas)
         if not fee:
             return same + usual
@@ -277,7 +275,7 @@ class Planner:
         daily = (
             market.notional(size) * market.max_funding_ppm * pressure // (market.skew_scale * PPM)
         )
-        gas = settler.gas_cost(connection, chain, _GAS["trade"], self.prices)
+        gas = settler.gas_cost(connection, chain, "trade", self.prices)
         return int(market.fees(size) + gas + (daily if size > 0 else -daily))
 
     def protect(

@@ -6,6 +6,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div, ppm_ceil, symbol
 from keeper.contracts import encode_call, topic
+from keeper.contracts.gas import APPROVAL, amsterdam_increase
 from keeper.contracts.order import OnchainOrder, Order, resolve
 from keeper.contracts.records.events import address
 from keeper.flows.client.account import vaults
@@ -15,8 +16,21 @@ from keeper.settings.network import ChainSpec, Token
 
 FEE_PPM, FEE_UUSD = 2_000, 50_000
 """The default offer, before gas. It is about three times the built-in filler's minimum."""
-FILL_GAS = 500_000
-"""Twice the gas of a fill, because the gas price may rise before it."""
+_GAS = {
+    "monitor": (0, 0),
+    "withdraw": (100_000, amsterdam_increase("Vault.request_withdraw")),
+    "order": (350_000, amsterdam_increase(APPROVAL, "Intents.open")),
+    "trade": (
+        250_000,
+        amsterdam_increase("Perps.request_credit", "Perps.order to grow: two markets held"),
+    ),
+    "fill": (500_000, 2 * amsterdam_increase(APPROVAL, "Intents.fill")),
+}
+"""Action → its gas under Osaka, rounded up, and the increase under Amsterdam.
+
+An action includes its approval or credit request. A fill counts twice, because the gas price may
+rise before it.
+"""
 _GAS_COINS = (symbol("ETH-USD"), symbol("WETH"))
 
 
@@ -32,8 +46,13 @@ class OrderStatus:
     filler: bytes = b""
 
 
-def gas_cost(connection: Connection, chain: ChainSpec, gas: int, prices: dict[bytes, int]) -> int:
-    """Return the cost of gas in µUSD, valued as ether; 0 if the network has no ether price."""
+def gas_cost(
+    connection: Connection, chain: ChainSpec, action: str, prices: dict[bytes, int]
+) -> int:
+    """Return an action's gas cost in µUSD, valued as ether; 0 if the network has no ether price."""
+    gas, increase = _GAS[action]
+    if connection.head(chain.id).amsterdam:
+        gas += increase
     coin_e8 = next((prices[name] for name in _GAS_COINS if name in prices), 0)
     return ceil_div(gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * coin_e8, 10**20)
 

@@ -21,3 +21,9 @@ def test_without_gas_a_member_earns_a_quarter_of_one_basis_point():
 
 def test_small_trades_on_an_expensive_hub_never_break_even():
     assert costs("--trade", "1000")["break_even_volume"] is None
+
+
+def test_amsterdam_adds_the_measured_increase():
+    prices = ("--venue-gwei", "0", "--token-price", "1000")
+    assert costs(*prices)["gas"] == pytest.approx(30 * 0.175)
+    assert costs(*prices, "--amsterdam")["gas"] == pytest.approx(30 * (0.175 + 0.08242 + 0.104032))
