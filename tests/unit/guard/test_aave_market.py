@@ -1,0 +1,81 @@
+"""The guard's adapter of Aave v3 against a stub pool, and the calls that repay."""
+
+import pytest
+
+from keeper.common.abi import calldata
+from keeper.common.units import symbol
+from keeper.guard import repay_helper
+from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.position import TokenPosition
+from keeper.venues.aave_v3 import calls
+from tests.support.stub_lenders import (
+    ALICE,
+    BLUE,
+    CHAIN,
+    DATA,
+    DOLLAR,
+    ORACLE,
+    POOL,
+    START_S,
+    USDC_TOKEN,
+    WAD,
+    WETH_TOKEN,
+    StubAave,
+    StubChain,
+    event,
+)
+
+DEBT = TokenPosition(USDC_TOKEN, "USDC", 6, 8_000 * 10**6, DOLLAR)
+
+
+@pytest.fixture
+def aave():
+    return StubAave(StubChain())
+
+
+@pytest.fixture
+def market(aave):
+    deployment = calls.AaveDeployment(CHAIN, POOL, DATA, ORACLE)
+    return AaveMarket(aave.chain, deployment, (), symbol("WETH"))
+
+
+async def position(market):
+    await market.refresh([ALICE], START_S)
+    results = await market.chain.calls(market.reads([ALICE]), market.chain.header.ref)
+    return market.positions([ALICE], [result.output for result in results], START_S)[0]
+
+
+async def test_a_position_has_the_pools_health_factor_and_its_tokens(aave, market):
+    aave.borrow(ALICE, 10, 8_000)
+    found = await position(market)
+    assert (found.health_ppm, found.penalty_ppm, found.debts) == (2_000_000, 50_000, (DEBT,))
+    weth = TokenPosition(WETH_TOKEN, "WETH", 18, 10 * WAD, 2_000 * DOLLAR, 800_000)
+    assert found.collaterals == (weth,)
+
+
+async def test_the_native_token_is_priced_although_no_account_holds_it(market):
+    assert (await position(market)).debts == ()
+    assert market.coin_price == 2_000 * DOLLAR
+
+
+def test_a_liquidation_event_names_its_borrower(market):
+    topics = calls.LIQUIDATION_CALL, WETH_TOKEN, USDC_TOKEN, ALICE
+    assert market.liquidated(event(POOL, topics)) == ALICE
+    assert market.liquidated(event(POOL, topics[:3])) == b""
+
+
+def test_a_conditional_repayment_passes_its_bound_with_18_decimals(market):
+    bound = 1_150_000_000_000_000_000
+    call = market.repay(ALICE, DEBT, 77, 1_150_000)
+    signature = "repay_aave(address,address,address,uint256,uint256)"
+    assert call.to == repay_helper.helper_address()
+    assert call.data == calldata(signature, POOL, USDC_TOKEN, ALICE, 77, bound)
+    params = (USDC_TOKEN, WETH_TOKEN, ORACLE, DATA, WAD)
+    call = repay_helper.repay_morpho(CHAIN, BLUE, params, ALICE, 77, 1_150_000)
+    assert int.from_bytes(call.data[-32:]) == bound
+
+
+def test_a_plain_repayment_goes_to_the_pool(market):
+    call = market.repay(ALICE, DEBT, 77, None)
+    expected = calldata("repay(address,uint256,uint256,address)", USDC_TOKEN, 77, 2, ALICE)
+    assert (call.to, call.data) == (POOL, expected)

@@ -1,0 +1,26 @@
+"""`guard.db` returns the accounts and orders that were stored."""
+
+from contextlib import closing
+from dataclasses import replace
+
+from keeper.common.store import Store
+from keeper.guard.rescue import GuardedAccount, GuardSettings
+from keeper.guard.store import GuardStore
+from keeper.guard.unwind_order import SignedOrder, UnwindOrder
+
+FIRST, SECOND = (GuardedAccount(bytes([n]) * 20, "aave", GuardSettings(1, 2, 3)) for n in (1, 2))
+ORDER = UnwindOrder(FIRST.owner, b"c" * 20, b"d" * 20, 1_100_000, 1_300_000, 100, 9, 2, 10**30)
+SIGNED = SignedOrder(ORDER, b"signature", b"h" * 20, b"s" * 20)
+
+
+def test_an_order_belongs_to_one_account_and_leaves_with_it():
+    with closing(GuardStore(Store(":memory:"))) as store:
+        store.guard(FIRST)
+        store.take_order(FIRST, replace(SIGNED, signature=b"older"))
+        store.take_order(FIRST, SIGNED)
+        assert (store.order(FIRST), store.order(SECOND)) == (SIGNED, None)
+        assert store.orders() == {FIRST.key: SIGNED}
+        version = store.version()
+        store.leave(FIRST)
+        assert (store.order(FIRST), store.orders()) == (None, {})
+        assert store.version() != version

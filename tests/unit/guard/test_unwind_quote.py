@@ -1,0 +1,130 @@
+"""What an unwind order can repay, against stub contracts."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.chain.port import Simulation
+from keeper.common.abi import answers
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, order_data
+from keeper.guard.unwind_quote import quote_unwind
+from tests.support.stub_lenders import (
+    ALICE,
+    BOB,
+    CHAIN,
+    DEX,
+    DOLLAR,
+    KEEPER,
+    POOL,
+    USDC_TOKEN,
+    WAD,
+    WETH_TOKEN,
+    StubChain,
+    StubUniswap,
+)
+
+HELPER, SHARE = b"\x51" * 20, b"\x52" * 20
+ORDER = UnwindOrder(ALICE, WETH_TOKEN, USDC_TOKEN, 1_100_000, 1_302_000, 100, 2**40, 2, 10**12)
+MEMBERS = order_data(ORDER, HELPER, CHAIN)["types"]["Order"]
+ORDER_TYPE = f"({','.join(member['type'] for member in MEMBERS)})"
+ARGUMENTS = ORDER_TYPE, "bytes", "uint256", "(address,bytes,bool)", "bytes"
+UNWIND, REMAINING = f"unwind({','.join(ARGUMENTS)})", f"remaining({ORDER_TYPE},bytes)"
+ALLOWANCE = "allowance(address,address)"
+DEBT = TokenPosition(USDC_TOKEN, "USDC", 6, 15_000 * 10**6, DOLLAR)
+HELD = TokenPosition(WETH_TOKEN, "WETH", 18, 10 * WAD, 2_000 * DOLLAR, 800_000)
+POSITION = Position(ALICE, CHAIN, 1_066_666, (DEBT,), (HELD,))
+
+
+@pytest.fixture
+def uniswap():
+    chain = StubChain()
+    chain.on(HELPER, REMAINING, 10**12)
+    chain.on(HELPER, "pool()", [POOL])
+    chain.on(HELPER, UNWIND, Simulation(True, b"", 555_000))
+    chain.on(SHARE, ALLOWANCE, UNLIMITED)
+    return StubUniswap(chain)
+
+
+async def quote(uniswap, position=POSITION, **changes):
+    signed = SignedOrder(replace(ORDER, **changes), bytes(64) + b"\x1b", HELPER, SHARE)
+    return await quote_unwind(uniswap.chain, signed, position, DEX, KEEPER)
+
+
+def repaid(calls):
+    return [answers(ARGUMENTS, call.data[4:])[2] for call in calls]
+
+
+async def test_a_sound_order_can_repay_the_debt_through_the_direct_pool(uniswap):
+    found = await quote(uniswap)
+    assert (found.reason, found.warning, found.gas) == ("", "", 555_000)
+    assert (found.capacity, found.cost_ppm) == (DEBT.amount, 2_000)
+    pool = uniswap.pool(USDC_TOKEN, WETH_TOKEN, 500)
+    assert {(offer.venue, offer.path) for offer in found.offers} == {(pool, b"")}
+
+
+async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(uniswap):
+    await quote(uniswap)
+    simulation = uniswap.chain.asked[-1]
+    order, _, amount, _, _ = answers(ARGUMENTS, simulation.data[4:])
+    assert (simulation.sender, amount) == (ALICE, UNLIMITED)
+    assert min(order[3:5]) > UNLIMITED - 10**12
+
+
+async def test_a_sale_stops_below_the_orders_highest_health_factor(uniswap):
+    """Repaying x at 0.3 % below the oracle gives (16,000 − 0.7976 x) / (15,000 − x) = 1.3."""
+    found = await quote(uniswap)
+    assert found.max_repay(POSITION) == pytest.approx(3_500e6 / 0.5024, rel=1e-5)
+    assert repaid(found.calls(POSITION, DEBT.amount)) == [found.max_repay(POSITION)]
+    assert repaid(found.calls(POSITION, 77)) == [77]
+    assert found.calls(replace(POSITION, health_ppm=1_300_000), 77) == ()
+
+
+@pytest.mark.parametrize("gone", ["debts", "collaterals"])
+async def test_nothing_is_sold_once_a_token_of_the_order_has_left_the_position(uniswap, gone):
+    position = replace(POSITION, **{gone: ()})
+    assert (await quote(uniswap)).max_repay(position) == 0
+    assert "no longer has" in (await quote(uniswap, position)).reason
+
+
+async def test_only_an_order_that_allows_it_closes_a_single_debt(uniswap):
+    found = await quote(uniswap, allow_full=True)
+    assert repaid(found.calls(POSITION, DEBT.amount)) == [UNLIMITED]
+    assert repaid(found.calls(POSITION, DEBT.amount - 1)) == [found.max_repay(POSITION)]
+    assert not found.can_close(replace(POSITION, debts=(DEBT, replace(DEBT, token=BOB))))
+    assert not (await quote(uniswap)).can_close(POSITION)
+
+
+async def test_the_approved_collateral_less_the_slippage_limits_the_capacity(uniswap):
+    uniswap.chain.on(SHARE, ALLOWANCE, 101 * WAD // 100)
+    assert (await quote(uniswap)).capacity == pytest.approx(2_000 * 10**6, abs=1)
+
+
+async def test_a_thin_pool_limits_the_capacity_with_a_warning(uniswap):
+    uniswap.max_output = 5_000 * 10**6
+    found = await quote(uniswap)
+    assert (found.capacity, found.reason) == (3_750 * 10**6, "")
+    assert found.warning == "only $3,750 sell at once within the order's slippage"
+
+
+@pytest.mark.parametrize(
+    ("contract", "signature", "result", "reason"),
+    [
+        (HELPER, REMAINING, 0, "the order's maximum amount is used up"),
+        (HELPER, REMAINING, Simulation(False, b"", reason="expired"), "the order has expired"),
+        (SHARE, ALLOWANCE, 0, "the owner has not approved the helper for WETH"),
+        (DEX.quoter, "quoteExactOutput(bytes,uint256)", None, "no route from WETH to USDC"),
+        (HELPER, UNWIND, Simulation(False, b"", reason="51"), "the simulated unwind failed: 51"),
+    ],
+)
+async def test_an_unusable_order_names_its_cause(uniswap, contract, signature, result, reason):
+    uniswap.chain.on(contract, signature, result)
+    found = await quote(uniswap)
+    assert found.reason.endswith(reason)
+    assert (found.capacity, found.calls(POSITION, 77)) == (0, ())
+
+
+async def test_an_order_is_unusable_beyond_its_slippage_or_for_another_executor(uniswap):
+    assert (await quote(uniswap, executor=BOB)).reason == f"only 0x{BOB.hex()} may use the order"
+    found = await quote(uniswap, slip_bps=20)
+    assert found.reason == "selling WETH costs at least 0.20 %, and the order allows 0.2 %"

@@ -1,0 +1,342 @@
+"""The Aave v3 venue against a stub pool: health factors, interest, tasks and calls."""
+
+import math
+from dataclasses import replace
+
+import pytest
+
+from keeper.chain.port import Receipt
+from keeper.common.abi import answers, calldata
+from keeper.common.legs import LegKind
+from keeper.common.plan import Step, StepKind
+from keeper.common.units import symbol
+from keeper.venues import close_contract, indexed, uniswap_v3
+from keeper.venues.aave_v3 import calls, rules
+from keeper.venues.aave_v3.deferred_sales import DeferredSales
+from keeper.venues.aave_v3.pool_reader import PoolReader
+from keeper.venues.aave_v3.reserves import read_reserves
+from keeper.venues.aave_v3.venue import AaveVenue
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.collateral_sales import Sales
+from keeper.venues.port import Near, account_of, user_of
+from tests.support.stub_lenders import (
+    ALICE,
+    BLUE,
+    BOB,
+    CAROL,
+    CHAIN,
+    DATA,
+    DEX,
+    DOLLAR,
+    KEEPER,
+    ORACLE,
+    POOL,
+    RAY,
+    ROUTER,
+    START_S,
+    USDC_TOKEN,
+    WAD,
+    WETH_TOKEN,
+    StubAave,
+    StubChain,
+    StubUniswap,
+    event,
+    words,
+)
+
+WETH, USDC = symbol("WETH"), symbol("USDC")
+PATH = uniswap_v3.path_of((WETH_TOKEN, USDC_TOKEN), (500,))
+JOB, EXIT = "(address,address,address,address,uint256)", "(address,bool,bytes)"
+
+
+@pytest.fixture
+def aave():
+    """Alice has 10 WETH at $2,000 and owes 16,500 USDC: a health factor of 0.969696."""
+    pool = StubAave(StubChain())
+    StubUniswap(pool.chain)
+    pool.borrow(ALICE, 10, 16_500)
+    return pool
+
+
+async def deployment(aave):
+    return await read_reserves(aave.chain, calls.AaveDeployment(CHAIN, POOL, DATA, ORACLE))
+
+
+async def venue_of(aave, *, helper=True, own_usdc=0, shares_ppm=None):
+    aave.chain.on(close_contract.helper_address(), "version()", 2 if helper else None)
+    aave.chain.tokens[USDC_TOKEN].balances[KEEPER] = own_usdc * 10**6
+    return AaveVenue(aave.chain, await deployment(aave), Sales(DEX), KEEPER, WETH, BLUE, shares_ppm)
+
+
+async def read(aave, user=ALICE, *, verify=False):
+    """Return a pool reader that holds one user, and that user's position."""
+    pool = PoolReader(await deployment(aave), KEEPER, b"")
+    reader = BlockReader(aave.chain, aave.chain.header)
+    await pool.refresh([user], reader, verify=False)
+    await pool.read_prices(reader)
+    await pool.refresh([user], reader, verify=verify)
+    return pool, pool.borrower(user, pool.state)
+
+
+def step(kind, venue, **arguments):
+    return Step("one", CHAIN, kind, venue, tuple(sorted(arguments.items())))
+
+
+def liquidation(usdc):
+    names = {"account": account_of(ALICE), "market": USDC, "collateral": WETH}
+    return step(StepKind.LIQUIDATE, POOL, size=usdc * 10**6, **names)
+
+
+def sale(venue=ROUTER):
+    amounts = {"amount": 4 * WAD, "least_out": 7_900 * 10**6}
+    return step(StepKind.SWAP, venue, asset_in=WETH, asset_out=USDC, **amounts)
+
+
+def liquidated(collateral=WETH_TOKEN, debt=USDC_TOKEN, as_share=False):
+    """Return the event of 4,000 USDC repaid for 2.1 WETH."""
+    topics = calls.LIQUIDATION_CALL, collateral, debt, ALICE
+    return event(POOL, topics, 4_000 * 10**6, 21 * WAD // 10, KEEPER, int(as_share))
+
+
+def receipt(*logs):
+    return Receipt(bytes(32), liquidated().block, True, 0, 0, logs)
+
+
+@pytest.mark.parametrize(("mode", "terms"), [(0, (800_000, 50_000)), (1, (950_000, 10_000))])
+async def test_the_local_health_factor_follows_the_users_emode(aave, mode, terms):
+    aave.modes[ALICE] = mode
+    pool, alice = await read(aave)
+    health = 20_000 * terms[0] // 16_500
+    assert alice.standing == calls.UserStanding(20_000 * DOLLAR, 16_500 * DOLLAR, health)
+    assert alice.terms == {WETH: terms}
+    scores = pool.book.scores(pool.unit_values(pool.state), [])
+    assert scores.health[0] == pytest.approx(health / 1e6, abs=1e-6)
+    assert pool.borrower(BOB, pool.state) is None
+
+
+async def test_supply_earns_simple_interest_and_debt_compounds(aave):
+    aave.weth.supply_rate, aave.usdc.debt_rate = RAY // 25, RAY // 5
+    aave.chain.mine(365 * 86_400 // 2)
+    _, alice = await read(aave)
+    assert alice.size(LegKind.COLLATERAL, WETH) == 102 * WAD // 10
+    growth = 1 + 0.1 + 0.1**2 / 2 + 0.1**3 / 6
+    assert alice.size(LegKind.DEBT, USDC) == pytest.approx(16_500e6 * growth, abs=1)
+
+
+@pytest.mark.parametrize(
+    ("usdc", "hidden", "correction"),
+    [(16_500, 0, 1), (16_500, 8, 1), (16_500, 1_650, 1 / 1.1), (1, 1, 0.5)],
+)
+async def test_a_health_factor_that_differs_from_the_pools_is_corrected(
+    aave, usdc, hidden, correction
+):
+    aave.borrow(ALICE, 10, usdc)
+    aave.hidden_debt = hidden * DOLLAR
+    pool, alice = await read(aave, verify=True)
+    assert alice.standing.owed == (usdc + hidden) * DOLLAR
+    assert pool.book.corrections.get(0, 1) == pytest.approx(correction, rel=1e-5)
+
+
+async def test_a_debt_below_a_dollar_or_a_stale_price_causes_no_correction(aave):
+    aave.usdc.borrowed[ALICE], aave.hidden_debt = 999_999, DOLLAR
+    pool, _ = await read(aave, verify=True)
+    assert not pool.book.corrections
+    aave.borrow(ALICE, 10, 5)
+    await pool.refresh([ALICE], BlockReader(aave.chain, aave.chain.mine()), verify=True)
+    assert not pool.book.corrections
+
+
+async def test_a_view_holds_the_borrowers_near_liquidation_and_a_task_for_each_unsafe_one(aave):
+    aave.borrow(BOB, 10, 14_000)
+    aave.borrow(CAROL, 10, 10_000)
+    venue = await venue_of(aave)
+    view = await venue.view([ALICE, BOB, CAROL], aave.chain.header)
+    assert venue.near == (Near(969_696, ALICE, 16_500 * 10**6), Near(1_142_857, BOB, 14 * 10**9))
+    assert (venue.near_count, venue.debtor_count, venue.refused, venue.lacks) == (2, 3, "", "")
+    assert venue.gas_cost_uusd == 940_000, "470,000 gas at 1 gwei and $2,000"
+    assert [row.equity for row in view.accounts] == [-30_304, 142_857]
+    assert (view.now_ms, view.view) == (START_S * 1000, 1)
+    (task,), (depth,) = view.tasks, view.depth
+    assert (task.account, task.market, task.loan_ppm) == (account_of(ALICE), USDC, 500)
+    (term,) = task.terms
+    assert (term.bonus_ppm, term.threshold_ppm, term.fee_ppm) == (50_000, 800_000, 100_000)
+    assert (term.cover, task.min_left) == (8_250 * 10**6, 1_010 * 10**6)
+    assert term.min_left == 505 * WAD // 1_000
+    assert 10 * WAD < depth.points[-1][0] < 10.1 * WAD
+    assert depth.points[-1][1] == pytest.approx(2_000, abs=1)
+
+
+async def test_the_whole_debt_may_be_repaid_at_a_health_factor_of_95_percent(aave):
+    assert [rules.close_ppm(health) for health in (950_000, 950_001)] == [1_000_000, 500_000]
+    aave.borrow(ALICE, 10, 17_000)
+    aave.chain.tokens[USDC_TOKEN].price = 100_000_007
+    aave.usdc.borrowed[ALICE] += 1  # its dollar value is rounded, and the task must not be
+    view = await (await venue_of(aave)).view([ALICE], aave.chain.header)
+    assert view.tasks[0].terms[0].cover == 17_000 * 10**6 + 1
+
+
+@pytest.mark.parametrize(("until_s", "tasks"), [(START_S - 1, 1), (START_S, 0)])
+async def test_a_debt_in_its_grace_period_gets_no_task(aave, until_s, tasks):
+    aave.usdc.grace_until = until_s
+    venue = await venue_of(aave)
+    assert len((await venue.view([ALICE], aave.chain.header)).tasks) == tasks
+    why = "" if tasks else f"USDC {calls.GRACE}"
+    assert venue.why_skipped(ALICE) == why
+    assert venue.refused == (why and f"0x{ALICE.hex()}: {why}")
+
+
+async def test_a_missing_helper_contract_is_added_to_a_refusal(aave):
+    venue = await venue_of(aave, helper=False)
+    assert not (await venue.view([ALICE], aave.chain.header)).tasks
+    assert venue.refused.endswith(f"USDC is not among own funds; {close_contract.MISSING}")
+    assert not venue.lacks
+    venue = await venue_of(aave, helper=False, own_usdc=5_000)
+    assert (await venue.view([ALICE], aave.chain.header)).tasks
+    assert (venue.refused, venue.lacks) == ("", close_contract.MISSING)
+
+
+@pytest.mark.parametrize(
+    ("free", "lender", "kind", "fee"),
+    [(4_000, POOL, 1, 2), (4_008, POOL, 1, 2), (4_009, BLUE, 2, 0)],
+)
+async def test_morpho_lends_for_free_if_it_has_the_amount_and_a_margin(
+    aave, free, lender, kind, fee
+):
+    aave.chain.tokens[USDC_TOKEN].balances[BLUE] = free * 10**6
+    venue = await venue_of(aave)
+    await venue.view([ALICE], aave.chain.header)
+    data = venue.whole([liquidation(4_000), sale()]).call.data[4:]
+    job, exit_, *rest = answers((JOB, EXIT, "address", "uint256", "uint256"), data)
+    assert (job[4], exit_[2]) == (4_000 * 10**6, PATH)
+    assert rest == ["0x" + lender.hex(), kind, (3_900 - fee) * 10**6 - 1]
+
+
+async def test_one_call_must_earn_its_gas_and_its_tip(aave):
+    venue = await venue_of(aave)
+    await venue.view([ALICE], aave.chain.header)
+    data = venue.whole([liquidation(4_000)], tip=WAD // 1_000).call.data[4:]
+    assert answers((JOB, EXIT, "address", "uint256", "uint256"), data)[-1] == 2_940_000
+
+
+@pytest.mark.parametrize(("size", "asked"), [(16_498, 16_498_000_000), (16_499, 16_531_998_001)])
+async def test_a_repayment_of_nearly_everything_asks_for_the_interest_too(aave, size, asked):
+    venue = await venue_of(aave, helper=False, own_usdc=20_000)
+    await venue.view([ALICE], aave.chain.header)
+    signature = "liquidationCall(address,address,address,uint256,bool)"
+    expected = calldata(signature, WETH_TOKEN, USDC_TOKEN, ALICE, asked, False)
+    assert venue.call(liquidation(size), ()).data == expected
+
+
+async def test_a_separate_sale_sells_what_the_last_transaction_seized(aave):
+    venue = await venue_of(aave, helper=False, own_usdc=20_000)
+    await venue.view([ALICE], aave.chain.header)
+
+    def swap(weth, least):
+        return uniswap_v3.swap(DEX, PATH, weth, least, KEEPER, START_S + 600)
+
+    assert venue.call(sale(), ()) == swap(4 * WAD, 7_900 * 10**6)
+    before = [receipt(), receipt(liquidated())]
+    assert venue.call(sale(), before) == swap(21 * WAD // 10, 4_147_500_000)
+    assert venue.call(sale(), before, tries=1) == swap(21 * WAD // 10, 4_158_000_000)
+    with pytest.raises(ValueError, match="no pool of this venue"):
+        venue.call(sale(venue=POOL), before)
+
+
+async def test_a_sale_without_a_path_waits_for_the_next_view(aave):
+    venue = await venue_of(aave, helper=False)
+    await venue.view([BOB], aave.chain.header)
+    with pytest.raises(ValueError, match="no pool that buys WETH for USDC"):
+        venue.call(sale(), ())
+    await venue.view([BOB], aave.chain.mine())
+    assert venue.call(sale(), ()).to == ROUTER
+    with pytest.raises(ValueError, match="no Uniswap path"):
+        Sales(DEX).swap((WETH, USDC), 1, 1, KEEPER, 0)
+
+
+async def test_collateral_that_is_lent_out_is_taken_as_shares_and_redeemed_later(aave):
+    cash = aave.chain.tokens[WETH_TOKEN].balances
+    cash[aave.weth.share] = 0
+    venue = await venue_of(aave, own_usdc=20_000, shares_ppm=45_000)
+    view = await venue.view([ALICE], aave.chain.header)
+    assert view.tasks[0].terms[0].room > 0
+    assert venue.whole([liquidation(4_000), sale()]) is None
+    assert venue.call(liquidation(4_000), ()).data[-1] == 1
+    before = [receipt(liquidated(as_share=True))]
+    with pytest.raises(ValueError, match="all WETH is lent out"):
+        venue.call(sale(), before)
+    cash[aave.weth.share] = 21 * WAD // 10
+    await venue.view([ALICE], aave.chain.mine())
+    job, *_, least = answers((JOB, "address", EXIT, "uint256"), venue.call(sale(), before).data[4:])
+    assert (job[4], least) == (21 * WAD // 10, 4_116 * 10**6)
+
+
+@pytest.mark.parametrize(
+    ("bonus", "minimum", "enough"), [(50_000, 45_000, True), (50_000, 45_001, False), (0, 0, True)]
+)
+def test_shares_are_taken_for_the_bonus_after_the_protocols_fee(bonus, minimum, enough):
+    assert DeferredSales(None, minimum).enough(bonus, 100_000) is enough
+
+
+async def test_observed_liquidations_are_valued_unless_a_token_is_unknown(aave):
+    venue = await venue_of(aave)
+    await venue.view([ALICE], aave.chain.header)
+    logs = [liquidated(), liquidated(debt=BOB), liquidated(collateral=BOB), event(POOL, ())]
+    (seen,) = venue.liquidations(logs)
+    assert (seen.key, seen.repaid, seen.bonus) == (ALICE, 4_000 * 10**6, 200 * 10**6)
+
+
+async def test_quotes_are_prepared_for_closeness_to_liquidation_before_size(aave, monkeypatch):
+    """Bob is at 1.01 with 1 WETH, and Carol at 1.6 with a thousand."""
+    monkeypatch.setattr(indexed, "AT_RISK", 1)
+    aave.borrow(BOB, 1, 1_584)
+    aave.borrow(CAROL, 1_000, 1_000_000)
+    venue = await venue_of(aave)
+    await venue.view([BOB, CAROL], aave.chain.header)
+    aave.chain.asked.clear()
+    await venue.maintain(aave.chain.header)
+    quotes = [call.data[4:] for call in aave.chain.asked if call.to == DEX.quoter]
+    largest = max(answers(("bytes", "uint256"), data)[1] for data in quotes)
+    assert math.isclose(largest, 2 * WAD, rel_tol=0.01)
+
+
+async def test_a_depth_curve_is_reused_in_its_block_for_sizes_down_to_a_half(aave):
+    sales, reader = Sales(DEX), BlockReader(aave.chain, aave.chain.header)
+    assets = {
+        WETH: uniswap_v3.Asset(WETH_TOKEN, 18, 2_000 * DOLLAR),
+        USDC: uniswap_v3.Asset(USDC_TOKEN, 6, DOLLAR),
+    }
+    for wanted, quoted in ((8, 8), (8, 8), (6, 8), (4, 8), (3, 3), (4, 4)):
+        (depth,) = await sales.depth({(WETH, USDC): wanted * WAD}, assets, reader)
+        assert depth.points[-1][0] == quoted * WAD
+
+
+async def test_an_emode_of_a_pool_before_version_3_2_is_named_by_its_reserves(aave):
+    market = await deployment(aave)
+    usdc, weth = market.reserves
+    old = replace(
+        market, reserves=(usdc, replace(weth, category=2)), rules=rules.Rules(liquid=False)
+    )
+    data = words(32, 9_000, 9_300, 10_200, 0, 160, 0)
+    assert calls.category_of(old, 2, (data, data)) == calls.Category(930_000, 20_000, 0b10)
+
+
+@pytest.mark.parametrize("place", [0, 1, 5])
+def test_an_emode_decides_whether_its_own_collateral_backs_new_debt(place):
+    reserve = calls.AaveReserve(WETH, WETH_TOKEN, 18, 0, 0, place=place, backs=False)
+    own, others = calls.Category(0, 0, 1 << place), calls.Category(0, 0, 255 ^ 1 << place)
+    assert calls.backs(reserve, own, 255 ^ 1 << place)
+    assert not calls.backs(reserve, own, 1 << place)
+    assert not calls.backs(reserve, others, 0)
+    assert not calls.backs(reserve, None, 0)
+
+
+async def test_a_missing_answer_about_a_reserve_is_not_read_as_no_position(aave):
+    with pytest.raises(ValueError, match="shorter"):
+        calls.legs_of(await deployment(aave), [words(*[0] * 9)])
+
+
+@pytest.mark.parametrize("account", [7, ALICE, bytes(33), b"\x01" + bytes(31)])
+def test_a_step_must_name_a_padded_address(account):
+    assert user_of(liquidation(1)) == ALICE
+    with pytest.raises(ValueError, match="no account of this venue"):
+        user_of(step(StepKind.LIQUIDATE, POOL, account=account))

@@ -1,0 +1,75 @@
+"""Margin accounts from the positions that ccxt reports, and the errors of its calls."""
+
+import sys
+from decimal import Decimal
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.common.errors import RemoteFault
+from keeper.venues.exchanges import ExchangeClient, ExchangeRefusal, accounts_of, settlement_of
+from tests.support.stub_exchange import BALANCE, ETH, MARKETS, PEPE, position
+
+
+def accounts(*positions, markets=MARKETS):
+    found = accounts_of("binance", "binance", positions, BALANCE, markets)
+    return {account.name: account for account in found}
+
+
+def test_a_cross_account_has_the_exchanges_equity_and_margin():
+    (cross,) = accounts(position(), position(symbol=PEPE, contracts=0)).values()
+    assert (cross.equity, cross.maintenance, cross.withdrawable) == (2_000, 200, 900)
+    assert (cross.size_of("ETH"), settlement_of(cross)) == (-10, "USDT")
+    assert round(cross.liquidation_price(cross.holdings[0]), 2) == Decimal("2178.22")
+
+
+def test_an_isolated_position_is_an_account_in_units_of_its_underlying():
+    long = position(symbol=PEPE, side="long", markPrice=0.02, marginMode="isolated")
+    found = accounts(long | {"maintenanceMargin": 0.002})
+    (holding,) = found["P"].holdings
+    assert (holding.size, holding.price, holding.lot) == (10_000, Decimal("0.00002"), 1_000)
+    assert (found["P"].equity, found["P"].isolated, found["cross"].holdings) == (700, True, ())
+    assert [settlement_of(account) for account in found.values()] == ["USDC", "USDT"]
+
+
+def test_only_linear_swaps_and_futures_are_read():
+    def changed(**fields):
+        return {ETH: MARKETS[ETH] | fields}
+
+    assert accounts(position(), markets=changed(swap=False, future=True))["cross"].holdings
+    for markets in (changed(linear=False), changed(swap=False)):
+        with pytest.raises(ValueError, match="not a linear contract"):
+            accounts(position(), markets=markets)
+
+
+def test_hedge_mode_is_named_as_unsupported():
+    assert "hedge mode" in accounts(position(hedged=True))["cross"].unsupported
+
+
+class NetworkError(Exception):
+    """The base class of ccxt's errors in this test."""
+
+
+class ExchangeError(NetworkError):
+    """A refusal."""
+
+
+@pytest.mark.parametrize(
+    ("error", "kind", "detail"),
+    [
+        (NetworkError("GET /a?signature=secret"), RemoteFault, "NetworkError: GET /a"),
+        (ExchangeError("x" * 999), ExchangeRefusal, "ExchangeError: " + "x" * 200),
+    ],
+)
+async def test_an_error_is_short_and_never_shows_the_signed_query(monkeypatch, error, kind, detail):
+    def fail():
+        raise error
+
+    api = SimpleNamespace(has={}, fetch_balance=fail)
+    ccxt = SimpleNamespace(bybit=lambda _: api, BaseError=NetworkError, ExchangeError=ExchangeError)
+    monkeypatch.setitem(sys.modules, "ccxt", ccxt)
+    with pytest.raises(RemoteFault) as raised:
+        await ExchangeClient("bybit", "bybit", {"api_key": "k", "secret": "s"}).call(
+            "fetch_balance"
+        )
+    assert (raised.type, raised.value.detail) == (kind, detail)

@@ -1,0 +1,162 @@
+"""The Morpho Blue venue against stub markets: values, allowlists, quarantine and events."""
+
+import pytest
+
+from keeper.common.abi import answers
+from keeper.common.plan import Step, StepKind
+from keeper.common.units import symbol
+from keeper.venues import close_contract
+from keeper.venues.collateral_sales import Sales
+from keeper.venues.morpho_blue import calls, events
+from keeper.venues.morpho_blue.markets import MorphoContracts
+from keeper.venues.morpho_blue.venue import MorphoVenue
+from keeper.venues.port import Near
+from tests.support.stub_lenders import (
+    ALICE,
+    BLUE,
+    BOB,
+    CAROL,
+    CHAIN,
+    DEX,
+    DOLLAR,
+    FACTORY,
+    ORACLE,
+    USDC_TOKEN,
+    WAD,
+    WETH_TOKEN,
+    StubChain,
+    StubMorpho,
+    StubUniswap,
+    event,
+)
+
+FIRST, SECOND = b"\x21" * 32, b"\x22" * 32
+VAULT = b"\x23" * 20
+BONUS_PPM = 43_841
+"""1 / (1 − 0.3 · (1 − 0.86)) − 1"""
+YEAR_S = 365 * 86_400
+
+
+@pytest.fixture
+def morpho():
+    """Alice has 10 WETH at $2,000 and owes 17,500 USDC: a health factor of 0.982857."""
+    blue = StubMorpho(StubChain())
+    StubUniswap(blue.chain)
+    blue.chain.on(close_contract.helper_address(), "version()", 2)
+    blue.add_market(FIRST)
+    blue.positions[FIRST][ALICE] = 10 * WAD, 17_500 * 10**6
+    return blue
+
+
+def venue_of(morpho, **options):
+    contracts = MorphoContracts(BLUE, ORACLE, WETH_TOKEN, USDC_TOKEN, DEX, **options)
+    return MorphoVenue(morpho.chain, contracts, Sales(DEX))
+
+
+async def test_a_position_is_valued_at_its_markets_oracle(morpho):
+    morpho.chain.tokens[WETH_TOKEN].price = 3_000 * DOLLAR
+    venue = venue_of(morpho)
+    view = await venue.view([FIRST + ALICE], morpho.chain.header)
+    assert venue.near == (Near(982_857, FIRST + ALICE, 17_500 * 10**6),)
+    prices = {price.market: (price.price, price.decimals) for price in view.prices}
+    assert prices == {symbol("WETH@21212121"): (2_000 * DOLLAR, 18), symbol("USDC"): (DOLLAR, 6)}
+    (task,) = view.tasks
+    assert task.max_size == 17_500 * 10**6
+    assert (task.terms[0].bonus_ppm, task.terms[0].threshold_ppm) == (BONUS_PPM, 860_000)
+
+
+@pytest.mark.parametrize(("usdc", "is_dust"), [(10, True), (11, False)])
+async def test_a_position_whose_bonus_is_below_the_gas_cost_is_dust(morpho, usdc, is_dust):
+    """The gas costs $0.46, which is the bonus on $10.49."""
+    morpho.positions[FIRST][BOB] = usdc * WAD // 1_750, usdc * 10**6
+    venue = venue_of(morpho)
+    await venue.view([FIRST + BOB], morpho.chain.header)
+    assert ("dust" in venue.skipped()) is is_dust
+
+
+async def test_positions_share_the_columns_of_their_market_only(morpho):
+    second = FIRST[:20] + SECOND[20:]  # the ids differ only in their last bytes
+    morpho.add_market(second)
+    morpho.positions[FIRST][BOB] = morpho.positions[second][ALICE] = 10 * WAD, 10**9
+    venue = venue_of(morpho)
+    await venue.view([FIRST + ALICE, FIRST + BOB, second + ALICE], morpho.chain.header)
+    assert (venue.book.columns, venue.debtor_count, venue.near_count) == ({0, 1, 2, 3}, 3, 1)
+
+
+@pytest.mark.parametrize(("debt", "is_noticed"), [(9_999_999, False), (10**7, True)])
+async def test_an_oracle_is_read_in_every_block_from_ten_dollars_of_debt(morpho, debt, is_noticed):
+    morpho.positions[FIRST][ALICE] = WAD // 100, debt
+    venue = venue_of(morpho)
+    await venue.view([FIRST + ALICE], morpho.chain.header)
+    morpho.add_market(FIRST, dollars=1_000)
+    await venue.view([FIRST + ALICE], morpho.chain.mine())
+    assert venue.near_count == is_noticed
+
+
+@pytest.mark.parametrize(("excess", "tasks"), [(0, 1), (1, 0)])
+async def test_a_rate_above_10_000_percent_quarantines_only_its_market(morpho, excess, tasks):
+    morpho.add_market(SECOND, rate=100 * WAD // YEAR_S + excess)
+    morpho.positions[SECOND][BOB] = morpho.positions[FIRST][ALICE]
+    venue = venue_of(morpho)
+    view = await venue.view([FIRST + ALICE, SECOND + BOB], morpho.chain.header)
+    assert len(view.tasks) == 1 + tasks
+    assert ("interest rate model" in venue.why_skipped(SECOND + BOB)) == (not tasks)
+
+
+async def test_a_vault_allows_the_markets_of_its_withdraw_queue(morpho):
+    morpho.add_market(SECOND)
+    morpho.positions[SECOND][BOB] = morpho.positions[FIRST][ALICE]
+    morpho.chain.on(VAULT, "withdrawQueue(uint256)", lambda at: None if at else SECOND)
+    venue = venue_of(morpho, vaults=(VAULT, CAROL))
+    view = await venue.view([FIRST + ALICE, SECOND + BOB], morpho.chain.header)
+    assert [task.account for task in view.tasks] == [venue.account(SECOND + BOB)]
+    assert venue.skipped() == {
+        "allowlist": "1 markets with borrowers are not on it",
+        f"vault 0x{CAROL.hex()}": "it has no withdraw queue, so it allows no market",
+    }
+
+
+@pytest.mark.parametrize(
+    ("owed", "size", "amounts"),
+    [
+        (17_500, 17_500, (0, 17_500 * 10**12)),
+        (21_000, 19_160, (10 * WAD, 0)),
+        (21_000, 19_141, (10 * WAD, 0)),
+        (21_000, 19_140, (0, 19_140 * 10**12)),
+    ],
+)
+async def test_all_collateral_is_seized_if_the_repayment_buys_nearly_all(
+    morpho, owed, size, amounts
+):
+    """With the bonus, 19,160 USDC buy all $20,000 of collateral."""
+    morpho.positions[FIRST][ALICE] = 10 * WAD, owed * 10**6
+    venue = venue_of(morpho)
+    await venue.view([FIRST + ALICE], morpho.chain.header)
+    arguments = ("account", venue.account(FIRST + ALICE)), ("size", size * 10**6)
+    call = venue.whole([Step("one", CHAIN, StepKind.LIQUIDATE, BLUE, arguments)]).call
+    types = ("address",) * 5 + ("uint256", "address", "uint256", "uint256", "(address,bool,bytes)")
+    *_, seized, shares, _, least = answers((*types, "uint256"), call.data[4:])
+    assert ((seized, shares), least) == (amounts, 460_000)
+
+
+async def test_observed_liquidations_are_valued_in_known_markets(morpho):
+    venue = venue_of(morpho)
+    await venue.view([FIRST + ALICE], morpho.chain.header)
+    logs = [event(BLUE, (events.LIQUIDATE, one, BOB, ALICE), 10**9) for one in (FIRST, SECOND)]
+    assert [(seen.key, seen.repaid, seen.bonus) for seen in venue.liquidations(logs)] == [
+        (FIRST + ALICE, 10**9, 1_000 * BONUS_PPM),
+        (SECOND + ALICE, 0, 0),
+    ]
+
+
+def test_events_name_borrowers_and_possible_pre_liquidations(morpho):
+    logs = [
+        event(BLUE, (calls.BORROW, FIRST, ALICE, CAROL)),
+        event(BLUE, (events.SET_AUTHORIZATION, CAROL, BOB, VAULT)),
+        event(BLUE, (events.SET_AUTHORIZATION,)),
+        event(BLUE, (events.LIQUIDATE, SECOND, CAROL, BOB)),
+    ]
+    assert venue_of(morpho).people(logs) == {FIRST + ALICE}
+    venue = venue_of(morpho, factory=FACTORY)
+    assert venue.people(logs) == {FIRST + ALICE, VAULT + BOB}
+    assert venue.touched(logs) == {FIRST + ALICE, SECOND + BOB, VAULT + BOB}
