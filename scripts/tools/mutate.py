@@ -1,209 +1,137 @@
 """Check that the fast tests notice small faults in the packages that handle money.
 
-Cosmic Ray's operators create the mutants. This script draws a seeded sample of places in the
-source, applies one mutation at a time to a copy of the tree, and runs the tests of the mutated
-package. It prints every survivor as a diff, and exits with status 1 if fewer than 90 % were caught.
+The script tests the hand-written mutants of mutants.toml and a seeded sample of others, and prints
+every survivor. It exits with status 1 if a hand-written mutant survives, if fewer than 90 % of the
+sample are caught, or if a survivor is not recorded as equivalent.
 """
 
 import argparse
-import difflib
-import os
-import random
-import re
-import resource
-import shutil
+import itertools
+import json
 import signal
-import subprocess
 import sys
-import tempfile
-import time
-from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass
-from functools import cache
+from collections import Counter
 from pathlib import Path
-from typing import Any
 
-from scripts.benches._figure import at_least
+import pytest
 
-sys.path.append(os.environ["TOOL"])  # last, so that the locked packages keep precedence
+from scripts.benches._figure import at_least, at_most, figure
+from scripts.tools import mutants
+from scripts.tools.mutant_runner import EXIT_IDLE, PACKAGES, Index, digest, run
+from scripts.tools.mutants import Mutant
 
-from cosmic_ray import plugins
-from cosmic_ray.ast import ast_nodes, get_ast
-from cosmic_ray.mutating import mutate_code
-
-ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = {
-    "guard": ("keeper/guard", "unit/guard", "*/test_guard_*.py"),
-    "transactions": ("keeper/transactions", "unit/transactions", "*/test_execute_*.py"),
-    "venues": ("keeper/venues", "unit/venues", "unit/policy_runtime/venue", "*/test_venue_*.py"),
-    "clearing": (
-        "keeper/snapshot/clearing",
-        "unit/snapshot/clearing",
-        "*/test_clear_*.py",
-        "*/test_lender_*.py",
-        "*/test_coin_clearing.py",
-    ),
-    "margin": ("keeper/margin", "unit/margin", "*/test_margin_*.py"),
-}
-"""Per package: its source, then patterns of its tests."""
-FAST = ("unit", "properties", "vectors", "simulation")
 GOAL_PERCENT = 90
-MAX_MEMORY = 4 << 30
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """One source file with one mutation."""
+class Judge:
+    """Decides whether the tests catch a mutant, and saves its progress for the next run."""
 
-    package: str
-    path: Path
-    code: str
+    def __init__(self, folder: Path, budget_s: float) -> None:
+        self.folder, self.budget_s, self.index = folder, budget_s, Index(folder)
 
-    def diff(self) -> str:
-        """Return the change as a unified diff."""
-        before, after = (ROOT / self.path).read_text().splitlines(), self.code.splitlines()
-        name = str(self.path)
-        return "\n".join(difflib.unified_diff(before, after, name, name, n=1, lineterm=""))
+    def _versioned(self, test: str) -> str:
+        """Return a key that changes with the test's file."""
+        return digest(test + Path(test.partition("::")[0]).read_text())
 
+    def _tests(self, mutant: Mutant) -> dict[str, float]:
+        tests = self.index.tests_of(mutant.statement)
+        spent = itertools.accumulate((self.index.cpu_s[test] for test in tests), initial=0)
+        chosen = (test for test, s in zip(tests, spent, strict=False) if s < self.budget_s)
+        return {test: self.index.cpu_s[test] for test in chosen}
 
-def _is_behaviour(node: Any) -> bool:
-    """Return whether a node is executed logic, and not part of an annotation or a decorator."""
-    while (parent := node.parent) is not None:
-        before = node.get_previous_sibling()
-        annotates = parent.type in ("tfpdef", "annassign") and before == ":"
-        if annotates or before == "->" or node.type == "decorator":
-            return False
-        node = parent
-    return True
+    def catcher(self, mutant: Mutant) -> str | None:
+        """Return the test that catches a mutant, or None if it survives."""
+        tests = self._tests(mutant)
+        file = self.folder / f"mutant-{digest(mutant.path + mutant.code)}.json"
+        saved = json.loads(file.read_text()) if file.exists() else {"passed": [], "catcher": None}
+        if saved["catcher"] == "import" or saved["catcher"] in self.index.cpu_s:
+            return saved["catcher"]
+        tests = {t: s for t, s in tests.items() if self._versioned(t) not in saved["passed"]}
+        saved["catcher"] = None
+        if tests or not (mutant.statement.traced or file.exists()):
+            saved["catcher"] = self._run(mutant, tests)
+        if saved["catcher"] is None:
+            saved["passed"] += map(self._versioned, tests)
+        file.write_text(json.dumps(saved))
+        return saved["catcher"]
 
+    def _run(self, mutant: Mutant, tests: dict[str, float]) -> str | None:
+        status, last = run(mutant.path, mutant.code, tests)
+        if status == 0:
+            return None
+        failures = (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED, EXIT_IDLE)
+        if status not in (*failures, -signal.SIGPROF, -signal.SIGSEGV):
+            sys.exit(f"error: the tests of mutant {mutant.name} ended with status {status}")
+        # A failure counts only if the same tests pass in the same order without the mutation.
+        count = list(tests).index(last) + 1 if last else 1
+        control = dict(itertools.islice(tests.items(), count))
+        if run(mutant.path, Path(mutant.path).read_text(), control)[0] == 0:
+            return last or "import"
+        if not last:
+            sys.exit(f"error: the tests of {mutant.path} cannot be loaded, even without a mutation")
+        print(f"warning: ignoring {last}, which also fails without the mutation", file=sys.stderr)
+        return self._run(mutant, {test: s for test, s in tests.items() if test != last})
 
-def sample(packages: list[str], seed: int) -> Iterator[Mutant]:
-    """Yield mutants in a seeded order: every place is equally likely, with one mutation each."""
-    kinds = [plugins.get_operator(name) for name in sorted(plugins.operator_names())]
-    operators = [kind() for kind in kinds if not kind.arguments() and kind.__name__ != "NoOp"]
-    places = []
-    for package in packages:
-        for path in sorted((ROOT / PACKAGES[package][0]).rglob("*.py")):
-            tree = get_ast(path.read_text())
-            places += [(package, path, tree, node) for node in ast_nodes(tree)]
-    rng = random.Random(seed)
-    rng.shuffle(places)
-    for package, path, tree, node in places:
-        fitting = [one for one in operators if any(one.mutation_positions(node))]
-        if not fitting or not _is_behaviour(node):
-            continue
-        operator = rng.choice(fitting)
-        hits = [one for one in ast_nodes(tree) for _ in operator.mutation_positions(one)]
-        # Cosmic Ray numbers the occurrences of an operator in the order of the tree.
-        occurrence = rng.choice([at for at, one in enumerate(hits) if one is node])
-        code = mutate_code(path.read_text(), operator, occurrence)
-        if code is not None and code != path.read_text():
-            with suppress(SyntaxError):
-                compile(code, path, "exec")
-                yield Mutant(package, path.relative_to(ROOT), code)
-
-
-def copy_tree(folder: Path) -> Path:
-    """Copy the source and the tests, so that the working tree is never mutated."""
-    copy = folder / "tree"
-    for name in ("keeper", "p2p", "policies", "tests", "scripts", "docs"):
-        shutil.copytree(ROOT / name, copy / name)
-    shutil.copy(ROOT / "pyproject.toml", copy)
-    (copy / ".cache").symlink_to(ROOT / ".cache")
-    (folder / "shared").symlink_to(ROOT.parent / "shared")
-    return copy
-
-
-def suites_of(copy: Path, mutant: Mutant) -> list[tuple[Path, ...]]:
-    """Return the tests of a mutant's package, then other fast tests that import its module."""
-    fast = [path for name in FAST for path in sorted((copy / "tests" / name).rglob("test_*.py"))]
-    own = {path for one in PACKAGES[mutant.package][1:] for path in copy.glob(f"tests/{one}")}
-    inside = [path for path in fast if own & {path, *path.parents}]
-    package, module = ".".join(mutant.path.parent.parts), mutant.path.stem
-    imports = re.compile(rf"from {package}(\.{module} import| import .*\b{module}\b)")
-    others = [path for path in fast if path not in inside and imports.search(path.read_text())]
-    return [tuple(suite) for suite in (inside, others) if suite]
+    def survivors(self, tested: list[Mutant]) -> list[Mutant]:
+        """Test mutants, print a line for each, and return those that no test catches."""
+        found = []
+        for mutant in tested:
+            if catcher := self.catcher(mutant):
+                print(f"caught {mutant.name} {mutant.path} by {catcher}", flush=True)
+                continue
+            found.append(mutant)
+            if mutant.equivalence:
+                print(f"equivalent {mutant.name} {mutant.path}: {mutant.equivalence}", flush=True)
+            else:
+                print(f"SURVIVED {len(self._tests(mutant))} tests: {mutant}", flush=True)
+        return found
 
 
-@cache
-def timeout_of(copy: Path, tests: tuple[Path, ...]) -> float:
-    """Run tests on the unchanged source, and return the time that they may take on a mutant."""
-    started = time.monotonic()
-    passed, output = run_tests(copy, tests, None)
-    if not passed:
-        sys.exit(f"{output}\nerror: these tests fail without any mutation")
-    return 5 * (time.monotonic() - started) + 30
-
-
-def verdict_on(copy: Path, mutant: Mutant) -> str:
-    """Return "caught", "timed out" or "SURVIVED"."""
-    original = (copy / mutant.path).read_text()
-    for tests in suites_of(copy, mutant):
-        timeout_s = timeout_of(copy, tests)
-        (copy / mutant.path).write_text(mutant.code)
-        passed, output = run_tests(copy, tests, timeout_s)
-        (copy / mutant.path).write_text(original)
-        if not passed:
-            return "timed out" if output == "timed out" else "caught"
-    return "SURVIVED"
-
-
-def run_tests(copy: Path, tests: tuple[Path, ...], timeout_s: float | None) -> tuple[bool, str]:
-    """Return whether tests pass in time, and their output."""
-    with subprocess.Popen(
-        [sys.executable, "-B", "-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", *tests],
-        cwd=copy,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        start_new_session=True,
-    ) as process:
-        try:
-            output, _ = process.communicate(timeout=timeout_s)
-        except subprocess.TimeoutExpired:
-            return False, "timed out"
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-    return process.returncode == 0, output
+def report(sample: list[Mutant], survivors: list[Mutant]) -> bool:
+    """Print the figures of a sample, and return whether they meet the goals."""
+    for package, folder in PACKAGES.items():
+        counts = Counter(one in survivors for one in sample if one.path.startswith(f"{folder}/"))
+        if counts:
+            figure(f"caught_in_{package}", counts[False], f"of {counts.total()}")
+    caught = at_least("mutants_caught", 100 - 100 * len(survivors) / len(sample), "%", GOAL_PERCENT)
+    unexplained = sum(not one.equivalence for one in survivors)
+    return at_most("survivors_not_equivalent", unexplained, "mutants", 0) and caught
 
 
 def main() -> int:
-    """Run the sample and return the exit status."""
+    """Test the mutants and return the exit status."""
     parser = argparse.ArgumentParser(prog="scripts/mutate", description=__doc__)
     parser.add_argument("packages", nargs="*", help=f"any of {', '.join(PACKAGES)}; default: all")
     parser.add_argument("--count", type=int, default=300, help="size of the sample")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--only", type=int, action="append", help="run just this mutant; repeat")
+    parser.add_argument("--only", action="append", metavar="ID", help="test this mutant; repeat")
     parser.add_argument("--list", action="store_true", help="print the mutants without testing")
+    parser.add_argument("--budget", type=float, default=20, help="CPU seconds of tests per mutant")
+    parser.add_argument("--state", type=Path, default=Path(".cache/mutate"), help="saved progress")
+    parser.add_argument("--fresh", action="store_true", help="discard the saved progress first")
     options = parser.parse_args()
     if unknown := set(options.packages) - set(PACKAGES):
         parser.error(f"unknown package {min(unknown)}")
-    drawn = zip(
-        range(1, options.count + 1),
-        sample(options.packages or [*PACKAGES], options.seed),
-        strict=False,
-    )
-    mutants = {number: one for number, one in drawn if not options.only or number in options.only}
-    if not mutants:
-        parser.error("no mutant was selected")
+    folders = tuple(PACKAGES[name] for name in options.packages or PACKAGES)
+    listed = [one for one in mutants.listed() if one.path.startswith(folders)]
+    sample = list(itertools.islice(mutants.sample(folders, options.seed), options.count))
+    if options.only:
+        if unknown := set(options.only) - {one.name for one in (*listed, *sample)}:
+            parser.error(f"mutant {min(unknown)} is not in this sample")
+        listed = [one for one in listed if one.name in options.only]
+        sample = [one for one in sample if one.name in options.only]
     if options.list:
-        for number, mutant in mutants.items():
-            print(f"mutant {number}\n{mutant.diff()}")
+        print(*listed, *sample, sep="\n")
         return 0
-    resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY, MAX_MEMORY))  # for endless loops
-    caught = 0
-    with tempfile.TemporaryDirectory(prefix="flowkeeper-mutate-") as folder:
-        copy = copy_tree(Path(folder))
-        for number, mutant in mutants.items():
-            verdict = verdict_on(copy, mutant)
-            print(f"mutant {number} in {mutant.path}: {verdict}", flush=True)
-            if verdict == "SURVIVED":
-                print(mutant.diff(), flush=True)
-            else:
-                caught += 1
-    return not at_least("mutants_caught", 100 * caught / len(mutants), "%", GOAL_PERCENT)
+    options.state.mkdir(parents=True, exist_ok=True)
+    if options.fresh:
+        for file in options.state.glob("*.json"):
+            file.unlink()
+    judge = Judge(options.state, options.budget)
+    ok = at_most("listed_survivors", len(judge.survivors(listed)), f"of {len(listed)}", 0)
+    if sample:
+        ok &= report(sample, judge.survivors(sample))
+    return not ok
 
 
 if __name__ == "__main__":

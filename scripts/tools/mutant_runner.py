@@ -1,0 +1,323 @@
+"""Run the fast tests that reach a mutant, in a forked process with the mutated module loaded.
+
+Each test file runs once under coverage, which records the statements that each test executes and
+its CPU time. A mutant then meets only the tests that execute its statement, the quickest first.
+No file of the tree is changed. All limits count CPU time, so a loaded machine catches nothing more.
+"""
+
+import ast
+import builtins
+import gc
+import hashlib
+import importlib
+import json
+import os
+import re
+import resource
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import spec_from_file_location
+from pathlib import Path
+from types import CodeType
+from typing import Any
+
+import coverage
+import grimp
+import hypothesis
+import pytest
+
+PACKAGES = {
+    "guard": "keeper/guard",
+    "transactions": "keeper/transactions",
+    "venues": "keeper/venues",
+    "clearing": "keeper/snapshot/clearing",
+    "margin": "keeper/margin",
+}
+FAST = ("unit", "properties", "vectors", "simulation")
+LIBRARIES = ("numpy", "trio", "trio.testing", "httpx", "eth_account", "hypothesis.stateful", "web3")
+MAX_MEMORY = 4 << 30
+"""Stops a mutant that allocates in an endless loop."""
+IDLE_S = 60
+"""A test that uses no CPU for this long waits for something that will never happen."""
+EXIT_IDLE = 99
+
+
+def digest(text: str) -> str:
+    """Return a short hash of a text."""
+    return hashlib.sha256(text.encode()).hexdigest()[:12]
+
+
+def module_of(path: str) -> str:
+    """Return the name of the module at a relative path."""
+    return path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+
+
+@dataclass(frozen=True)
+class Statement:
+    """A statement, identified without its line number so that other edits do not affect it."""
+
+    path: str
+    scope: str
+    text: str
+    traced: bool
+    """False if coverage cannot attribute it to a test: it runs at import, or Numba compiles it."""
+
+    @property
+    def key(self) -> str:
+        """Its identifier."""
+        return f"{self.path}:{self.scope}:{self.text}"
+
+
+@cache
+def statements(path: str) -> dict[int, Statement]:
+    """Return the innermost statement on each line of a file."""
+    source = Path(path).read_text()
+    lines, found = source.splitlines(), {}
+
+    def visit(parent: ast.AST, scope: str, traced: bool) -> None:
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.stmt):
+                one = Statement(path, scope, lines[node.lineno - 1].strip(), traced)
+                found.update(dict.fromkeys(range(node.lineno, (node.end_lineno or 0) + 1), one))
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                compiled = any("njit" in ast.unparse(one) for one in node.decorator_list)
+                visit(node, f"{scope}.{node.name}".lstrip("."), not compiled)
+            elif isinstance(node, ast.ClassDef):
+                visit(node, f"{scope}.{node.name}".lstrip("."), traced)
+            elif not isinstance(node, ast.expr):
+                visit(node, scope, traced)
+
+    visit(ast.parse(source), "", False)
+    return found
+
+
+def test_files() -> list[str]:
+    """Return the fast test files that import one of the packages, directly or through support."""
+    names = "|".join(re.escape(module_of(folder)) for folder in PACKAGES.values())
+    for path in Path("tests/support").glob("*.py"):
+        if re.search(names, path.read_text()):
+            names += rf"|tests\.support(\.| import .*\b){path.stem}\b"
+    paths = (path for name in FAST for path in Path("tests", name).rglob("test_*.py"))
+    return sorted(str(path) for path in paths if re.search(names, path.read_text()))
+
+
+@cache
+def _preload() -> None:
+    """Import once whatever the packages need and no mutation can affect."""
+    graph = grimp.build_graph("keeper", "p2p", "policies", cache_dir=None)
+    needed, affected = set(), set()
+    for package in map(module_of, PACKAGES.values()):
+        needed |= graph.find_upstream_modules(package, as_package=True)
+        affected |= graph.find_downstream_modules(package, as_package=True) | {package}
+    for name in (*LIBRARIES, *sorted(needed)):
+        parts = name.split(".")
+        if not affected & {".".join(parts[: end + 1]) for end in range(len(parts))}:
+            importlib.import_module(name)
+    gc.freeze()
+
+
+def _exit_when_idle() -> None:
+    while True:
+        before = sum(os.times()[:4])
+        time.sleep(IDLE_S)
+        if sum(os.times()[:4]) - before < 0.02:
+            os._exit(EXIT_IDLE)
+
+
+def _forked(work: Callable[[Path], int]) -> tuple[int, str]:
+    """Run `work` in a child process. Return its exit status and the `result` file that it wrote."""
+    _preload()
+    sys.stdout.flush()
+    with tempfile.TemporaryDirectory(prefix="flowkeeper-mutate-") as name:
+        folder = Path(name)
+        (folder / "result").touch()
+        if (child := os.fork()) == 0:
+            status = 1
+            try:
+                os.setpgid(0, 0)
+                for stream in (0, 1, 2):
+                    os.dup2(os.open(os.devnull, os.O_RDWR), stream)
+                resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY, MAX_MEMORY))
+                threading.Thread(target=_exit_when_idle, daemon=True).start()
+                status = work(folder)
+            finally:
+                os._exit(status)
+        try:
+            status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(child, signal.SIGKILL)
+        return status, (folder / "result").read_text()
+
+
+def _pytest(plugin: object, folder: Path, *arguments: str) -> int:
+    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    options = "-p pytest_trio.plugin -p no:cacheprovider --tb=no --assert=plain"
+    options += " -W ignore::pytest.PytestUnknownMarkWarning -o addopts= --import-mode=importlib"
+    chosen = ["-m", "not long", f"--basetemp={folder}/tmp", *arguments]
+    return int(pytest.main([*options.split(), *chosen], [plugin]))
+
+
+class _Recorder:
+    """A pytest plug-in that records the CPU time and the statements of each passing test."""
+
+    def __init__(self) -> None:
+        folders = [f"{Path.cwd()}/{folder}/*" for folder in PACKAGES.values()]
+        self.coverage = coverage.Coverage(data_file=None, config_file=False, include=folders)
+        self.tests: dict[str, tuple[float, list[str]]] = {}
+        self.unusable: set[str] = set()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: Any) -> Generator[None, Any, Any]:
+        started = time.process_time()
+        self.coverage.switch_context(item.nodeid)
+        result = yield
+        self.tests[item.nodeid] = time.process_time() - started, item.fixturenames
+        return result
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, Any]:
+        """Record a shared fixture by its name, so that it counts for every test that uses it."""
+        if fixturedef.scope == "function":
+            return (yield)
+        self.coverage.switch_context(fixturedef.argname)
+        try:
+            return (yield)
+        finally:
+            self.coverage.switch_context(os.environ["PYTEST_CURRENT_TEST"].rpartition(" ")[0])
+
+    def pytest_collection_finish(self) -> None:
+        self.coverage.start()
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if not report.passed:
+            self.unusable.add(report.nodeid)
+
+    def record(self, file: str, folder: Path) -> int:
+        status = _pytest(self, folder, file)
+        self.coverage.stop()
+        data, keys = self.coverage.get_data(), defaultdict(set)
+        for measured in data.measured_files():
+            found = statements(os.path.relpath(measured))
+            for line, contexts in data.contexts_by_lineno(measured).items():
+                for context in contexts if line in found and found[line].traced else ():
+                    keys[context].add(found[line].key)
+        tests = {
+            test: (cpu_s, sorted(keys[test].union(*(keys[name] for name in fixtures))))
+            for test, (cpu_s, fixtures) in self.tests.items()
+            if test not in self.unusable
+        }
+        (folder / "result").write_text(json.dumps(tests))
+        return status
+
+
+class _Selection:
+    """A pytest plug-in that runs the given tests in their order, each with a CPU limit."""
+
+    def __init__(self, cpu_s: dict[str, float], spare_s: float, folder: Path) -> None:
+        self.cpu_s, self.spare_s, self.result = cpu_s, spare_s, folder / "result"
+
+    def pytest_sessionstart(self) -> None:
+        """Skip shrinking, because any failing example is enough."""
+        phases = (hypothesis.Phase.explicit, hypothesis.Phase.generate)
+        hypothesis.settings.register_profile("mutant", hypothesis.settings(), phases=phases)
+        hypothesis.settings.load_profile("mutant")
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        by_name = {item.nodeid: item for item in items}
+        items[:] = [by_name[test] for test in self.cpu_s if test in by_name]
+
+    def pytest_runtest_logstart(self, nodeid: str) -> None:
+        self.result.write_text(nodeid)
+        signal.setitimer(signal.ITIMER_PROF, 5 * self.cpu_s[nodeid] + self.spare_s)
+
+
+class _MutantLoader(SourceFileLoader):
+    """Import one module from mutated source."""
+
+    def __init__(self, path: str, code: str, folder: Path) -> None:
+        super().__init__(module_of(path), str(Path(path).resolve()))
+        # Numba caches machine code by file name, so the mutant needs a file of its own.
+        self.file = folder / Path(path).name
+        self.file.write_text(code)
+
+    def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
+        return spec_from_file_location(name, self.path, loader=self) if name == self.name else None
+
+    def get_code(self, fullname: str) -> CodeType:
+        return compile(self.file.read_text(), self.file, "exec", dont_inherit=True)
+
+
+def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
+    """Run tests with `code` in place of a file. Return the exit status and the last test begun."""
+
+    def work(folder: Path) -> int:
+        signal.setitimer(signal.ITIMER_PROF, 120)  # until the first test starts
+        # Cosmic Ray disables an `except` clause by naming this class in it.
+        vars(builtins)["CosmicRayTestingException"] = type("NeverRaised", (Exception,), {})
+        if code != Path(path).read_text():
+            sys.meta_path.insert(0, _MutantLoader(path, code, folder))
+        importlib.import_module(module_of(path))
+        selection = _Selection(cpu_s, 120 if "njit" in code else 10, folder)  # Numba compiles
+        files = sorted({test.partition("::")[0] for test in cpu_s})
+        return _pytest(selection, folder, "-x", *files) if files else 0
+
+    _preload()
+    if module_of(path) in sys.modules:
+        sys.exit(f"error: {path} was imported before it could be mutated")
+    return _forked(work)
+
+
+class Index:
+    """The tests that execute each statement. It is saved per test file, and renewed on a change."""
+
+    def __init__(self, folder: Path) -> None:
+        self.cpu_s: dict[str, float] = {}
+        self.by_statement: dict[str, list[str]] = defaultdict(list)
+        for file in test_files():
+            saved = folder / f"{digest(file + Path(file).read_text())}.json"
+            if not saved.exists():
+                status, result = _forked(lambda to, file=file: _Recorder().record(file, to))
+                usable = status in (0, pytest.ExitCode.NO_TESTS_COLLECTED)
+                note = "" if usable else ": it FAILS without a mutation; using its passing tests"
+                print(f"recorded {file}{note}", file=sys.stderr, flush=True)
+                saved.write_text(result or "{}")
+            for test, (cpu_s, keys) in json.loads(saved.read_text()).items():
+                self.cpu_s[test] = cpu_s
+                for key in keys:
+                    self.by_statement[key].append(test)
+
+    def _quickest_first(self, keys: Iterable[str]) -> list[str]:
+        tests = {test for key in keys for test in self.by_statement.get(key, ())}
+        return sorted(tests, key=lambda test: (self.cpu_s[test], test))
+
+    def tests_of(self, statement: Statement) -> Sequence[str]:
+        """Return the tests that may notice a change of a statement, the quickest first.
+
+        For a constant, these are the tests of the statements that name it. For any other statement
+        that coverage cannot attribute, they are the tests of its file.
+        """
+        if statement.traced:
+            return self._quickest_first([statement.key])
+        own = statements(statement.path)
+        if constant := re.match(r"_?[A-Z][A-Z_0-9]*\b", statement.text):
+            name = re.compile(rf"\b{constant[0]}\b")
+            users = [
+                statements(str(path))[number]
+                for folder in PACKAGES.values()
+                for path in Path(folder).rglob("*.py")
+                for number, line in enumerate(path.read_text().splitlines(), 1)
+                if name.search(line) and number in statements(str(path))
+            ]
+            if tests := self._quickest_first(one.key for one in users):
+                return tests
+        return self._quickest_first(one.key for one in own.values())
