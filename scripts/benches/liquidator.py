@@ -1,10 +1,11 @@
 """The standalone liquidator as a real process: RPC bill, reaction, memory, and a lost race.
 
-    python scripts/benches/liquidator.py [base] [arbitrum] [memory] [relay]
+    python scripts/benches/liquidator.py [base] [arbitrum] [morpho] [memory] [relay]
 
 Unmodified Aave v3.6 with 14 reserves and Uniswap v3 run in anvil. Each keeper reads through a
 counting provider with 50 ms of latency and the limits of a paid plan. The price of ETH changes
-every 10 s, and a real borrower changes a position every 6 s.
+every 10 s, and a real borrower changes a position every 6 s. The case `morpho` uses unmodified
+Morpho Blue instead, with the crowd spread over 50 markets that each have their own oracle.
 
 The crowd is synthetic. All of it has debt, and 1 % is near liquidation. The provider maps each of
 its addresses to one of two real accounts, so every read of them runs the real contracts. Their
@@ -18,7 +19,7 @@ import re
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, cast
@@ -34,6 +35,7 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.devnet.contract_harness import MOST
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
+from keeper.devnet.morpho import Morpho, deploy_morpho
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
 from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.settings import config
@@ -56,6 +58,7 @@ WINDOW_S = 60
 PREFIX = "5eed" * 6
 _SYNTHETIC = re.compile(PREFIX + "([0-9a-f]{16})")
 FAR, NEAR, FIRST, SECOND, BUSY = range(1, 6)
+MORPHO_MARKETS = 50
 
 
 class CrowdRpc:
@@ -140,6 +143,34 @@ class Market:
     turn: trio.Lock
     dollars: int = 2_000
     relay: PrivateRelay | None = None
+    morpho: Sequence[Morpho] = ()
+    """Morpho Blue's markets, if that is the venue. Only the first one follows the price of ETH."""
+
+    @property
+    def place(self) -> str:
+        """The arguments of `keeper venue add`."""
+        if not self.morpho:
+            return PLACE
+        return (
+            f"morpho_blue@base --set blue={self.morpho[0].blue.address} --set pre_liquidations="
+            f" --set first_block={section_of(PLACE)['first_block']}"
+            f" --set coin={self.made.weth.address} --set dollar={self.made.usdc.address}"
+        )
+
+    async def set_price(self, price_e8: int) -> None:
+        """Queue an update of the oracles of ETH."""
+        await self.send(self.made.feed, "set_answer", price_e8)
+        if self.morpho:
+            await self.send(self.morpho[0].oracle, "setPrice", price_e8 * 10**16)
+
+    async def change_position(self) -> None:
+        """Queue a deposit of collateral for a real borrower."""
+        made, user = self.made, self.made.shop.people[BUSY]
+        if self.morpho:
+            first = self.morpho[0]
+            await self.send(first.blue, "supplyCollateral", first.market, 10**15, user, b"")
+        else:
+            await self.send(made.aave.pool, "supply", made.weth.address, 10**15, user, 0)
 
     async def send(self, contract: Any, *call: Any, sender: str = "") -> None:
         """Queue a transaction for the next block."""
@@ -155,11 +186,9 @@ class Market:
             await trio.sleep_until(due := due + self.block_s)
             async with self.turn:
                 if number % round(10 / self.block_s) == 0:
-                    price = int(self.dollars * E8 * rng.uniform(0.999, 1.001))
-                    await self.send(made.feed, "set_answer", price)
+                    await self.set_price(int(self.dollars * E8 * rng.uniform(0.999, 1.001)))
                 if number % round(6 / self.block_s) == 0:
-                    user = made.shop.people[BUSY]
-                    await self.send(made.aave.pool, "supply", made.weth.address, 10**15, user, 0)
+                    await self.change_position()
                 if self.relay is not None:
                     await self.relay.forward()
                 await made.shop.anvil.mine()
@@ -169,7 +198,7 @@ class Market:
         made, anvil = self.made, self.made.shop.anvil
         async with self.turn:
             self.dollars = dollars
-            await self.send(made.feed, "set_answer", dollars * E8)
+            await self.set_price(dollars * E8)
             root = int(
                 (dollars * USD / ETHER) ** (0.5 if made.weth.raw < made.usdc.raw else -0.5) * 2**96
             )
@@ -192,11 +221,12 @@ class Market:
             cast(IndexedVenue, await open_venue(spec, chain, bytes(20))),
             await chain.head(),
         )
-        models = [bytes.fromhex(self.made.shop.people[who][2:]) for who in (FAR, NEAR)]
+        ids = [each.id for each in self.morpho[1:]] or [b""]
+        models = [ids[0] + bytes.fromhex(self.made.shop.people[who][2:]) for who in (FAR, NEAR)]
         await venue.refresh(models, BlockReader(chain, head))
         await chain.aclose()
         far, near = map(venue.book.packed, models)
-        keys = [bytes.fromhex(f"{PREFIX}{number:016x}") for number in range(count)]
+        keys = [ids[n // 100 % len(ids)] + bytes.fromhex(f"{PREFIX}{n:016x}") for n in range(count)]
         with closing(Store(settings.store_file)) as store:
             BorrowerSet(store, spec.name, spec.first_block).add(keys, None)
             PositionStore(store, spec.name).save(venue.book, head.ref.number)
@@ -218,7 +248,7 @@ class Market:
         async with serve(provider) as url:
             await user.types(
                 f"keeper init ~/keeper --alone --rpc {CHAIN}={url} --mode live --quick-keys"
-                f" --http-port {user.port} && keeper venue add {PLACE} --home ~/keeper"
+                f" --http-port {user.port} && keeper venue add {self.place} --home ~/keeper"
             )
             file = user.home / "keeper" / "keeper.toml"
             if relay_url:
@@ -241,20 +271,49 @@ class Market:
                     await running.process.stop()
 
 
+async def aave_loans(made: Lending) -> None:
+    """List twelve more reserves, and open the real accounts' loans."""
+    shop, aave = made.shop, made.aave
+    others = [await shop.token(f"C{number}", 18) for number in range(12)]
+    for token in others:
+        await aave.list_reserve(token, await shop.feed(2_000 * E8), (8_000, 8_300, 10_500))
+    debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
+    for who, debt in debts.items():
+        held = others[0] if who in (FAR, NEAR) else made.weth
+        await aave.borrow(shop.people[who], held, 10 * ETHER, made.usdc, debt * USD)
+
+
+async def morpho_loans(made: Lending) -> list[Morpho]:
+    """Create Morpho Blue's markets, and open the real accounts' loans."""
+    shop = made.shop
+    first = await deploy_morpho(shop, made.usdc, made.weth, 10**6 * USD, CACHE)
+    await first.price(ETHER, 2_000 * USD)
+    for who, debt in {FIRST: 16_500, SECOND: 15_000, BUSY: 1_000}.items():
+        await first.borrow(shop.people[who], 10 * ETHER, debt * USD)
+    await made.usdc.tx("mint", shop.me, MORPHO_MARKETS * 10**6 * USD)
+    await made.weth.tx("approve", first.blue.address, MOST)
+    markets = [first]
+    for number in range(1, MORPHO_MARKETS):
+        oracle = await shop.copied(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
+        params = (*first.market[:2], oracle.address, *first.market[3:])
+        markets.append(replace(first, oracle=oracle, market=params))
+        await first.blue.tx("createMarket", params)
+        await first.blue.tx("supply", params, 10**6 * USD, 0, shop.me, b"")
+        for who, debt in {FAR: 6_000, NEAR: 16_000}.items():
+            await markets[-1].borrow(shop.people[who], 10 * ETHER, debt * USD)
+    return markets
+
+
 @asynccontextmanager
-async def market(block_s: float) -> AsyncIterator[Market]:
+async def market(block_s: float, *, morpho: bool = False) -> AsyncIterator[Market]:
     """Run the chain."""
     row = section_of(PLACE)
     extra = ("--number", str(row["first_block"]))
     async with lending(ensure_anvil(CACHE), CHAIN, row, extra=extra) as made:
-        shop, aave = made.shop, made.aave
-        others = [await shop.token(f"C{number}", 18) for number in range(12)]
-        for token in others:
-            await aave.list_reserve(token, await shop.feed(2_000 * E8), (8_000, 8_300, 10_500))
-        debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
-        for who, debt in debts.items():
-            held = others[0] if who in (FAR, NEAR) else made.weth
-            await aave.borrow(shop.people[who], held, 10 * ETHER, made.usdc, debt * USD)
+        shop = made.shop
+        markets = await morpho_loans(made) if morpho else []
+        if not morpho:
+            await aave_loans(made)
         for token in (made.weth, made.usdc):
             await token.tx("mint", shop.me, 10**31)
             await token.tx("approve", made.dex.router.address, MOST)
@@ -264,7 +323,7 @@ async def market(block_s: float) -> AsyncIterator[Market]:
         await shop.anvil.rpc.call("evm_setAutomine", [False])
         with TemporaryDirectory() as folder:
             async with trio.open_nursery() as nursery:
-                running = Market(made, Path(folder), block_s, trio.Lock())
+                running = Market(made, Path(folder), block_s, trio.Lock(), morpho=markets)
                 nursery.start_soon(running.mine)
                 yield running
                 nursery.cancel_scope.cancel()
@@ -272,7 +331,7 @@ async def market(block_s: float) -> AsyncIterator[Market]:
 
 async def bill_and_reaction(name: str, block_s: float, counts: Sequence[int]) -> None:
     """Measure keepers side by side: a minute of ordinary blocks, then a fall of 5.5 %."""
-    async with market(block_s) as chain, AsyncExitStack() as stack:
+    async with market(block_s, morpho=name == "morpho") as chain, AsyncExitStack() as stack:
         keepers = {count: await stack.enter_async_context(chain.keeper(count)) for count in counts}
         await trio.sleep(10)
         for keeper in keepers.values():
@@ -291,13 +350,16 @@ async def bill_and_reaction(name: str, block_s: float, counts: Sequence[int]) ->
             # The series starts at the first head request after the block. Event polling that
             # ended before that request did not delay it; the seconds include the wait for it.
             served = [row for row in provider.meter.timeline if row.began >= since]
-            polled = min(time for time in provider.polls if time >= since)
             sent = min(row.began for row in served if "eth_sendRawTransaction" in row.methods)
+            # A request that was under way when the block was made may already have returned it.
+            polls = [time for time in provider.polls if time < sent]
+            polled = next((time for time in polls if time >= since), polls[-1])
             at_most(f"{prefix}.round_trips", provider.meter.round_trips(polled), "trips", 4)
             figure(f"{prefix}.requests_in_series", provider.meter.round_trips(since), "trips")
             figure(f"{prefix}.block_to_broadcast", sent - since, "s")
             at_most(f"{prefix}.cpu", 1_000 * provider.spent, "ms", 50)
-        await baseline(chain, name)
+        if not chain.morpho:
+            await baseline(chain, name)
 
 
 async def baseline(chain: Market, name: str, count: int = 1_000) -> None:
@@ -355,6 +417,7 @@ def main() -> None:
     cases: dict[str, tuple[Any, ...]] = {
         "base": (bill_and_reaction, "base", 2, (100, 10_000, 100_000)),
         "arbitrum": (bill_and_reaction, "arbitrum", 0.25, (100_000,)),
+        "morpho": (bill_and_reaction, "morpho", 2, (100_000,)),
         "memory": (memory,),
         "relay": (lost_race,),
     }
