@@ -222,6 +222,7 @@ async def _up(
                 nursery.start_soon(progress.watch, cluster)
                 play = _play_and_keep if keep else _play
                 value |= await play(cluster, scenario, options, progress)
+                progress.finished = True
                 if report is not None:
                     await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
                 if keep:

@@ -125,6 +125,8 @@ class Cluster:
     """The `[bridges]` settings of every keeper."""
     coins: list[Litecoind] = field(default_factory=list)
     """Daemons of the UTXO chain, if the network has one."""
+    price_wanted: bool = False
+    """Set when orders wait for the next price, so that the feeds publish it early."""
 
     @property
     def contracts(self) -> tuple[ChainSpec, ...]:

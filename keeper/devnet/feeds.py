@@ -5,10 +5,12 @@ every `FRESH_S`: set_answer(price) on every feed      shock: the next answer is 
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, symbol_text
@@ -16,7 +18,7 @@ from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 from policies.data.series import Reading, read
 
@@ -33,28 +35,31 @@ class Feeds:
         self.cluster, self.prices, self._fresh_s = cluster, dict(prices), fresh_s
 
     async def run(self) -> None:
-        """Publish regularly, and at once after `keeper devnet shock`, until cancelled."""
+        """Publish regularly, and at once after orders or `keeper devnet shock`, until cancelled."""
         while True:
+            self.cluster.price_wanted = False
             await self.publish()
             due, requested = trio.current_time() + self._fresh_s, dict[str, int]()
-            while not requested and trio.current_time() < due:
+            while not (requested or self.cluster.price_wanted) and trio.current_time() < due:
                 await trio.sleep(0.25)
                 requested = take_price_requests(self.cluster.folder)
             self.prices |= {name: requested[name] for name in requested.keys() & self.prices.keys()}
 
     async def publish(self) -> None:
         """Publish every price now and wait until it is mined."""
-        for chain in self.cluster.spec.chains:
-            sends = [
-                BatchCall(
-                    feed.address,
-                    encode_call("DevFeed", "set_answer", self.prices[symbol_text(feed.market)]),
-                    gas=200_000,
-                )
-                for feed in chain.feeds
-            ]
-            if sends:
-                await self.cluster.wallets[chain.id].send(*sends)
+        chains = [chain for chain in self.cluster.spec.chains if chain.feeds]
+        await gather([partial(self._publish_on, chain) for chain in chains])
+
+    async def _publish_on(self, chain: ChainSpec) -> None:
+        sends = [
+            BatchCall(
+                feed.address,
+                encode_call("DevFeed", "set_answer", self.prices[symbol_text(feed.market)]),
+                gas=200_000,
+            )
+            for feed in chain.feeds
+        ]
+        await self.cluster.wallets[chain.id].send(*sends)
 
     async def move(self, market: str, change_ppm: int) -> int:
         """Change one price by a relative amount, publish it, and return it."""

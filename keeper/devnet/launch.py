@@ -13,11 +13,13 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import deploy_data, encode_call
@@ -166,8 +168,9 @@ async def _deploy(
         chain: BatchSender(anvil.rpc, chain, anvil.key(0)) for chain, anvil in anvils.items()
     }
     hub = min(anvils)
-    specs = [
-        await deploy_chain(
+    deployments = [
+        partial(
+            deploy_chain,
             wallets[chain],
             network,
             parameters,
@@ -181,6 +184,7 @@ async def _deploy(
         )
         for chain, depth in zip(sorted(anvils), depths, strict=True)
     ]
+    specs = await gather(deployments)
     if coins:
         specs = [await _priced(wallets[hub], specs[0]), *specs[1:], ledger_spec()]
     now_ms = int(
@@ -268,19 +272,17 @@ def make_home(cluster: Cluster, one: KeeperProcess, bootstrap: tuple[str, ...]) 
 
 async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     """Fund every sender account of these keepers on every chain."""
-    for wallet in cluster.wallets.values():
-        await wallet.send(
-            *(
-                BatchCall(
-                    lane_address(keeper.keys.operator, lane),
-                    value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
-                    gas=21_000,
-                )
-                for keeper in keepers
-                if keeper.keys is not None
-                for lane in SenderRole
-            )
+    transfers = [
+        BatchCall(
+            lane_address(keeper.keys.operator, lane),
+            value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
+            gas=21_000,
         )
+        for keeper in keepers
+        if keeper.keys is not None
+        for lane in SenderRole
+    ]
+    await gather([partial(wallet.send, *transfers) for wallet in cluster.wallets.values()])
 
 
 async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:

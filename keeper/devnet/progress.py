@@ -3,7 +3,8 @@
     12.4 s  credit is certified and applied; positions are opened
     view 41 · sealed 41 · 61 accounts · 12 unhealthy · 4 tasks · 8 awards · 3 on their way
 
-With --json, the same information is printed as JSON lines.
+When the output is not a terminal, the status is printed as a line during long steps. With --json,
+the same information is printed as JSON lines.
 """
 
 import json
@@ -17,12 +18,18 @@ from rich.status import Status
 
 from keeper.devnet.cluster import Cluster
 
+SILENCE_S = 8.0
+"""The time without output after which the status is printed, if it cannot update in place."""
+
 
 class Progress:
     """Prints steps and the status line."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json, self._began = as_json, time.monotonic()
+        self._printed = self._began
+        self.finished = False
+        """Set after the scenario, so that a kept devnet does not fill its log."""
         self._console = Console(stderr=as_json, highlight=False)
         self._status: Status | None = None
         if not as_json and self._console.is_terminal:
@@ -39,11 +46,12 @@ class Progress:
 
     def say(self, text: str) -> None:
         """Print one step."""
-        elapsed = time.monotonic() - self._began
+        self._printed = time.monotonic()
+        elapsed = self._printed - self._began
         if self._as_json:
             self._line({"elapsed_s": round(elapsed, 1), "step": text})
         else:
-            self._console.print(f"{elapsed:7.1f} s  {text}")
+            self._console.print(f"{elapsed:7.1f} s  {text}", soft_wrap=True)
 
     def _line(self, value: dict[str, Any]) -> None:
         sys.stdout.write(json.dumps(value) + "\n")
@@ -76,7 +84,10 @@ class Progress:
                     **counts,
                 }
             )
-        elif self._status is not None:
-            words = " · ".join(f"{count} {name}" for name, count in counts.items())
-            view, sealed = top["final_view"], top["sealed_view"]
-            self._status.update(f"view {view} · sealed {sealed} · {alive} keepers · {words}")
+            return
+        words = " · ".join(f"{count} {name}" for name, count in counts.items())
+        text = f"view {top['final_view']} · sealed {top['sealed_view']} · {alive} keepers · {words}"
+        if self._status is not None:
+            self._status.update(text)
+        elif time.monotonic() - self._printed >= SILENCE_S and not self.finished:
+            self.say(text)

@@ -9,10 +9,12 @@ The trades are derived from a seed. Traders talk to contracts only, never to a k
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts import decode_result, encode_call
@@ -123,21 +125,23 @@ class TraderActions:
 
     async def fund(self) -> None:
         """Give the house its liquidity and every trader tokens."""
+        await gather([partial(self._fund_on, chain) for chain in self.cluster.contracts])
+
+    async def _fund_on(self, chain: ChainSpec) -> None:
         funds = max(HOUSE_FUNDS, len(self.traders) * HOUSE_FUNDS_EACH)
-        for chain in self.cluster.contracts:
-            wallet, token, vault = self._money(chain)
-            sends = [
-                BatchCall(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
-                for trader in self.traders
-                for amount in (self._deposit(trader, chain.id),)
-                if amount
-            ]
-            sends += [
-                BatchCall(token, encode_call("DevToken", "mint", wallet.address, funds)),
-                BatchCall(token, encode_call("DevToken", "approve", vault, funds)),
-                BatchCall(vault, encode_call("Vault", "deposit_for", self._house, token, funds)),
-            ]
-            await wallet.send(*sends)
+        wallet, token, vault = self._money(chain)
+        sends = [
+            BatchCall(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
+            for trader in self.traders
+            for amount in (self._deposit(trader, chain.id),)
+            if amount
+        ]
+        sends += [
+            BatchCall(token, encode_call("DevToken", "mint", wallet.address, funds)),
+            BatchCall(token, encode_call("DevToken", "approve", vault, funds)),
+            BatchCall(vault, encode_call("Vault", "deposit_for", self._house, token, funds)),
+        ]
+        await wallet.send(*sends)
 
     def _money(self, chain: ChainSpec) -> tuple[BatchSender, bytes, bytes]:
         return self.cluster.wallets[chain.id], chain.tokens[0].address, _contract(chain, "Vault")
@@ -149,23 +153,7 @@ class TraderActions:
 
     async def deposit_and_ask(self) -> None:
         """Deposit on every chain, and ask for credit at the venue."""
-        for chain in self.cluster.contracts:
-            _, token, vault = self._money(chain)
-            await self._each(
-                chain.id,
-                [
-                    (
-                        trader,
-                        [
-                            BatchCall(token, encode_call("DevToken", "approve", vault, amount)),
-                            BatchCall(vault, encode_call("Vault", "deposit", 0, token, amount)),
-                        ],
-                    )
-                    for trader in self.traders
-                    for amount in (self._deposit(trader, chain.id),)
-                    if amount
-                ],
-            )
+        await gather([partial(self._deposit_on, chain) for chain in self.cluster.contracts])
         perps = _contract(self.venue, "Perps")
         await self._each(
             self.venue.id,
@@ -175,6 +163,24 @@ class TraderActions:
                     [BatchCall(perps, encode_call("Perps", "request_credit", 0, trader.credit))],
                 )
                 for trader in self.traders
+            ],
+        )
+
+    async def _deposit_on(self, chain: ChainSpec) -> None:
+        _, token, vault = self._money(chain)
+        await self._each(
+            chain.id,
+            [
+                (
+                    trader,
+                    [
+                        BatchCall(token, encode_call("DevToken", "approve", vault, amount)),
+                        BatchCall(vault, encode_call("Vault", "deposit", 0, token, amount)),
+                    ],
+                )
+                for trader in self.traders
+                for amount in (self._deposit(trader, chain.id),)
+                if amount
             ],
         )
 
@@ -211,6 +217,7 @@ class TraderActions:
             return BatchCall(perps, encode_call("Perps", "order", 0, market, size, closes, 0))
 
         await self._each(self.venue.id, [(trader, [order(trader)]) for trader in traders])
+        self.cluster.price_wanted = True
         rpc = self.cluster.chains[self.venue.id].rpc
         with trio.move_on_after(patient(FILLED_S)):
             while True:

@@ -101,7 +101,7 @@ async def fall_and_clear(
     story = await _settle_down(cluster, options, story, say)
     leaving = _leaving(desk.traders, story, options)
     say(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
-    story = await _leave(cluster, desk, leaving, story, options)
+    story = await _leave(cluster, desk, leaving, story, options, say)
     await quiet(cluster, "everything cleared", options.patience(60))
     say("reading chains and stores")
     facts = await read_chains(cluster)
@@ -215,13 +215,16 @@ async def _leave(
     leaving: list[Trader],
     story: RunStory,
     options: Options,
+    say: Say,
 ) -> RunStory:
     """Close positions, wait for settlement, then withdraw part of each deposit."""
     before = await desk.tokens_of(leaving)
     if options.close:
         last = await desk.close(leaving)
+        say("the positions are closed; their results are cleared")
         await cluster.wait("a cut with the closes", cut_passed(desk.venue.id, last), 60)
         await quiet(cluster, "their results cleared", 60)
+    say("withdrawals are requested and certified")
     await desk.ask_back(leaving, WITHDRAW_PPM)
     asked = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
 
