@@ -58,6 +58,8 @@ KEEPER_FUNDS_WEI = 200 * 10**18
 LANE_FUNDS_WEI = 50 * 10**18
 DEPTH_EACH = 125_000 * 10**6
 """µUSD that each funded account adds to the liquidation limit per window."""
+NEGATIVE_GATE_S = 30
+"""How long withdrawals stay stopped after a debt that insurance cannot pay. A shock causes one."""
 READY_S = 90.0
 """Seven keepers on two cores generate their key in well under a minute."""
 
@@ -159,7 +161,7 @@ async def _deploy(
     hourly: int,
 ) -> Cluster:
     network = keccak(b"flowkeeper devnet" + secrets.token_bytes(16))
-    parameters = _deep(Parameters.devnet(list(anvils)), anvils[min(anvils)].spec.accounts)
+    parameters = _adapted(Parameters.devnet(list(anvils)), anvils[min(anvils)].spec.accounts)
     if coins:
         parameters = with_coins(parameters)
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
@@ -212,11 +214,14 @@ async def _deploy(
     return Cluster(folder, anvils, spec, parameters, wallets, coins=coins)
 
 
-def _deep(parameters: Parameters, accounts: int) -> Parameters:
-    """Return parameters whose liquidation limit per window grows with the number of traders."""
-    liquidation = parameters.liquidation
-    value = max(liquidation.window_value, accounts * DEPTH_EACH)
-    return replace(parameters, liquidation=replace(liquidation, window_value=value))
+def _adapted(parameters: Parameters, accounts: int) -> Parameters:
+    """Return parameters with a short withdrawal stop and a liquidation limit for all traders."""
+    value = max(parameters.liquidation.window_value, accounts * DEPTH_EACH)
+    return replace(
+        parameters,
+        liquidation=replace(parameters.liquidation, window_value=value),
+        breakers=replace(parameters.breakers, negative_gate_blocks=NEGATIVE_GATE_S),
+    )
 
 
 async def _priced(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:

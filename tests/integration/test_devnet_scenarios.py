@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +13,9 @@ import pytest
 
 from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
+from keeper.web.client import get_json
 from tests.support.shared import ROOT
+from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 LIMIT_S = 600
@@ -68,23 +72,52 @@ def left_behind(folder: Path) -> list[str]:
     return found
 
 
-@pytest.mark.parametrize(
-    "weather",
-    [(), pytest.param(("--weather", "mainnet", "--faster", "300"), marks=pytest.mark.long)],
-    ids=["clear", "mainnet"],
-)
-def test_collateral_on_one_chain_secures_positions_on_another(
-    tmp_path: Path, weather: tuple[str, ...]
+async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_chain(
+    tmp_path: Path,
 ) -> None:
-    status, report = up(tmp_path / "net", *weather)
-    assert report["failed"] == []
+    page = (ROOT / "docs/tutorials/first-devnet.md").read_text(encoding="utf-8")
+    commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).splitlines()
+    start, activate, status, auctions, show, shock, committee, prove, verify = commands
+    assert activate == "source .venv/bin/activate"
+    # The script installs the packages, which the tests have already, and then runs this command.
+    start = start.replace("scripts/devnet", "keeper devnet up") + " --report report.json"
+    shell = Shell(tmp_path)
+    async with shell.terminal(start, "running in", LIMIT_S) as (devnet, output):
+        assert "every assertion holds" in output, output
+        check_liquidations(json.loads((tmp_path / "report.json").read_text()))
+        assert (await shell.types(status)).count("member") == 4
+        assert "Awards" in await shell.types(auctions)
+        assert "Snapshot" in await shell.types(show)
+        assert "The price has moved" in await shell.types(shock)
+
+        key = re.findall(r"group_key +(0x\w{64})", await shell.types(committee))[-1]
+        port = int(re.findall(r"look at keeper 0: http://127.0.0.1:(\d+)", output)[0])
+        account = (await get_json("127.0.0.1", port, "/positions"))["rows"][0]["id"]
+        written = await shell.types(prove.replace("0xACCOUNT", account))
+        proof = re.findall(r"\w+\.watch\.proof\.json", written)[0]
+        verified = await shell.types(verify.replace("FILE", proof).replace("0xKEY", key))
+        assert account in verified
+
+        devnet.send_signal(signal.SIGINT)
+        assert await devnet.wait() == 0
+    assert left_behind(tmp_path / "net") == []
+
+
+@pytest.mark.long
+def test_the_liquidations_succeed_behind_rpc_providers(tmp_path: Path) -> None:
+    status, report = up(tmp_path / "net", "--weather", "mainnet", "--faster", "300")
+    check_liquidations(report)
     assert status == 0
+    assert left_behind(tmp_path / "net") == []
+
+
+def check_liquidations(report: dict[str, Any]) -> None:
+    assert report["failed"] == []
     assert report["liquidatable"] == report["liquidated"] == report["claims_paid"] > 0
     assert report["healthy_touched"] == report["double_executions"] == 0
     assert report["conserved"] is True
     assert 1 <= report["transactions_per_task"] <= 2, "on a busy machine a winner may be late"
     assert report["keeper_restarts"] == 1
-    assert left_behind(tmp_path / "net") == []
 
 
 @pytest.mark.long

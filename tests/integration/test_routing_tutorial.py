@@ -1,11 +1,7 @@
 """The tutorial "Write a routing policy", command by command, and the scenario `orders`."""
 
 import json
-import os
 import re
-import subprocess
-import sys
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -16,6 +12,7 @@ from keeper.devnet.scenarios import rebate_policy
 from keeper.settings import config
 from keeper.web.client import get_json
 from tests.support.shared import ROOT
+from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 PAGE = (ROOT / "docs/tutorials/write-a-routing-policy.md").read_text(encoding="utf-8")
@@ -23,37 +20,13 @@ COMMANDS = "".join(re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)).splitlines()
 RESTOCK, REBATES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
-class Reader:
+class Reader(Shell):
     """A folder with the tutorial's two files, and a shell."""
 
     def __init__(self, folder):
-        self.folder, path = folder, f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        own = {"PATH": path, "XDG_STATE_HOME": str(folder / "state"), "COLUMNS": "200"}
-        self.shell = {"cwd": folder, "env": os.environ | own, "stderr": subprocess.STDOUT}
+        super().__init__(folder)
         (folder / "restock.py").write_text(RESTOCK)
         (folder / "rebates.py").write_text(REBATES)
-
-    async def types(self, line):
-        done = await trio.run_process(line.split(), capture_stdout=True, check=False, **self.shell)
-        assert done.returncode == 0, done.stdout.decode()
-        return done.stdout.decode()
-
-    @asynccontextmanager
-    async def terminal(self, line, ready):
-        """Run a command that keeps running, once it has printed a text."""
-        log = self.folder / f"{line.split()[1]}.log"
-        with log.open("wb") as output:
-            process = await trio.lowlevel.open_process(line.split(), stdout=output, **self.shell)
-        try:
-            with trio.fail_after(patient(120)):
-                while ready not in log.read_text():
-                    assert process.returncode is None, log.read_text()
-                    await trio.sleep(0.2)
-            yield
-        finally:
-            process.terminate()
-            with trio.CancelScope(shield=True):
-                await process.wait()
 
     async def until(self, find):
         """Return the first thing that `find` finds in the status of the reader's keeper."""

@@ -1,0 +1,46 @@
+"""Run a tutorial's commands as its reader does."""
+
+import os
+import shlex
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import trio
+
+from keeper.devnet.cluster import patient
+
+
+class Shell:
+    """A shell in a folder, with the virtual environment activated."""
+
+    def __init__(self, folder):
+        self.folder, path = folder, f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        own = {"PATH": path, "XDG_STATE_HOME": str(folder / "state"), "COLUMNS": "200"}
+        self.shell = {"cwd": folder, "env": os.environ | own, "stderr": subprocess.STDOUT}
+
+    async def types(self, line):
+        """Run a command that must succeed, and return its output."""
+        words = shlex.split(line, comments=True)
+        done = await trio.run_process(words, capture_stdout=True, check=False, **self.shell)
+        assert done.returncode == 0, done.stdout.decode()
+        return done.stdout.decode()
+
+    @asynccontextmanager
+    async def terminal(self, line, ready, seconds=120):
+        """Run a command that keeps running. Yield its process and output once it prints `ready`."""
+        words = shlex.split(line, comments=True)
+        log = self.folder / f"{words[1]}.log"
+        with log.open("wb") as output:
+            process = await trio.lowlevel.open_process(words, stdout=output, **self.shell)
+        try:
+            with trio.fail_after(patient(seconds)):
+                while ready not in log.read_text():
+                    assert process.returncode is None, log.read_text()
+                    await trio.sleep(0.2)
+            yield process, log.read_text()
+        finally:
+            process.terminate()
+            with trio.CancelScope(shield=True):
+                await process.wait()
