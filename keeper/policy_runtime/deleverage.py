@@ -24,7 +24,7 @@ from keeper.contracts.calls import step_call
 from keeper.flows.fill_fee import fill_fee
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Setting, Snapshot
@@ -34,8 +34,6 @@ from keeper.transactions.profiles import REDUCE
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome
 from policies import api
 from policies.api import Act
-from policies.sandbox.discovery import spec_of
-from policies.sandbox.host import LatestView
 
 log = structlog.get_logger(__name__)
 
@@ -68,13 +66,13 @@ class DeleverageStep:
         return Step("reduce", self.leg.chain, StepKind.REDUCE, self.leg.venue, names)
 
 
-class DeleverageRunner:
+class DeleverageRunner(PolicyLoop):
     """Reduces this keeper's own positions as its policy decides.
 
     Args:
         network: the descriptor.
         owner: the urgent sender's address, which owns the accounts.
-        seat: the policy.
+        policy: chooses the reductions.
         executor: sends the transactions.
         chains: queried for their heads.
         show: builds a market view from a snapshot.
@@ -84,16 +82,15 @@ class DeleverageRunner:
         self,
         network: NetworkSpec,
         owner: bytes,
-        seat: PolicyInstance,
+        policy: Decider,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
         show: Show,
     ) -> None:
+        super().__init__(policy)
         self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
         self._venues = {spec.id: spec.contract("Perps") for spec in network.chains}
-        self.seat, self._executor, self._chains, self._show = seat, executor, chains, show
-        self._latest = LatestView()
-        self._newest: Snapshot | None = None
+        self._executor, self._chains, self._show = executor, chains, show
         self._busy: dict[bytes, tuple[ChainId, int]] = {}
         self._tries: dict[bytes, int] = {}
         self.reduced = 0
@@ -105,22 +102,14 @@ class DeleverageRunner:
             if block > 0 and cut is not None and cut.number >= block:
                 del self._busy[task]
         if any(account in snapshot.margins for account in self._accounts):
-            self._newest = snapshot
-            self._latest.put(self._show(snapshot))
+            super().on_final(snapshot)
 
-    async def run(self) -> None:
-        """Let the policy decide on the newest view until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.seat.run)
-            while True:
-                view = await self._latest.get()
-                snapshot = self._newest
-                assert snapshot is not None, "a view is made of a snapshot"
-                outcome = await self.seat.decide(view)
-                for act in outcome.decisions:
-                    if isinstance(act, Act) and act.task not in self._busy:
-                        self._busy[act.task] = (ChainId(0), 0)
-                        nursery.start_soon(self._act, act, snapshot)
+    async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
+        outcome = await self._policy.decide(self._show(snapshot))
+        for act in outcome.decisions:
+            if isinstance(act, Act) and act.task not in self._busy:
+                self._busy[act.task] = (ChainId(0), 0)
+                nursery.start_soon(self._act, act, snapshot)
 
     async def _act(self, act: Act, snapshot: Snapshot) -> None:
         """Run an act's steps. Its task stays busy until a cut includes their result."""
@@ -214,8 +203,7 @@ def own_work(
     Raises:
         LookupError: the policy does not exist.
     """
-    name = config.policies.get(KIND)
-    if name is None:
+    if KIND not in config.policies:
         return None
     owner = lane_address(parts.keys.operator, SenderRole.URGENT)
     account_id = parts.network.account(owner)
@@ -223,10 +211,7 @@ def own_work(
     def show(snapshot: Snapshot) -> api.MarketView:
         return market_view(setting, snapshot, (), costs.gas(snapshot), costs.bonuses, 0, account_id)
 
-    policy = spec_of(name, config.settings_of(KIND))
-    seat = PolicyInstance(
-        KIND, "own", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
-    )
+    policy = configured_policy(parts, config, KIND, "own")
     chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
     executor = parts.executor.up_to(Mode(config.mode_of(KIND)))
-    return DeleverageRunner(parts.network, owner, seat, executor, chains, show)
+    return DeleverageRunner(parts.network, owner, policy, executor, chains, show)

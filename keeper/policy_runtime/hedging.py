@@ -30,7 +30,7 @@ from keeper.contracts.port import Call as ContractCall
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.deleverage import OWN_ACCOUNTS
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.settings.config import Config
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.snapshot.derive import Setting, Snapshot
@@ -42,7 +42,6 @@ from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep, Venue, Wide
 from policies.hedging import coin_of
-from policies.sandbox.discovery import spec_of
 
 log = structlog.get_logger(__name__)
 
@@ -85,14 +84,14 @@ class HedgeStep:
     step: Step
 
 
-class Hedger:
+class Hedger(PolicyLoop):
     """Trades for this keeper's own accounts as its policy decides.
 
     Args:
         network: the descriptor.
         owner: the urgent sender's address, which owns the margin accounts.
         purse: the address that holds the keeper's tokens on every chain.
-        seat: the policy.
+        policy: chooses the trades.
         executor: sends the transactions.
         chains: queried for venues and tokens.
         show: builds a market view from a snapshot.
@@ -104,18 +103,17 @@ class Hedger:
         network: NetworkSpec,
         owner: bytes,
         purse: bytes,
-        seat: PolicyInstance,
+        policy: Decider,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
         show: Callable[[Snapshot], api.MarketView],
         credit: int = 0,
     ) -> None:
+        super().__init__(policy, LOOK_S)
         self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
-        self._network, self._purse, self.seat = network, purse, seat
+        self._network, self._purse = network, purse
         self._executor, self._chains, self._show = executor, chains, show
         self._credit = credit
-        self._newest: Snapshot | None = None
-        self._fresh = trio.Event()
         self._sent: dict[Place, list[PendingOrder]] = {}
         self._latency_ms = dict.fromkeys(chains, USUAL_MS)
         self._cooldown_until: dict[Place, float] = {}
@@ -137,19 +135,7 @@ class Hedger:
                 for order in orders
                 if not order.block or cut is None or cut.number < order.block
             ]
-        self._newest = snapshot
-        self._fresh.set()
-
-    async def run(self) -> None:
-        """Let the policy decide on the newest view until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.seat.run)
-            while True:
-                await self._fresh.wait()
-                self._fresh = trio.Event()
-                assert self._newest is not None, "what is fresh is there"
-                await self._round(self._newest, nursery)
-                await trio.sleep(LOOK_S)
+        super().on_final(snapshot)
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         shown = self._show(snapshot)
@@ -179,7 +165,7 @@ class Hedger:
             inventory=tuple(sorted(funds, key=lambda one: (one.chain, one.asset))),
             venues=tuple(sorted(venues, key=lambda one: (one.account, one.chain, one.market))),
         )
-        outcome = await self.seat.decide(view)
+        outcome = await self._policy.decide(view)
         self._seen, self._decisions = view, tuple(outcome.decisions)
         for act in outcome.decisions:
             for step in act.steps if isinstance(act, Act) else ():
@@ -449,8 +435,7 @@ def hedger_of(
     Raises:
         LookupError: the policy does not exist.
     """
-    name = config.policies.get(KIND)
-    if name is None:
+    if KIND not in config.policies:
         return None
     if parts.network.generation != SECONDS:
         log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
@@ -466,15 +451,11 @@ def hedger_of(
         gas = costs.gas(snapshot)
         return market_view(setting, snapshot, (), gas, {}, 0, bytes(32), watched)
 
-    seat = PolicyInstance(
-        KIND, KIND, spec_of(name, settings), parts.home, parts.store, parts.recorder.put,
-        parts.metrics,
-    )  # fmt: skip
     return Hedger(
         parts.network,
         owner,
         account_of(parts.keys, SenderRole.SETTLEMENT),
-        seat,
+        configured_policy(parts, config, KIND, KIND),
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in parts.watchers.items()},
         show,

@@ -28,7 +28,7 @@ WINDOW_S = 60.0
 OPEN_S = 300.0
 REPLAY_VIEWS = 50
 """Views kept to compare an old child with a new one on a reload."""
-__all__ = ["Child", "LatestView", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
+__all__ = ["Child", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,27 +258,3 @@ class PolicyHost:
 
 def _us(started: float) -> int:
     return int((trio.current_time() - started) * 1_000_000)
-
-
-class LatestView:
-    """A queue of one view. A newer view replaces an unread one, and the replacement is counted."""
-
-    def __init__(self) -> None:
-        self.conflated = 0
-        self._view: api.MarketView | None = None
-        self._fresh = trio.Event()
-
-    def put(self, view: api.MarketView) -> None:
-        """Offer the latest view; never waits."""
-        if self._view is not None:
-            self.conflated += 1
-        self._view = view
-        self._fresh.set()
-
-    async def get(self) -> api.MarketView:
-        """Wait for a view and take it."""
-        while self._view is None:
-            await self._fresh.wait()
-        view, self._view = self._view, None
-        self._fresh = trio.Event()
-        return view

@@ -19,7 +19,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Skip
-from policies.sandbox.host import Child, LatestView, PolicyFault, PolicyHost, PolicySpec
+from policies.sandbox.host import Child, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import SINS
 from tests.support.policy_views import market_view, plugin
 from tests.support.waiting import fail_after
@@ -184,17 +184,6 @@ async def test_frames_split_anywhere_parse(monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.setattr("policies.sandbox.process.os.read", lambda fd, _limit: read(fd, 1))
         outcome = await host.outcome(market_view(accounts=3))
         assert outcome.source == "Honest", outcome.fault
-
-
-async def test_the_feed_keeps_the_latest_view_only() -> None:
-    feed = LatestView()
-    for number in (1, 2, 3):
-        feed.put(market_view(number, accounts=1))
-    assert (await feed.get()).view == 3
-    assert feed.conflated == 2
-    with trio.move_on_after(0.01) as scope:
-        await feed.get()
-    assert scope.cancelled_caught
 
 
 async def test_an_unknown_plug_in_is_a_fault_with_its_name() -> None:

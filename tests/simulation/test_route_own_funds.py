@@ -139,9 +139,8 @@ class Node:
         if deliver:
             await self.world.deliver()
         await self.settle()
-        self.router.on_final(None)  # type: ignore[arg-type]  # `show` does not look at it
-        self.router._newest = self.router._newest or object()  # type: ignore[assignment]
-        await self.router._round(self.nursery)
+        self.router.on_final(object())  # `show` does not read the snapshot
+        await self.router.step(self.nursery)
         await self.settle()
 
     async def settle(self) -> None:

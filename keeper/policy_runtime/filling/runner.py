@@ -14,7 +14,6 @@ next may try after each `TURN_MS`. A second delivery fails in its simulation and
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol
 
 import msgspec
 import structlog
@@ -30,6 +29,7 @@ from keeper.contracts.port import Call
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid
 from keeper.policy_runtime.filling.funds import Place, holdings, rebate_funds, refusal
 from keeper.policy_runtime.filling.orders import orders_of
+from keeper.policy_runtime.loop import Decider, PolicyLoop
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
@@ -41,7 +41,6 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import FILL
 from keeper.transactions.request import Mode, TaskOutcome
 from policies import api
-from policies.sandbox.host import Outcome as Decided
 
 log = structlog.get_logger(__name__)
 
@@ -55,19 +54,7 @@ MAX_TRIES = 3
 """Attempts to deliver an order for which this keeper holds the award."""
 
 
-class Decider(Protocol):
-    """The running filling policy."""
-
-    async def run(self) -> None:
-        """Keep it alive until cancelled."""
-        ...
-
-    async def decide(self, view: api.MarketView) -> Decided:
-        """Return its decisions; never raises."""
-        ...
-
-
-class Filler:
+class Filler(PolicyLoop):
     """One keeper's bids for orders, and its deliveries, in one epoch."""
 
     def __init__(
@@ -99,14 +86,13 @@ class Filler:
             metrics: the metrics registry.
             bidder: holds this keeper's bids in flight.
         """
+        super().__init__(policy)
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
-        self._policy, self._show, self._bidder = policy, show, bidder
+        self._show, self._bidder = show, bidder
         self._account, self._me, self._size = account, me, size
         self._turns = RoundRobin[bytes](size, TURN_MS)
-        self._newest: Snapshot | None = None
         self._auctions = NO_ORDERS
-        self._wake, self._decided = trio.Event(), trio.Event()
         self._open: dict[bytes, Deliverable] = {}
         self._busy: dict[bytes, Deliverable] = {}
         self._delivered: set[bytes] = set()
@@ -136,30 +122,8 @@ class Filler:
     def on_final(self, snapshot: Snapshot) -> None:
         """Look at the orders of the newest final view."""
         state = snapshot.book.rules.get("award")
-        self._newest, self._auctions = snapshot, decode(state).orders if state else NO_ORDERS
-        if self._decided.is_set():
-            self._decided = trio.Event()
-        self._wake.set()
-
-    async def run(self) -> None:
-        """Let the policy choose, and deliver, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._policy.run)
-            while True:
-                await self._wake.wait()
-                self._wake = trio.Event()
-                if self._newest is None:
-                    continue
-                try:
-                    await self._round(self._newest, nursery)
-                except RemoteFault as fault:
-                    log.warning("funds_not_read", error=str(fault))
-                if not self._wake.is_set():
-                    self._decided.set()
-
-    async def decided(self) -> None:
-        """Wait until the policy has decided on the newest final view."""
-        await self._decided.wait()
+        self._auctions = decode(state).orders if state else NO_ORDERS
+        super().on_final(snapshot)
 
     def take_bids(self) -> list[DesiredBid]:
         """Return the policy's latest bids, once, for orders that are open and funded."""
@@ -173,6 +137,12 @@ class Filler:
     # --- deciding
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
+        try:
+            await self._decide(snapshot, nursery)
+        except RemoteFault as fault:
+            log.warning("funds_not_read", error=str(fault))
+
+    async def _decide(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         self._read_orders(snapshot)
         for award in self._auctions.awards:
             order = award.task.order

@@ -6,14 +6,13 @@ from keeper.policy_runtime.auction.market_view import market_view
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.filling.runner import Filler
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.loop import configured_policy
 from keeper.policy_runtime.routing.runner import RoutingRunner
 from keeper.settings.config import Config
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
-from policies.sandbox.discovery import spec_of
 
 KIND = "filling"
 
@@ -28,8 +27,7 @@ def filler_of(
     Raises:
         LookupError: there is no such policy.
     """
-    name = config.policies.get(KIND)
-    if name is None:
+    if KIND not in config.policies:
         return None
     account = account_of(parts.keys, SenderRole.SETTLEMENT)
 
@@ -43,15 +41,12 @@ def filler_of(
         view = market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
         return msgspec.structs.replace(view, accounts=())
 
-    policy = spec_of(name, config.settings_of(KIND))
     auction.filler = Filler(
         parts.network,
         parts.parameters,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         parts.watchers,
-        PolicyInstance(
-            KIND, "orders", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
-        ),
+        configured_policy(parts, config, KIND, "orders"),
         show,
         account,
         me,

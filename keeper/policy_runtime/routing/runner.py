@@ -29,8 +29,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
-from keeper.policy_runtime.filling.runner import Decider
-from keeper.policy_runtime.instance import PolicyInstance
+from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.policy_runtime.routing import inventory
 from keeper.policy_runtime.routing.tracker import Look, ShipmentFollower
 from keeper.settings.config import Config
@@ -43,7 +42,6 @@ from keeper.transactions.profiles import SHIP
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import plan_of
-from policies.sandbox.discovery import spec_of
 
 log = structlog.get_logger(__name__)
 
@@ -55,8 +53,10 @@ MAX_ACTS = 32
 """Acts handled per view. A policy needs one per underfunded chain and asset, and there are few."""
 
 
-class RoutingRunner:
+class RoutingRunner(PolicyLoop):
     """Moves one keeper's funds as its policy decides, within the operator's limits."""
+
+    POLLS = True
 
     def __init__(
         self,
@@ -94,10 +94,11 @@ class RoutingRunner:
             clock: returns unix seconds.
             round_s: the time between rounds.
         """
-        self._executor, self._chains, self._policy = executor, chains, policy
+        super().__init__(policy, round_s)
+        self._executor, self._chains = executor, chains
         self._show, self._account, self._limits = show, account, limits
         self._promised, self._traffic = promised, traffic
-        self._clock, self._round_s = clock, round_s
+        self._clock = clock
         self._lanes = tuple(inventory.own_lanes(network, bridges))
         if not self._lanes:
             remedy = "add [bridges.NAME] to keeper.toml; see docs/how-to/configure-bridges.md"
@@ -113,7 +114,6 @@ class RoutingRunner:
         self.follower = ShipmentFollower(
             executor, chains, bridges, account, limits, book, tokens, metrics
         )
-        self._newest: Snapshot | None = None
         self.quotes: tuple[api.BridgeQuote, ...] = ()
         """The lanes of the latest round. The filler prices the way back with them."""
         self._refused_tasks: set[bytes] = set()
@@ -122,26 +122,21 @@ class RoutingRunner:
             "keeper_routing_refused_total", "Acts of the routing policy that were not permitted."
         )
 
-    def on_final(self, snapshot: Snapshot) -> None:
-        """Decide on the newest final view in the next round."""
-        self._newest = snapshot
+    async def _poll(self, nursery: trio.Nursery) -> None:
+        await self._track(int(self._clock() * 1000), nursery)
 
-    async def run(self) -> None:
-        """Run rounds until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._policy.run)
-            while True:
-                await self._round(nursery)
-                await trio.sleep(self._round_s)
-
-    async def _round(self, nursery: trio.Nursery) -> None:
-        """Track the open shipments, then decide if there is a new view."""
-        now_ms = int(self._clock() * 1000)
+    async def _track(self, now_ms: int, nursery: trio.Nursery) -> Look:
+        """Read the open shipments and the balances, and start the deliveries that are due."""
         look = await self.follower.look(now_ms)
         self.follower.deliver(look, nursery)
-        snapshot, self._newest = self._newest, None
-        if snapshot is None or self._executor.mode is Mode.OFF:
+        return look
+
+    async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
+        now_ms = int(self._clock() * 1000)
+        look = await self._track(now_ms, nursery)
+        if self._executor.mode is Mode.OFF:
             return
+        snapshot = self._newest or snapshot  # a newer view may have stopped a lane meanwhile
         shown = self._show(snapshot)
         prices = self._prices(shown)
         quotes = await self._quotes(shown, prices, look, now_ms)
@@ -315,8 +310,7 @@ def routing_of(
         LookupError: the policy does not exist.
         ConfigError: a bridge section is invalid.
     """
-    name = config.policies.get(KIND)
-    if name is None:
+    if KIND not in config.policies:
         return None
     bridges = bridges_of(config.bridges, parts.network.id, str(config.home / "keeper.toml"))
 
@@ -325,15 +319,12 @@ def routing_of(
         gas = costs.gas(snapshot)
         return market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
 
-    policy = spec_of(name, config.settings_of(KIND))
     return RoutingRunner(
         parts.network,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in parts.watchers.items()},
         bridges,
-        PolicyInstance(
-            KIND, "funds", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
-        ),
+        configured_policy(parts, config, KIND, "funds"),
         show,
         account_of(parts.keys, SenderRole.SETTLEMENT),
         config.routing,
