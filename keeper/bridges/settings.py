@@ -1,23 +1,39 @@
-"""`[bridges.NAME]` of `keeper.toml`: which bridges this keeper knows, by kind.
+"""Build the bridges that the `[bridges.NAME]` sections of `keeper.toml` configure.
 
-    kind = "hyperlane"   a warp route that keepers validate and deliver   settings_hyperlane.py
-    kind = "ccip"        a token's pools, messages signed by keepers      settings_ccip.py
-    kind = "across"      relayers pay at once                             settings_relayed.py
-    kind = "cctp"        the issuer of USDC attests burns                 settings_relayed.py
-
-A lane may appear in only one section, or its capacity would be counted twice.
+`sections.py` declares the keys. This module checks what concerns several keys or sections. A lane
+may appear in only one section, or its capacity would be counted twice.
 """
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
-from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.port import Bridge
-from keeper.bridges.settings_ccip import token_of
-from keeper.bridges.settings_hyperlane import fits, route_of
-from keeper.bridges.settings_relayed import across_of, cctp_of
+from keeper.bridges.across.fees import AcrossApi
+from keeper.bridges.across.lane import Across, AcrossEnd
+from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
+from keeper.bridges.ccip.lane import Ccip
+from keeper.bridges.cctp.lane import Cctp, CctpEnd
+from keeper.bridges.hyperlane.lane import End, Hyperlane
+from keeper.bridges.known import ACROSS_SERVICE, CCTP_SERVICE, is_across_pool
+from keeper.bridges.port import Bridge, LaneTiming
+from keeper.bridges.sections import (
+    SECTIONS,
+    AcrossSection,
+    BridgeSection,
+    CcipChain,
+    CcipSection,
+    CctpSection,
+    HyperlaneChain,
+    HyperlaneSection,
+)
 from keeper.common.errors import ConfigError
+from keeper.common.hashing import keccak
+from keeper.common.sections import section_of
+from keeper.common.units import ChainId, symbol
 from keeper.settings.config import Config
+from keeper.settings.parameters import BridgeClass
+
+T = TypeVar("T")
 
 
 def bridges_of(
@@ -37,11 +53,10 @@ def bridges_of(
     for name, row in sorted(sections.items()):
         try:
             bridge = _bridge(row, verifier)
-            _apart(found, bridge)
-        except (KeyError, TypeError, ValueError, AttributeError) as error:
-            said = f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
+            _check_conflicts(found, bridge)
+        except ValueError as error:
             raise ConfigError(
-                f"[bridges.{name}]: {said}",
+                f"[bridges.{name}]: {error}",
                 where=where,
                 remedy="docs/how-to/configure-bridges.md shows a section",
             ) from error
@@ -59,30 +74,179 @@ def bridges_of_home(config: Config) -> tuple[Bridge, ...]:
 
 
 def _bridge(row: Mapping[str, Any], verifier: bytes) -> Bridge:
-    if row["kind"] == "hyperlane":
-        return route_of(row, verifier)
-    if row["kind"] == "ccip":
-        return token_of(row, verifier)
-    if row["kind"] == "across":
-        return across_of(row)
-    if row["kind"] == "cctp":
-        return cctp_of(row)
-    raise ValueError(f"kind {row['kind']!r} is not hyperlane, ccip, across or cctp")
+    kind = str(_required(row.get("kind"), "kind"))
+    match section_of(row, SECTIONS[kind]) if kind in SECTIONS else None:
+        case HyperlaneSection() as section:
+            return _hyperlane(section, verifier)
+        case CcipSection() as section:
+            return _ccip(section, verifier)
+        case AcrossSection() as section:
+            return _across(section)
+        case CctpSection() as section:
+            return _cctp(section)
+        case _:
+            raise ValueError(f"kind {kind!r} is not hyperlane, ccip, across or cctp")
 
 
-def _apart(before: list[Bridge], bridge: Bridge) -> None:
-    """Reject a bridge that conflicts with an earlier section.
+def _hyperlane(section: HyperlaneSection, verifier: bytes) -> Hyperlane:
+    public = _public_security(section, "validators", "threshold")
+    validators, threshold = tuple[bytes, ...](), 0
+    if public is None:
+        validators, threshold = _quorum(section.validators, section.threshold, "validators")
+    ends = [_hyperlane_end(chain, row, public is None) for chain, row in section.chains.items()]
+    _check_chains([end.domain for end in ends], "domain")
+    return Hyperlane(
+        symbol(section.asset), ends, validators, threshold,
+        verifier=verifier if public is None else keccak(b"hyperlane"), timing=_timing(section),
+        security=BridgeClass.BONDED if public is None else public,
+    )  # fmt: skip
 
-    Raises:
-        ValueError: one relayer cannot serve both, or a lane would be counted twice.
-    """
-    for other in before:
+
+def _hyperlane_end(chain: ChainId, row: HyperlaneChain, validated: bool) -> End:
+    hook = _required(row.hook, f"chains.{chain}.hook") if validated else None
+    module = _required(row.module, f"chains.{chain}.module") if validated else row.module
+    addresses = map(_address, (row.router, row.mailbox, hook, module, row.token or None))
+    router, mailbox, hook_at, module_at, token = addresses
+    return End(chain, row.domain, router, mailbox, hook_at, module_at, token, row.first_block)
+
+
+def _ccip(section: CcipSection, verifier: bytes) -> Ccip:
+    public = _public_security(section, "signers", "threshold", "tag")
+    committee = Attesters(b"", (), 0)
+    if public is None:
+        tag = bytes.fromhex(_required(section.tag, "tag").removeprefix("0x"))
+        if len(tag) != 4 or not any(tag):
+            raise ValueError(f"tag {section.tag!r} is not 4 bytes")
+        signers, threshold = _quorum(section.signers, section.threshold, "signers")
+        committee = Attesters(tag, tuple(sorted(signers)), threshold)
+    ends = [_ccip_end(chain, row) for chain, row in section.chains.items()]
+    _check_chains([end.selector for end in ends], "selector")
+    return Ccip(
+        symbol(section.asset), section.decimals, ends, committee,
+        verifier=verifier if public is None else keccak(b"ccip"), timing=_timing(section),
+        security=BridgeClass.BONDED if public is None else public,
+    )  # fmt: skip
+
+
+def _ccip_end(chain: ChainId, row: CcipChain) -> CcipEnd:
+    if not 0 < row.selector < 1 << 64:
+        raise ValueError(f"selector {row.selector} is not the number of a chain in CCIP")
+    numbers = ("selector", "first_block")
+    addresses = {
+        key: _address(getattr(row, key)) for key in row.__struct_fields__ if key not in numbers
+    }
+    return CcipEnd(chain, row.selector, first_block=row.first_block, **addresses)
+
+
+def _across(section: AcrossSection) -> Across:
+    ends = [
+        AcrossEnd(chain, _address(row.pool), _address(row.token), _address(row.handler))
+        for chain, row in section.chains.items()
+    ]
+    _check_chains(section.chains, "section")
+    configured = section.service is not None
+    public = all(is_across_pool(end.chain, end.pool) for end in ends)
+    url = _service(section.service, ACROSS_SERVICE) if public or configured else ""
+    key = section.api_key.strip()
+    if not (key.isascii() and key.isprintable()):
+        raise ValueError("api_key contains characters that an HTTP header cannot carry")
+    return Across(
+        symbol(section.asset), ends, section.fee_fixed, section.fee_ppm, section.patience_s,
+        verifier=keccak(b"across"), timing=_timing(section),
+        api=AcrossApi(url, key, required=configured),
+    )  # fmt: skip
+
+
+def _cctp(section: CctpSection) -> Cctp:
+    ends = [
+        CctpEnd(chain, row.domain, *map(_address, (row.messenger, row.transmitter, row.token)))
+        for chain, row in section.chains.items()
+    ]
+    _check_chains([end.domain for end in ends], "domain")
+    return Cctp(
+        symbol(section.asset), ends, section.fee_ppm, _service(section.service, CCTP_SERVICE),
+        verifier=keccak(b"cctp"), timing=_timing(section),
+    )  # fmt: skip
+
+
+def _required(value: T | None, key: str) -> T:
+    if value is None:
+        raise ValueError(f"{key} is missing")
+    return value
+
+
+def _address(text: str | None) -> bytes:
+    """Return an address, or empty bytes for an unset key. No contract or signer is at zero."""
+    if text is None:
+        return b""
+    raw = bytes.fromhex(text.removeprefix("0x"))
+    if len(raw) != 20 or not any(raw):
+        raise ValueError(f"{text!r} is not an address")
+    return raw
+
+
+def _public_security(section: HyperlaneSection | CcipSection, *own_keys: str) -> BridgeClass | None:
+    """Return the trust model of a public lane, or None if keepers sign for it with `own_keys`."""
+    if section.security is None:
+        return None
+    name = section.security.strip().upper()
+    if name not in BridgeClass.__members__:
+        raise ValueError(f"security is one of {', '.join(BridgeClass.__members__).lower()}")
+    for key in own_keys:
+        if getattr(section, key) is not None:
+            raise ValueError(f"a public lane, which has security, cannot have {key}")
+    return BridgeClass[name]
+
+
+def _quorum(
+    texts: Sequence[str] | None, threshold: int | None, key: str
+) -> tuple[tuple[bytes, ...], int]:
+    needed, signers = _required(threshold, "threshold"), tuple(map(_address, _required(texts, key)))
+    if len(set(signers)) != len(signers) or not 0 < needed <= len(signers):
+        raise ValueError(f"{key} must be different, and at least as many as the threshold")
+    return signers, needed
+
+
+def _check_chains(numbers: Collection[int], key: str) -> None:
+    if len(numbers) < 2 or len(set(numbers)) != len(numbers):
+        raise ValueError(f"a bridge needs at least two chains, each with a {key} of its own")
+
+
+def _timing(section: BridgeSection) -> LaneTiming:
+    p95_ms = section.p95_s * 1000
+    p50_ms = p95_ms // 2 if section.p50_s is None else section.p50_s * 1000
+    if not 0 < p50_ms <= p95_ms:
+        raise ValueError("p50_s must be above 0 and at most p95_s")
+    return LaneTiming(p50_ms, p95_ms)
+
+
+def _service(url: str | None, default: str) -> str:
+    url = default if url is None else url
+    if urlsplit(url).scheme not in ("http", "https") or not urlsplit(url).hostname:
+        raise ValueError(f"service {url!r} is not an http address")
+    return url.rstrip("/")
+
+
+def _check_conflicts(earlier: Sequence[Bridge], bridge: Bridge) -> None:
+    """Reject a bridge that repeats a lane, or that one relayer cannot serve with the others."""
+    for other in earlier:
         if (
             isinstance(bridge, Hyperlane)
             and isinstance(other, Hyperlane)
-            and not fits(other, bridge)
+            and not _share_relayer(other, bridge)
         ):
             raise ValueError("it has other validators or contracts than the routes before")
         taken = {(other.address(crossing), crossing) for crossing in other.crossings()}
         if taken & {(bridge.address(crossing), crossing) for crossing in bridge.crossings()}:
             raise ValueError("a section before has the same lane")
+
+
+def _share_relayer(one: Hyperlane, other: Hyperlane) -> bool:
+    """Return whether one relayer can serve both routes; a public route needs none."""
+    if not one.validators or not other.validators:
+        return True
+    if (one.validators, one.threshold) != (other.validators, other.threshold):
+        return False
+    mine = {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in one.ends}
+    theirs = {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in other.ends}
+    return mine == theirs

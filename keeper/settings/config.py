@@ -9,7 +9,6 @@ that all keepers must share (committee, parameters) come from the network, never
 """
 
 import os
-import re
 import sys
 from collections.abc import Mapping
 from functools import cache
@@ -21,6 +20,8 @@ import msgspec
 
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password, read_text, toml_of
+from keeper.common.sections import convert
+from keeper.common.sections import plain as plain
 from keeper.common.units import ChainId, symbol
 from keeper.settings.sections import (
     KINDS,
@@ -282,54 +283,9 @@ def read(home: Path, raw: dict[str, Any]) -> Config:
     """
     if "home" in raw:
         raise msgspec.ValidationError("Object contains unknown field `home`")
-    for section, kind in _ROWS.items():
-        rows = raw.get(section)
-        for name, row in rows.items() if isinstance(rows, dict) else ():
-            try:
-                msgspec.convert(row, kind, str_keys=True, dec_hook=_hook)
-            except msgspec.ValidationError as error:
-                text = str(error)
-                place = f"`$.{section}.{name}"
-                text = text.replace("`$", place) if "`$" in text else f"{text} - at {place}`"
-                raise msgspec.ValidationError(text) from error
-    return msgspec.convert(raw | {"home": home}, Config, str_keys=True, dec_hook=_hook)
-
-
-_ROWS: dict[str, Any] = {
-    "chains": ChainSection,
-    "light_client": LightClientConfig,
-    "policy": dict[str, Any],
-    "venues": dict[str, Any],
-    "bridges": dict[str, Any],
-    "exchanges": dict[str, Any],
-}
-"""Sections with subsections. Each is validated separately so that errors can name it."""
+    return convert(raw | {"home": home}, Config, _hook)
 
 
 def _hook(kind: type, value: Any) -> Any:
     """Parse hex types, which TOML can only hold as strings."""
     return kind.parse(value) if issubclass(kind, Hex) else value
-
-
-def plain(text: str) -> str:
-    """Rewrite a msgspec error in terms of the file: section, key and expected value."""
-    message, _, place = text.partition(" - at ")
-    in_key = place.startswith("`key`")
-    place = place.rpartition("`$")[2].strip("`").removeprefix(".")
-    quoted = re.search(r"`(.*?)`|'(.*?)'", message)
-    named = quoted and (quoted[1] or quoted[2])
-    if message.startswith("Object contains unknown field"):
-        return f"unknown key {named!r} in [{place}]" if place else f"unknown section [{named}]"
-    if message.startswith("Object missing required field"):
-        return f"{place + '.' if place else ''}{named} is missing"
-    if in_key and place.endswith(".forks"):
-        return f'each key of {place} must be an epoch in digits, like "411392"'
-    if in_key:
-        return f"a section of [{place}] must be named by a numeric chain id"
-    message = re.sub(
-        r"Expected `(?:array|object)` of length >= (\S+)", r"at least \1 is needed", message
-    )
-    message = re.sub(r"Expected `int` >= (\S+)", r"at least \1 is needed", message)
-    message = re.sub(r"Expected `int` <= (\S+)", r"at most \1 is allowed", message)
-    message = message.replace("Expected", "expected").replace("`object`", "`table`")
-    return f"{place}: {message}" if place else message

@@ -15,6 +15,7 @@ import msgspec
 
 from keeper.common.endpoint_url import shown
 from keeper.common.hex_input import read_bytes
+from keeper.common.sections import Section as Section
 
 MODES = ("off", "shadow", "dry", "live")
 LANES = ("urgent", "settlement", "housekeeping")
@@ -72,10 +73,6 @@ class Address(Hex):
         if is_checksum_formatted_address(plain) and not is_checksum_address(plain):
             raise ValueError(f"{plain} has a typo: its ERC-55 checksum is wrong")
         return found
-
-
-class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A section of the file."""
 
 
 class NodeSection(Section, frozen=True):

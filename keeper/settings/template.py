@@ -6,7 +6,7 @@ default is commented out, so the file shows every setting but sets only those th
 
 import json
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Any, get_args, get_origin
 
@@ -140,35 +140,57 @@ def _tables(row: msgspec.structs.FieldInfo, value: Mapping[Any, Any]) -> list[st
     return [f"{about}\n", *tables] if about else tables
 
 
-def reference() -> str:
-    """Return docs/reference/configuration.md: every section and key with range and default."""
+def reference(named: Mapping[str, tuple[type[Section], Mapping[str, type[Section]]]]) -> str:
+    """Return docs/reference/configuration.md: every section and key with range and default.
+
+    Args:
+        named: for each table of `[TABLE.NAME]` sections, their common keys and those of each kind.
+    """
     lines = [
         "# Configuration",
         "",
         "`HOME/keeper.toml` holds one keeper's settings; `keeper init` writes it, and the",
         "node reads it when it starts. Network-wide values are in `network.json`. This page is",
-        "generated from the declarations in `keeper/settings/`.",
+        "generated from the declarations in the source.",
         "",
     ]
     free = []
     for row in msgspec.structs.fields(Config):
         kind = _section_in(row.type)
         if kind is None:
-            if row.name != "home":
+            if row.name not in ("home", *named):
                 free.append(f"| `[{row.name}]` | {_description(row.type)} |")
             continue
-        title = row.name if row.type is kind else f"{row.name}.CHAIN"
-        lines += [f"## [{title}]", "", _first_line(kind), ""]
-        lines += ["| key | | default |", "|---|---|---|"]
-        for field in msgspec.structs.fields(kind):
-            default = "required" if field.required else f"`{value_text(_default(field))}`"
-            lines.append(
-                f"| `{field.name}` | {_description(field.type)}{_range(field.type)} | {default} |"
-            )
-        lines.append("")
+        lines += _reference_table(row.name if row.type is kind else f"{row.name}.CHAIN", kind)
+    for table, (common, kinds) in named.items():
+        lines += _reference_table(f"{table}.NAME", common)
+        for name, kind in kinds.items():
+            own = f"{table}.NAME", kind, f" of kind {name}", common.__struct_fields__
+            lines += _reference_table(*own)
     lines += ["## Other sections", "", "| section | |", "|---|---|", *free, ""]
     lines += ["Without a password file, the keeper reads the password from `KEEPER_PASSWORD`.", ""]
     return "\n".join(lines)
+
+
+def _reference_table(
+    title: str, kind: type[Section], suffix: str = "", skipped: Container[str] = ()
+) -> list[str]:
+    """Return the table of a section's keys, followed by the tables of its subsections."""
+    lines = [f"{'###' if suffix else '##'} [{title}]{suffix}", "", _first_line(kind), ""]
+    lines += ["| key | | default |", "|---|---|---|"]
+    subsections = []
+    for field in msgspec.structs.fields(kind):
+        if inner := _section_in(field.type):
+            per_chain = ".CHAIN" if get_origin(field.type) is dict else ""
+            subsections += _reference_table(f"{title}.{field.name}{per_chain}", inner, suffix)
+        elif field.name not in skipped:
+            default = "required" if field.required else "unset"
+            if not field.required and _default(field) is not None:
+                default = f"`{value_text(_default(field))}`"
+            lines.append(
+                f"| `{field.name}` | {_description(field.type)}{_range(field.type)} | {default} |"
+            )
+    return [*lines, "", *subsections]
 
 
 def _default(row: msgspec.structs.FieldInfo) -> Any:

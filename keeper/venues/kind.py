@@ -2,13 +2,17 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self, TypeVar
+
+import msgspec
 
 from keeper.chain.port import Chain
 from keeper.common.hex_input import read_any_address
+from keeper.common.sections import Section, section_of
 from keeper.common.units import ChainId
 from keeper.venues.port import Venue
 
+S = TypeVar("S", bound=Section)
 Row = Mapping[str, Any]
 address_of = read_any_address
 """Read an address from a venue's configuration section."""
@@ -25,6 +29,7 @@ class Kind:
         parse: (chain, section) → the argument of `open`; raises `ValueError` for a wrong value.
         open: (that, chain, keeper's address) → the venue; raises `ValueError` if a contract does
             not match the section.
+        section: the declaration of its keys, if it was made by `declared`.
     """
 
     about: str
@@ -32,3 +37,22 @@ class Kind:
     optional: frozenset[str]
     parse: Callable[[ChainId, Row], Any]
     open: Callable[[Any, Chain, bytes], Awaitable[Venue]]
+    section: type[Section] | None = None
+
+    @classmethod
+    def declared(
+        cls,
+        section: type[S],
+        parse: Callable[[ChainId, S], Any],
+        open_venue: Callable[[Any, Chain, bytes], Awaitable[Venue]],
+        about: str,
+    ) -> Self:
+        """Return a kind whose keys a `Section` declares. `parse` receives the validated section."""
+        fields = msgspec.structs.fields(section)
+        keys = frozenset(field.name for field in fields)
+        needed = frozenset(field.name for field in fields if field.required)
+
+        def parse_row(chain: ChainId, row: Row) -> Any:
+            return parse(chain, section_of({key: row[key] for key in keys & set(row)}, section))
+
+        return cls(about, needed, keys - needed, parse_row, open_venue, section)

@@ -11,7 +11,7 @@ docs.flashbots.net/flashbots-mev-share/searchers/event-stream.
 
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -19,8 +19,9 @@ from keeper.common import endpoint_url
 from keeper.common.abi import address as plain
 from keeper.common.abi import answers
 from keeper.common.hashing import keccak
+from keeper.common.sections import Section, about
 from keeper.common.units import PPM, symbol
-from keeper.venues.kind import Row, address_of
+from keeper.venues.kind import address_of
 
 FORWARD = keccak(b"forward(address,bytes)")[:4]
 _TRANSMIT_TYPES = ("bytes32[3]", "bytes", "bytes32[]", "bytes32[]", "bytes32")
@@ -31,7 +32,6 @@ MAX_CALL = 16_384
 MAX_CALLS = 16
 """Transactions of one event that are decoded."""
 SHARE_PPM = 900_000
-KEYS = frozenset({"stream", "relay", "feeds", "share_ppm", "key"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,26 +61,31 @@ class PriceUpdate:
     answers: Mapping[bytes, int]
 
 
-def parse(row: Row) -> Auction:
+class AuctionSection(Section, frozen=True):
+    """The auction of the pool's oracle updates (Chainlink SVR). It needs `sales`."""
+
+    stream: Annotated[str, about("The URL that announces updates before they are mined.")]
+    relay: Annotated[str, about("The URL that takes bundles.")]
+    feeds: Annotated[dict[str, str], about("The SVR feed of each reserve, by its symbol.")]
+    share_ppm: Annotated[
+        int, about("The share of the expected profit that the block builder gets.", ge=1, le=PPM)
+    ] = SHARE_PPM
+    key: Annotated[str, about("The file of the key that bids; needed in live mode only.")] = ""
+
+
+def parse(section: AuctionSection) -> Auction:
     """Return `auction` of a venue's section.
 
     Raises:
         ValueError: a value is impossible.
-        KeyError: one is missing.
         ConfigError: a URL is not http(s).
     """
-    unknown = set(row) - KEYS
-    if unknown:
-        raise ValueError(f"auction has an unknown key {min(unknown)!r}")
-    for name in ("stream", "relay"):
-        endpoint_url.parse(row[name], ("http", "https"))
-    feeds = {symbol(name): address_of(text) for name, text in row["feeds"].items()}
-    share = row.get("share_ppm", SHARE_PPM)
+    for url in (section.stream, section.relay):
+        endpoint_url.parse(url, ("http", "https"))
+    feeds = {symbol(name): address_of(text) for name, text in section.feeds.items()}
     if not feeds:
         raise ValueError("auction names no feeds")
-    if not isinstance(share, int) or not 0 < share <= PPM:
-        raise ValueError(f"auction: a share of {share!r} is not between 1 and {PPM} ppm")
-    return Auction(row["stream"], row["relay"], feeds, share, str(row.get("key", "")))
+    return Auction(section.stream, section.relay, feeds, section.share_ppm, section.key)
 
 
 class _Sent(msgspec.Struct, rename={"data": "callData"}):

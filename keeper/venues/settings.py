@@ -12,27 +12,33 @@ import msgspec
 
 from keeper.chain.port import Chain
 from keeper.common.errors import ConfigError
+from keeper.common.sections import Section, about, plain
 from keeper.common.units import ChainId
 from keeper.venues.kinds import Kind, kind_of
 from keeper.venues.port import Venue
 
 
-class CommonSettings(msgspec.Struct, frozen=True):
-    """The keys that every venue section accepts, besides `kind` and `chain`."""
+class CommonSettings(Section, frozen=True):
+    """The keys of every kind of venue. docs/how-to/add-a-venue.md has complete examples."""
 
-    first_block: Annotated[
-        int, msgspec.Meta(ge=0, description="The scan for borrowers starts at this block.")
-    ] = 0
+    kind: Annotated[str, about("aave_v3, morpho_blue, perp_v2, or a plug-in's name.")]
+    chain: Annotated[int, about("The chain id. It needs a [chains.CHAIN] section.")]
+    first_block: Annotated[int, about("The scan for borrowers starts at this block.", ge=0)] = 0
     liquidate: Annotated[
-        bool, msgspec.Meta(description="False leaves the venue to the guard: no liquidator runs.")
+        bool, about("False leaves the venue to the guard: no liquidator runs.")
     ] = True
     poll_s: Annotated[
         float,
-        msgspec.Meta(ge=0.1, le=600, description="Minimum seconds between two examined blocks."),
+        msgspec.Meta(
+            ge=0.1,
+            le=600,
+            description="Minimum seconds between two examined blocks. Events are read at six "
+            "times this interval.",
+        ),
     ] = 2.0
 
 
-COMMON = frozenset({"kind", "chain", *CommonSettings.__struct_fields__})
+COMMON = frozenset(CommonSettings.__struct_fields__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +74,8 @@ def venues_of(sections: Mapping[str, Mapping[str, Any]], where: str) -> tuple[Ve
 
 
 def _describe(error: Exception) -> str:
+    if isinstance(error, msgspec.ValidationError):
+        return plain(str(error))
     return f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
 
 
@@ -79,8 +87,10 @@ def _venue(name: str, row: Mapping[str, Any]) -> VenueSpec:
     missing = (kind.needed | {"chain"}) - set(row)
     if missing:
         raise KeyError(min(missing))
-    chain = ChainId(int(row["chain"]))
-    common = msgspec.convert(row, CommonSettings, strict=False)
+    common = msgspec.convert(
+        {key: row[key] for key in COMMON & set(row)}, CommonSettings, strict=False
+    )
+    chain = ChainId(common.chain)
     what = kind.parse(chain, row)
     return VenueSpec(name, chain, common.first_block, kind, what, common.liquidate, common.poll_s)
 

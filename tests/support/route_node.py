@@ -57,7 +57,7 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
     couriers = BridgeRelayers(cast(Any, parts), settings)
     work = routing_of(cast(Any, parts), settings, setting, costs, dict, couriers.traffic)
     assert work is not None
-    work._round_s = 0.1
+    work._pause_s = 0.1
     async with trio.open_nursery() as nursery:
         await nursery.start(peers.run)
         for service in (executor.run, couriers.run, costs.run, work.run):

@@ -4,8 +4,10 @@ import os
 import shlex
 import subprocess
 import sys
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -15,12 +17,16 @@ from keeper.devnet.cluster import patient
 class Shell:
     """A shell in a folder, with the virtual environment activated."""
 
-    def __init__(self, folder):
+    def __init__(self, folder: Path) -> None:
         self.folder, path = folder, f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         own = {"PATH": path, "XDG_STATE_HOME": str(folder / "state"), "COLUMNS": "200"}
-        self.shell = {"cwd": folder, "env": os.environ | own, "stderr": subprocess.STDOUT}
+        self.shell: dict[str, Any] = {
+            "cwd": folder,
+            "env": os.environ | own,
+            "stderr": subprocess.STDOUT,
+        }
 
-    async def types(self, line):
+    async def types(self, line: str) -> str:
         """Run a command that must succeed, and return its output."""
         words = shlex.split(line, comments=True)
         done = await trio.run_process(words, capture_stdout=True, check=False, **self.shell)
@@ -28,7 +34,9 @@ class Shell:
         return done.stdout.decode()
 
     @asynccontextmanager
-    async def terminal(self, line, ready, seconds=120):
+    async def terminal(
+        self, line: str, ready: str, seconds: float = 120
+    ) -> AsyncIterator[tuple[trio.Process, str]]:
         """Run a command that keeps running. Yield its process and output once it prints `ready`."""
         words = shlex.split(line, comments=True)
         log = self.folder / f"{words[1]}.log"

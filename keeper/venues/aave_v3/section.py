@@ -1,12 +1,13 @@
-"""`kind = "aave_v3"`: a pool of Aave v3, or of a fork such as Spark.
-
-docs/reference/venues.md describes the keys.
-"""
+"""`kind = "aave_v3"`: a pool of Aave v3, or of a fork such as Spark."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Annotated, Any
+
+import msgspec
 
 from keeper.chain.port import Chain
+from keeper.common.sections import Section, about
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.venues import price_auction, uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
@@ -48,39 +49,68 @@ class AaveSpec:
     routes: Row = field(default_factory=dict, compare=False)
 
 
-def parse(chain: ChainId, row: Row) -> AaveSpec:
+class AaveSection(Section, frozen=True):
+    """A pool of Aave v3, or of a fork such as Spark."""
+
+    pool: Annotated[str, about("The Pool.")]
+    data: Annotated[str, about("The AaveProtocolDataProvider.")]
+    oracle: Annotated[str, about("The AaveOracle.")]
+    coin: Annotated[str, about("The symbol of the reserve that has the native token's price.")]
+    tokens: Annotated[
+        dict[str, str],
+        about('Names for reserves, such as `{ WETH = "0x…" }`. Others use their own symbols.'),
+    ] = msgspec.field(default_factory=dict)
+    sales: Annotated[
+        str | tuple[str, ...],
+        about('`"all"`, or fixed pools such as `["WETH USDC 500"]`. Empty keeps the collateral.'),
+    ] = ()
+    router: Annotated[str | None, about("Uniswap v3's router. Required with `sales`.")] = None
+    quoter: Annotated[str | None, about("Uniswap v3's quoter. Required with `sales`.")] = None
+    routes: Annotated[
+        dict[str, Any],
+        about("More sale routes, such as `{ zerox = {} }`; `zerox` takes `key_env` and `url`."),
+    ] = msgspec.field(default_factory=dict)
+    morpho: Annotated[
+        str,
+        about("Morpho Blue, for free flash loans. Otherwise the pool lends for 0.05 % on Aave."),
+    ] = ""
+    shares_ppm: Annotated[
+        int | None, about("The minimum bonus for which aTokens are taken if a reserve is lent out.")
+    ] = None
+    auction: price_auction.AuctionSection | None = None
+
+
+def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
     """Return the section as a spec.
 
     Raises:
-        ValueError: a value is impossible.
-        KeyError: sales are wanted, and the router or the quoter is missing.
+        ValueError: a value is impossible, or a key that another one needs is missing.
     """
-    pool, data, oracle = (address_of(row[key]) for key in ("pool", "data", "oracle"))
+    pool, data, oracle = map(address_of, (section.pool, section.data, section.oracle))
     market = aave_v3.AaveDeployment(chain, pool, data, oracle)
-    tokens = {symbol(name): address_of(text) for name, text in row.get("tokens", {}).items()}
-    wanted = row.get("sales", ())
-    if wanted != ALL and not isinstance(wanted, list | tuple):
+    tokens = {symbol(name): address_of(text) for name, text in section.tokens.items()}
+    wanted, shares, routes = section.sales, section.shares_ppm, section.routes
+    if isinstance(wanted, str) and wanted != ALL:
         raise ValueError(f'sales = {wanted!r} is neither "all" nor a list of "SOLD BOUGHT FEE"')
     sales = () if wanted == ALL else tuple(_sale(text, tokens) for text in wanted)
-    coin = symbol(row["coin"])
+    coin = symbol(section.coin)
     if tokens and coin not in tokens:
-        raise ValueError(f"coin {row['coin']!r} is none of the tokens")
+        raise ValueError(f"coin {section.coin!r} is none of the tokens")
     dex = None
     if wanted:
-        dex = uniswap_v3.Dex(chain, address_of(row["router"]), address_of(row["quoter"]))
-    morpho = address_of(row["morpho"]) if row.get("morpho") else b""
-    auction = price_auction.parse(row["auction"]) if "auction" in row else None
+        if section.router is None or section.quoter is None:
+            raise ValueError(f"{'router' if section.router is None else 'quoter'} is missing")
+        dex = uniswap_v3.Dex(chain, address_of(section.router), address_of(section.quoter))
+        sources_of(dex, routes)
+    morpho = address_of(section.morpho) if section.morpho else b""
+    auction = None if section.auction is None else price_auction.parse(section.auction)
     if auction is not None and dex is None:
-        raise ValueError("an auction needs sales: a bid is paid from what a sale brings")
-    shares = row.get("shares_ppm")
-    if shares is not None and (not isinstance(shares, int) or not 0 <= shares < PPM):
+        raise ValueError("an auction needs sales: a bid is paid from the proceeds of a sale")
+    if shares is not None and not 0 <= shares < PPM:
         raise ValueError(f"shares_ppm = {shares!r} is no bonus in ppm: 30_000 are 3 %")
     if shares is not None and dex is None:
         raise ValueError("shares_ppm needs sales: aTokens are taken to be sold")
-    routes = row.get("routes", {})
-    if dex is not None:
-        sources_of(dex, routes)
-    elif routes:
+    if routes and dex is None:
         raise ValueError("routes needs sales, router and quoter")
     return AaveSpec(
         market, tuple(sorted(tokens.items())), coin, dex, sales, morpho, auction, shares, routes
@@ -120,10 +150,4 @@ async def open_aave(what: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
     return AaveVenue(chain, market, sales, keeper, what.coin, what.morpho, what.shares_ppm)
 
 
-KIND = Kind(
-    "a pool of Aave v3 or of a fork, such as Spark",
-    frozenset({"pool", "data", "oracle", "coin"}),
-    frozenset({"tokens", "router", "quoter", "sales", "morpho", "auction", "shares_ppm", "routes"}),
-    parse,
-    open_aave,
-)
+KIND = Kind.declared(AaveSection, parse, open_aave, "a pool of Aave v3 or of a fork, such as Spark")

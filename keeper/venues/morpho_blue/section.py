@@ -1,14 +1,14 @@
-"""`kind = "morpho_blue"`: the markets of Morpho Blue on one chain.
-
-docs/reference/venues.md describes the keys.
-"""
+"""`kind = "morpho_blue"`: the markets of Morpho Blue on one chain."""
 
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Annotated, Any
+
+import msgspec
 
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Chain
 from keeper.common.abi import calldata
+from keeper.common.sections import Section, about
 from keeper.common.units import ChainId
 from keeper.venues import uniswap_v3
 from keeper.venues.collateral_sales import Sales, with_router_version
@@ -27,28 +27,48 @@ class MorphoSpec(MorphoContracts):
     routes: Row = field(default_factory=dict, compare=False)
 
 
-def parse(chain: ChainId, row: Row) -> MorphoSpec:
+class MorphoSection(Section, frozen=True):
+    """The markets of Morpho Blue on one chain. Without `markets` or `vaults`, all are served."""
+
+    blue: Annotated[str, about("Morpho Blue.")]
+    oracle: Annotated[
+        str,
+        about("An AaveOracle for dollar prices. Other loan tokens are priced by a $200 trade."),
+    ]
+    coin: Annotated[str, about("The wrapped native token.")]
+    router: Annotated[str, about("Uniswap v3's router.")]
+    quoter: Annotated[str, about("Uniswap v3's quoter.")]
+    dollar: Annotated[str, about("A stablecoin with deep pools.")] = ""
+    markets: Annotated[str | list[str] | None, about("The ids of the allowed markets.")] = None
+    vaults: Annotated[
+        str | list[str] | None, about("MetaMorpho vaults whose markets are allowed.")
+    ] = None
+    pre_liquidations: Annotated[str, about("The PreLiquidationFactory.")] = ""
+    routes: Annotated[
+        dict[str, Any],
+        about("More sale routes, such as `{ zerox = {} }`; `zerox` takes `key_env` and `url`."),
+    ] = msgspec.field(default_factory=dict)
+
+
+def parse(chain: ChainId, section: MorphoSection) -> MorphoSpec:
     """Return the section as a spec.
 
     Raises:
         ValueError: a value is not an address, or not a market id.
     """
-    blue, oracle, coin, router, quoter = (
-        address_of(row[key]) for key in ("blue", "oracle", "coin", "router", "quoter")
-    )
+    blue, oracle, coin = map(address_of, (section.blue, section.oracle, section.coin))
     dollar, factory = (
-        address_of(row[key]) if row.get(key) else b"" for key in ("dollar", "pre_liquidations")
+        address_of(text) if text else b"" for text in (section.dollar, section.pre_liquidations)
     )
-    markets = frozenset(map(_market_id, _listed(row, "markets")))
-    vaults = tuple(map(address_of, _listed(row, "vaults")))
-    dex, routes = uniswap_v3.Dex(chain, router, quoter), row.get("routes", {})
-    sources_of(dex, routes)
-    return MorphoSpec(blue, oracle, coin, dollar, dex, markets, vaults, factory, routes)
+    markets = frozenset(map(_market_id, _listed(section.markets, "markets")))
+    vaults = tuple(map(address_of, _listed(section.vaults, "vaults")))
+    dex = uniswap_v3.Dex(chain, address_of(section.router), address_of(section.quoter))
+    sources_of(dex, section.routes)
+    return MorphoSpec(blue, oracle, coin, dollar, dex, markets, vaults, factory, section.routes)
 
 
-def _listed(row: Row, key: str) -> list[Any]:
+def _listed(value: str | list[str] | None, key: str) -> list[str]:
     """Return a list, or a comma-separated text as `--set` gives it."""
-    value = row.get(key)
     if value is not None and not value:
         raise ValueError(f"{key} is empty; leave the key out to serve every market")
     return [part.strip() for part in value.split(",")] if isinstance(value, str) else value or []
@@ -83,10 +103,4 @@ async def open_morpho(what: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVe
     return MorphoVenue(chain, replace(what, dex=dex), sales)
 
 
-KIND = Kind(
-    "all markets of Morpho Blue on a chain",
-    frozenset({"blue", "oracle", "coin", "router", "quoter"}),
-    frozenset({"dollar", "markets", "vaults", "pre_liquidations", "routes"}),
-    parse,
-    open_morpho,
-)
+KIND = Kind.declared(MorphoSection, parse, open_morpho, "all markets of Morpho Blue on a chain")

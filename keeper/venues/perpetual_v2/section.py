@@ -1,12 +1,14 @@
 """`kind = "perp_v2"` of `[venues.NAME]`: one market of Perpetual Protocol v2."""
 
 from dataclasses import dataclass
+from typing import Annotated
 
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Chain
 from keeper.common.abi import calldata
+from keeper.common.sections import Section, about
 from keeper.common.units import ChainId, symbol
-from keeper.venues.kind import Kind, Row, address_of
+from keeper.venues.kind import Kind, address_of
 from keeper.venues.perpetual_v2 import calls as perp_v2
 from keeper.venues.perpetual_v2.venue import PerpVenue
 from keeper.venues.port import outputs
@@ -22,16 +24,27 @@ class PerpSpec:
     coin_feed: bytes
 
 
-def parse(chain: ChainId, row: Row) -> PerpSpec:
+class PerpSection(Section, frozen=True):
+    """One market of Perpetual Protocol v2."""
+
+    clearing: Annotated[str, about("The ClearingHouse.")]
+    balance: Annotated[str, about("The AccountBalance.")]
+    config: Annotated[str, about("The ClearingHouseConfig.")]
+    base: Annotated[str, about("The market's base token.")]
+    market: Annotated[str, about("The market's symbol, such as ETH-USD.")]
+    coin_feed: Annotated[str, about("A feed of the native token in dollars, with 8 decimals.")]
+
+
+def parse(chain: ChainId, section: PerpSection) -> PerpSpec:
     """Return the section as a spec.
 
     Raises:
         ValueError: a value is impossible.
     """
-    keys = ("clearing", "balance", "config", "base")
-    clearing, balance, config, base = (address_of(row[key]) for key in keys)
-    market = perp_v2.PerpMarket(chain, clearing, balance, config, base, symbol(row["market"]))
-    return PerpSpec(market, address_of(row["coin_feed"]))
+    texts = section.clearing, section.balance, section.config, section.base
+    clearing, balance, config, base = map(address_of, texts)
+    market = perp_v2.PerpMarket(chain, clearing, balance, config, base, symbol(section.market))
+    return PerpSpec(market, address_of(section.coin_feed))
 
 
 async def open_perp(what: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
@@ -50,10 +63,4 @@ async def open_perp(what: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
     return PerpVenue(chain, what.market, keeper, what.coin_feed)
 
 
-KIND = Kind(
-    "a market of Perpetual Protocol v2",
-    frozenset({"clearing", "balance", "config", "base", "market", "coin_feed"}),
-    frozenset(),
-    parse,
-    open_perp,
-)
+KIND = Kind.declared(PerpSection, parse, open_perp, "a market of Perpetual Protocol v2")

@@ -209,8 +209,8 @@ def test_a_public_warp_route_is_trusted_as_the_operator_says() -> None:
 @pytest.mark.parametrize(
     ("name", "change", "said"),
     [
-        ("cctp", {"service": "iris"}, "is no http address"),
-        ("cctp", {"fee_ppm": 1_000_000}, "leaves nothing"),
+        ("cctp", {"service": "iris"}, "is not an http address"),
+        ("cctp", {"fee_ppm": 1_000_000}, "fee_ppm: at most 999999"),
         ("cctp", {"chains": {}}, "at least two chains"),
         ("across", {"fee": 1}, "unknown key 'fee'"),
         ("across", {"kind": "acros"}, "is not hyperlane, ccip, across or cctp"),

@@ -4,9 +4,12 @@ from pathlib import Path
 
 import pytest
 
+from keeper.bridges.sections import SECTIONS, BridgeSection
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.settings import config, template
+from keeper.venues.kinds import built_in
+from keeper.venues.settings import CommonSettings
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference/configuration.md"
 ENDPOINTS = {
@@ -106,6 +109,10 @@ def test_an_invalid_signer_section_is_named_in_the_error(
 
 
 def test_the_reference_page_matches_the_declared_settings(request: pytest.FixtureRequest) -> None:
+    venues = {name: kind.section for name, kind in built_in().items()}
+    text = template.reference(
+        {"venues": (CommonSettings, venues), "bridges": (BridgeSection, SECTIONS)}
+    )
     if request.config.getoption("--update"):
-        PAGE.write_text(template.reference())
-    assert PAGE.read_text() == template.reference(), "run pytest with --update"
+        PAGE.write_text(text)
+    assert PAGE.read_text() == text, "run pytest with --update"

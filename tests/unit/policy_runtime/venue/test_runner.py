@@ -261,7 +261,7 @@ def test_venues_are_read_from_the_configuration() -> None:
         ({"coin": "ETH"}, "coin 'ETH' is none of the tokens"),
         ({"sales": ["WETH DAI 500"]}, "names none of the tokens"),
         ({"router": None}, "router is missing"),
-        ({"chain": "x"}, "invalid literal"),
+        ({"chain": "x"}, "chain: expected `int`"),
     ],
 )
 def test_a_wrong_section_says_what_is_wrong(changes: dict[str, object], why: str) -> None:

@@ -1,0 +1,88 @@
+"""Declare a section of `keeper.toml` as a typed struct, and validate a table against it."""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any, TypeVar, get_args, get_origin
+
+import msgspec
+
+Hook = Callable[[type, Any], Any]
+"""Parses a value of a type that msgspec does not know."""
+
+
+def about(description: str, *, ge: int | None = None, le: int | None = None) -> msgspec.Meta:
+    """Return the description of a setting, and the range of a number."""
+    return msgspec.Meta(description=description, ge=ge, le=le)
+
+
+class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A section of the file."""
+
+
+S = TypeVar("S", bound=Section)
+
+
+def section_of(row: Mapping[str, Any], kind: type[S]) -> S:
+    """Validate one section, such as that of a bridge or a venue.
+
+    Raises:
+        ValueError: a key is unknown or missing, or a value is invalid.
+    """
+    try:
+        return convert(row, kind)
+    except msgspec.ValidationError as error:
+        text = re.sub(r"^unknown section \[(.*)\]$", r"unknown key '\1'", plain(str(error)))
+        raise ValueError(text) from error
+
+
+def convert(row: Mapping[str, Any], kind: type[S], hook: Hook | None = None) -> S:
+    """Validate each subsection separately, so that an error can name it, and then the whole.
+
+    Raises:
+        msgspec.ValidationError: a key is unknown or missing, or a value is invalid.
+    """
+    for field in msgspec.structs.fields(kind):
+        subsection, rows = _subsection_of(field.type), row.get(field.name)
+        for name, entry in rows.items() if subsection and isinstance(rows, dict) else ():
+            try:
+                msgspec.convert(entry, subsection, str_keys=True, dec_hook=hook)
+            except msgspec.ValidationError as error:
+                text = str(error)
+                place = f"`$.{field.name}.{name}"
+                text = text.replace("`$", place) if "`$" in text else f"{text} - at {place}`"
+                raise msgspec.ValidationError(text) from error
+    return msgspec.convert(row, kind, str_keys=True, dec_hook=hook)
+
+
+def _subsection_of(kind: Any) -> Any:
+    """Return the type of a setting's named subsections, or None if it has none."""
+    if get_origin(kind) is Annotated:
+        kind = get_args(kind)[0]
+    entry = get_args(kind)[1] if get_origin(kind) is dict else None
+    is_section = isinstance(entry, type) and issubclass(entry, Section)
+    return entry if is_section or get_origin(entry) is dict else None
+
+
+def plain(text: str) -> str:
+    """Rewrite a msgspec error in terms of the file: section, key and expected value."""
+    message, _, place = text.partition(" - at ")
+    in_key = place.startswith("`key`")
+    place = place.rpartition("`$")[2].strip("`").removeprefix(".")
+    quoted = re.search(r"`(.*?)`|'(.*?)'", message)
+    named = quoted and (quoted[1] or quoted[2])
+    if message.startswith("Object contains unknown field"):
+        return f"unknown key {named!r} in [{place}]" if place else f"unknown section [{named}]"
+    if message.startswith("Object missing required field"):
+        return f"{place + '.' if place else ''}{named} is missing"
+    if in_key and place.endswith(".forks"):
+        return f'each key of {place} must be an epoch in digits, like "411392"'
+    if in_key:
+        return f"a section of [{place}] must be named by a numeric chain id"
+    message = re.sub(
+        r"Expected `(?:array|object)` of length >= (\S+)", r"at least \1 is needed", message
+    )
+    message = re.sub(r"Expected `int` >= (\S+)", r"at least \1 is needed", message)
+    message = re.sub(r"Expected `int` <= (\S+)", r"at most \1 is allowed", message)
+    message = message.replace("Expected", "expected").replace("`object`", "`table`")
+    message = message.replace(" | null", "")  # TOML has no null
+    return f"{place}: {message}" if place else message
