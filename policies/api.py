@@ -233,6 +233,8 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     """Whether an `Act` is a bid, whose `price` is the rebate for the user. If not, it fills now."""
     max_rebate: int = 0
     """The highest useful bid in µUSD: the order's spread, or what this keeper's account can pay."""
+    gas_units: int = 0
+    """The most gas that this keeper's recent deliveries on the destination used; 0: none yet."""
 
 
 class Venue(msgspec.Struct, frozen=True, array_like=True):

@@ -65,7 +65,10 @@ class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     spare_ms: Annotated[
         int, msgspec.Meta(ge=0, description="Least time left before the deadline.")
     ] = 10_000
-    gas_units: Annotated[int, msgspec.Meta(ge=21_000, description="Gas of one delivery.")] = 250_000
+    gas_units: Annotated[
+        int,
+        msgspec.Meta(ge=21_000, description="Gas of one delivery, unless recent ones used more."),
+    ] = 250_000
 
 
 class Filling:
@@ -152,7 +155,8 @@ class Filling:
         if given is None or gas is None or value is None:
             return None
         income = sizing.value_floor(one.given_amount, given.price, given.decimals)
-        cost = ceil_div(self.config.gas_units * gas.price_wei * gas.coin_price, 10**20)
+        gas_units = max(self.config.gas_units, one.gas_units)
+        cost = ceil_div(gas_units * gas.price_wei * gas.coin_price, 10**20)
         back = self._way_back(view, one, income)
         rate = self.config.holding_ppm_per_day * self.config.settle_ms
         return income - value - cost - back - ceil_div(value * rate, PPM * DAY_MS)

@@ -197,6 +197,9 @@ class Seen:
     def ref(self) -> None:
         return None
 
+    async def receipts(self, transactions: Sequence[bytes]) -> list[None]:
+        return [None] * len(transactions)
+
     async def call(self, to: bytes, data: bytes, at: Any) -> bytes:
         who = data[-20:]
         world = self.net.worlds[self.place]

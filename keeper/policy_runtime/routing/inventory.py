@@ -20,7 +20,7 @@ from policies import api
 log = structlog.get_logger(__name__)
 
 GAS_UNITS = 300_000
-"""The gas of an approval and a transfer, for a lane's cost estimate."""
+"""The gas of an approval and a transfer, until a lane has a measurement."""
 STOPPED = 2
 """The breaker level that stops a lane."""
 _MAX_WIDE, _MAX_INT64 = (1 << 127) - 1, (1 << 63) - 1
@@ -77,11 +77,13 @@ def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
     return stopped
 
 
-def coin_cost(gas: api.Gas | None, price: AssetPrice | None, value: int) -> int | None:
+def coin_cost(
+    gas: api.Gas | None, price: AssetPrice | None, value: int, gas_units: int = GAS_UNITS
+) -> int | None:
     """Return a transfer's native token cost in the asset's unit, rounded up; None if unknown."""
     if gas is None or price is None or price.price <= 0:
         return None
-    wei = value + GAS_UNITS * gas.price_wei
+    wei = value + gas_units * gas.price_wei
     return ceil_div(wei * gas.coin_price * 10**price.decimals, 10**18 * price.price)
 
 

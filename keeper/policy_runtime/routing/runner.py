@@ -23,6 +23,7 @@ from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Place, Shipment, busy, stocks
 from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
+from keeper.chain.measured_gas import MeasuredGas
 from keeper.chain.port import Call, Chain
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
@@ -114,6 +115,8 @@ class RoutingRunner(PolicyLoop):
         self.follower = ShipmentFollower(
             executor, chains, bridges, account, limits, book, tokens, metrics
         )
+        self.gas = MeasuredGas(inventory.GAS_UNITS)
+        """The gas of sending a transfer, by bridge address and crossing."""
         self.quotes: tuple[api.BridgeQuote, ...] = ()
         """The lanes of the latest round. The filler prices the way back with them."""
         self._refused_tasks: set[bytes] = set()
@@ -182,7 +185,10 @@ class RoutingRunner(PolicyLoop):
             address, heard = bridge.address(crossing), self._traffic.of(bridge.name, crossing)
             seen = seen_of(known.get((address, crossing), ()), terms, heard, now_ms)
             coin = inventory.coin_cost(
-                gas.get(crossing.origin), prices.get(crossing.asset), terms.value
+                gas.get(crossing.origin),
+                prices.get(crossing.asset),
+                terms.value,
+                self.gas.units((address, crossing)),
             )
             lane = lane_now(bridge, crossing, terms, seen)
             doubt = self.follower.doubt(bridge)
@@ -274,7 +280,7 @@ class RoutingRunner(PolicyLoop):
 
     async def _send(self, found: Permit) -> None:
         """Send the transactions in order. The tracker follows the outcome of the last one."""
-        one = found.shipment
+        one, sent = found.shipment, list[bytes]()
         try:
             head = await self._chains[one.crossing.origin].head()
             deadline = head.timestamp + SHIP.life_s
@@ -290,10 +296,13 @@ class RoutingRunner(PolicyLoop):
                         detail=outcome.detail,
                     )  # fmt: skip
                     return
+                sent.append(outcome.transaction)
         except RemoteFault as fault:
             log.warning("shipment_not_sent", shipment=one.id.hex(), error=str(fault))
+            return
         finally:
             self.follower.handed_over(one)
+        await self.gas.measure((one.bridge, one.crossing), self._chains[one.crossing.origin], sent)
 
 
 def routing_of(

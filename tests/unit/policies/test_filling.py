@@ -164,3 +164,16 @@ def test_it_bids_the_profit_above_its_minimum(max_rebate, rebate) -> None:
     (act,) = decide(view(order(auctioned=True, max_rebate=max_rebate)), config)
     assert act.price == rebate
     assert ("can pay a rebate of only" in act.why) == (max_rebate == 7)
+
+
+def test_measured_gas_above_the_configured_amount_lowers_the_bid() -> None:
+    def bid(gas_units):
+        shown = view(order(auctioned=True, max_rebate=USD, gas_units=gas_units))
+        priced = tuple(
+            msgspec.structs.replace(g, price_wei=10**8, coin_price=10**11) for g in shown.gas
+        )
+        config = msgspec.structs.replace(FREE, gas_units=250_000)
+        (act,) = decide(msgspec.structs.replace(shown, gas=priced), config)
+        return act.price
+
+    assert bid(0) == bid(200_000) == bid(450_000) + 20_000

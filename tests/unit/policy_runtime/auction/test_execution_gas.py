@@ -5,7 +5,8 @@ from unittest.mock import AsyncMock, Mock
 
 import trio
 
-from keeper.policy_runtime.auction.execution_gas import ASSUMED_GAS, RECENT, ExecutionGas
+from keeper.chain.measured_gas import RECENT
+from keeper.policy_runtime.auction.execution_gas import ASSUMED_GAS, ExecutionGas
 from keeper.policy_runtime.recorder import CompetitionRecorder
 
 

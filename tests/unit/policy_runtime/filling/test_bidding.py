@@ -62,6 +62,9 @@ class Node:
     async def simulate(self, call):
         return Simulation(not self.blocked, b"", reason="blocked")
 
+    async def receipts(self, transactions):
+        return [SimpleNamespace(succeeded=True, gas_used=200_000) for _ in transactions]
+
     async def submit(self, intent, settled):
         self.sent.append(intent)
         return TaskOutcome(intent.key, self.status)
