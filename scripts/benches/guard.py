@@ -62,9 +62,9 @@ def crash_days() -> list[bool]:
     return goals
 
 
-def _outcome(seed: int) -> tuple[set[str], bool]:
+def _outcome(seed: int) -> tuple[set[str], bool, bool]:
     run = play(seed)
-    return run.violations, bool(run.world.executor.tasks)
+    return run.violations, bool(run.world.executor.tasks), run.world.unwound() > 0
 
 
 def simulation() -> list[bool]:
@@ -72,10 +72,11 @@ def simulation() -> list[bool]:
     with ProcessPoolExecutor() as pool:
         outcomes = list(pool.map(_outcome, range(RUNS), chunksize=100))
     figure("guard_simulation_runs", len(outcomes), "runs")
-    figure("guard_simulation_runs_with_transactions", sum(sent for _, sent in outcomes), "runs")
+    figure("guard_simulation_runs_with_transactions", sum(row[1] for row in outcomes), "runs")
+    figure("guard_simulation_runs_with_unwinds", sum(row[2] for row in outcomes), "runs")
     goals = []
     for invariant in INVARIANTS:
-        seeds = [seed for seed, (broken, _) in enumerate(outcomes) if invariant in broken]
+        seeds = [seed for seed, (broken, *_) in enumerate(outcomes) if invariant in broken]
         goals.append(at_most(f"guard_{invariant.replace(' ', '_')}", len(seeds), "runs", 0))
         if seeds:
             sys.stderr.write(f"{invariant}: seeds {seeds[:20]}\n")

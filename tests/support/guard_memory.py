@@ -30,13 +30,15 @@ from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
+from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.guard import repay_helper
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
+from keeper.guard.unwind_order import SignedOrder, UnwindOrder
+from keeper.guard.unwind_quote import SaleOffer, UnwindQuote
 from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.guard import GuardDashboard
@@ -54,6 +56,7 @@ EPOCH, BLOCK_S, FINAL_BLOCKS = 1_800_000_000, 2, 6
 THRESHOLD_PPM, GWEI, GAS = 830_000, 10**9, 200_000
 SETTINGS = GuardSettings(1_250_000, 1_600_000, 10_000 * USD)
 TERMS = LaneTerms(fee_ppm=200)
+UNWIND, SALE_COST_PPM = b"\x16" * 20, 3_000
 _APPROVE = calldata("approve(address,uint256)", POOL, 0)[:4]
 _ALLOWANCE = calldata("allowance(address,address)", POOL, POOL)[:4]
 _DECIMALS, _BALANCE = calldata("decimals()"), balance_of(KEEPER)
@@ -212,6 +215,23 @@ class MemoryMarket:
 
     def liquidated(self, log: Log) -> bytes:
         return log.data
+
+
+class MemoryQuote(UnwindQuote):
+    """A quote whose calls `World.apply` understands."""
+
+    def call_data(self, signed: SignedOrder, amount: int) -> bytes:
+        order = signed.order
+        return b"U" + word(amount) + word(order.below_ppm) + word(order.above_ppm) + order.owner
+
+
+async def quote_sale(chain: MemoryChain, signed: SignedOrder, position: Position, *_: object):
+    try:
+        await chain.request()
+    except RemoteFault as fault:
+        return MemoryQuote(HOME, signed, str(fault))
+    offer = SaleOffer(position.debts[0].amount, SALE_COST_PPM, POOL, b"")
+    return MemoryQuote(HOME, signed, offers=(offer,), gas=GAS)
 
 
 class MemoryBridge:
@@ -373,6 +393,7 @@ class World:
         self.messages: list[tuple[str, str]] = []
         self.steps, self.kill_at, self.downtime_s, self.up_since = 0, -1, 0.0, 0.0
         self.on_repaid: Callable[[bytes, int], None] = lambda owner, health: None
+        self.on_unwound: Callable[[int], None] = lambda health: None
         self.planned: Callable[[Intent], None] = lambda intent: None
         self.each_block: Callable[[], None] = lambda: None
         self._process = trio.CancelScope()
@@ -382,12 +403,21 @@ class World:
 
     def health(self, owner: bytes | None = None, state: State | None = None) -> int:
         owner = owner or self.accounts[0].owner
-        debt = (state or self.home.state)["debt", owner]
-        return (
-            self.coins[owner] * self.price * THRESHOLD_PPM * USD // 10**18 // debt
-            if debt
-            else NO_DEBT
-        )
+        state = state or self.home.state
+        debt, coins = state["debt", owner], self._collateral(owner, state)
+        return coins * self.price * THRESHOLD_PPM * USD // 10**18 // debt if debt else NO_DEBT
+
+    def _collateral(self, owner: bytes, state: State) -> int:
+        return self.coins[owner] - state.get(("sold", owner), 0)
+
+    def allow_unwinding(self, account: GuardedAccount, below_ppm: int, above_ppm: int) -> None:
+        """Store an unwind order of an account's owner."""
+        order = UnwindOrder(account.owner, WETH, USDC, below_ppm, above_ppm, 100, 2**40, version=2)
+        self.store.take_order(account, SignedOrder(order, b"", UNWIND, b""))
+
+    def unwound(self) -> int:
+        """Return the debt of all accounts that sales of collateral have repaid, by the chain."""
+        return self.home.state.get("unwound", 0)
 
     def repaid(self, owner: bytes | None = None) -> int:
         """Return what the keeper has repaid for an account, by the chain."""
@@ -402,7 +432,7 @@ class World:
     def view(self, state: State, call: Call) -> bytes:
         if call.to == POOL:
             owner = call.data
-            values = state["debt", owner], self.coins[owner], self.price * 10**8
+            values = state["debt", owner], self._collateral(owner, state), self.price * 10**8
             return b"".join(map(word, (*values, self.health(owner, state))))
         if call.to == BRIDGE:
             pending = Stage.RETURNED if self.refunds else Stage.READY
@@ -418,6 +448,8 @@ class World:
             state["allowed", data[16:36]] = number(data[36:])
             return ""
         units = number(data[1:33])
+        if data[:1] == b"U":
+            return self._unwind(state, data, dry=dry)
         if data[:1] == b"M":
             if self.expired_proofs or self.refunds or ("mint", data[33:]) in state:
                 return "expired" if self.expired_proofs else "nonce used"
@@ -439,6 +471,24 @@ class World:
         state["repaid", owner] = state.get(("repaid", owner), 0) + units
         if not dry:
             self.on_repaid(owner, self.health(owner, state))
+        return ""
+
+    def _unwind(self, state: State, data: bytes, *, dry: bool) -> str:
+        """Sell collateral within an order's health factors, as `UnwindV2` does."""
+        units, below, above = (number(data[at : at + 32]) for at in (1, 33, 65))
+        owner, after = data[97:], dict(state)
+        if self.health(owner, state) >= below:
+            return "unwind: healthy"
+        units = min(units, state["debt", owner])
+        sold = units * (PPM + SALE_COST_PPM) * 10**18 // (PPM * USD * self.price)
+        after["debt", owner] -= units
+        after["sold", owner] = state.get(("sold", owner), 0) + sold
+        after["unwound"] = state.get("unwound", 0) + units
+        if not self.health(owner, state) < self.health(owner, after) <= above:
+            return "unwind: too much"
+        state.update(after)
+        if not dry:
+            self.on_unwound(self.health(owner, state))
         return ""
 
     async def step(self) -> None:
@@ -474,6 +524,7 @@ class World:
             venues = LendingVenues(
                 chains, markets, bridges, executor, KEEPER, self.store, clock=now, fetch=self._fetch
             )
+            venues._order_quotes._quote = quote_sale
             self.guard = Guard(
                 self.store, venues, executor.mode, self.metrics, clock=now, blocking=self._write
             )

@@ -1,8 +1,8 @@
 """Seeded runs of the whole guard service under faults, judged by what the chains show.
 
-Each run draws loans, funds, a falling price and some faults. The faults then end, and the run goes
-on until everything has settled. `FORMER_FAULTS` puts known defects back, to show that the
-invariants detect them.
+Each run draws loans, funds, a falling price and some faults; every fourth has unwind orders. The
+faults then end, and the run goes on until everything has settled. `FORMER_FAULTS` puts known
+defects back, to show that the invariants detect them.
 """
 
 import random
@@ -53,11 +53,15 @@ class Run:
         here, there = rng.choice((0, 1_000, 20_000)), rng.choice((0, 3_000, 20_000, 20_000))
         self.world = World(here, there, settings, helper=rng.random() < 0.5)
         self.faults = rng.sample(FAULTS, rng.randint(1, 4))
+        if seed % 4 == 1:  # a wide order leaves it to the guard not to sell twice
+            for account in self.world.accounts:
+                limits = rng.choice(((1_100_000, 1_200_000), (2 * PPM, 4 * PPM)))
+                self.world.allow_unwinding(account, *limits)
         self.injected: Counter[str] = Counter()
         self.violations: set[str] = set()
         self._liquidatable_since: dict[bytes, float] = {}
         self.world.on_repaid, self.world.planned = self._check_repayment, self._check_transfer
-        self.world.each_block = self._check
+        self.world.on_unwound, self.world.each_block = self._check_unwind, self._check
 
     async def play(self) -> None:
         """Inject the faults while the price falls, wait for the end, and check the accounts."""
@@ -119,10 +123,17 @@ class Run:
     def _check_repayment(self, owner: bytes, health_after: int) -> None:
         """A repayment above the highest possible target has paid for a danger twice."""
         settings = next(one.settings for one in self.world.accounts if one.owner == owner)
+        self._check_health(health_after, max(settings.target_ppm, 1_350_000))
+
+    def _check_unwind(self, health_after: int) -> None:
+        """A sale above the level that unwinding restores has answered a danger twice."""
+        self._check_health(health_after, 1_150_000)
+
+    def _check_health(self, health_after: int, target_ppm: int) -> None:
         # These raise the health factor after the decision; the helper only checks the trigger.
         excused = {"owner_repays", "recovery"} & set(self.injected)
         excused |= {"owner_borrows"} & set(self.injected) if self.injected["reorg"] else set()
-        if health_after > max(settings.target_ppm, 1_350_000) + 2_000 and not excused:
+        if health_after > target_ppm + 2_000 and not excused:
             self.violations.add("paid twice")
 
     def _check_transfer(self, intent: Intent) -> None:
@@ -192,9 +203,11 @@ class Run:
         done = [one for one in rescues if one.state is RescueState.DONE]
         repaid = sum(one.amount for one in done if one.method is RescueMethod.REPAY)
         sent = sum(one.amount + one.fee for one in done if one.method is RescueMethod.BRING)
+        sold = sum(one.amount for one in done if one.method is RescueMethod.UNWIND)
         if (
             any(one.state is RescueState.OPEN for one in rescues)
             or repaid != sum(world.repaid(account.owner) for account in world.accounts)
+            or sold != world.unwound()
             or sent != sum(world.burns().values())
             or any(("mint", key) not in world.home.state for key in world.burns())
         ):
