@@ -180,7 +180,7 @@ class RescueTracker:
         """Submit the attested transfer on its destination, unless that was done already."""
         assert flight.transfer is not None
         while (known := await self._executor.look(rescue.key(flight.attempt))) is not None:
-            if not _had_no_effect(known):
+            if not had_no_effect(known):
                 return
             flight.attempt += 1
         call = bridge.brought(flight.transfer)
@@ -242,7 +242,7 @@ class RescueTracker:
             found = Progress(
                 rescue, Phase.FAILED if refusal else Phase.SENDING, detail=refusal or ""
             )
-        elif _had_no_effect(task):
+        elif had_no_effect(task):
             cause = task.outcome.detail or f"the transaction was {task.outcome.status.value}"
             found = Progress(rescue, Phase.REVERTED if task.open else Phase.FAILED, detail=cause)
         elif task.state not in MINED:
@@ -305,7 +305,7 @@ class RescueTracker:
         return Progress(rescue, Phase.IN_TRANSIT, debited, flight.delay)
 
 
-def _had_no_effect(task: LedgerTask) -> bool:
+def had_no_effect(task: LedgerTask) -> bool:
     """Return whether a transaction reverted, was dropped, or gave up its nonce."""
     return (task.state in MINED or not task.open or task.released) and not task.outcome.succeeded
 

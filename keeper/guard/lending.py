@@ -20,7 +20,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.guard import funding, repay_helper
 from keeper.guard.balances import Balances, ChainFunds
-from keeper.guard.execution import RescueTracker
+from keeper.guard.execution import RescueTracker, had_no_effect
 from keeper.guard.formatting import NO_DEBT, USD, dollars, duration
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import (
@@ -293,9 +293,14 @@ class LendingChain:
         """Ask for receipts, because the ledger may not have noticed a reorg yet."""
         tracker, number = self._services.tracker, self._funds.number
         tasks = [(rescue.id, await tracker.task(rescue)) for rescue in rescues]
-        mined = {name: task.outcome for name, task in tasks if task and task.outcome.block_hash}
-        # A rescue that lost its nonce to another transaction has no receipt.
-        replaced = {name for name, _ in tasks if name in self._reverted and name not in mined}
+        # The ledger may have recorded another outcome since the reading.
+        outcomes = {
+            name: task.outcome
+            for name, task in tasks
+            if task and (had_no_effect(task) if name in self._reverted else task.outcome.succeeded)
+        }
+        mined = {name: outcome for name, outcome in outcomes.items() if outcome.block_hash}
+        replaced = outcomes.keys() - mined.keys()  # they gave up their nonce and have no receipt
         chain = self._services.balances.chains[self.chain]
         receipts = await chain.receipts([outcome.transaction for outcome in mined.values()])
         return replaced | {

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from keeper.guard.formatting import USD
+from keeper.guard.port import Phase
 from keeper.guard.rescue import GuardSettings, RescueMethod, RescueState
 from keeper.node.monitoring.alerts import Urgency
 from keeper.transactions.request import Mode
@@ -83,7 +84,7 @@ async def test_a_reorg_that_the_ledger_has_not_seen_is_not_paid_again(autojump_c
 
 async def revert_the_first_repayment(world):
     """The funds are missing in the block that has the repayment, and are back in the next one."""
-    await trio.sleep(8)
+    await trio.sleep(8.25)  # from here on, no poll of `until` coincides with a block
     world.price = FALL
     await until(lambda: world.home.mempool)
     funds, world.home.state["funds"] = world.home.state["funds"], 0
@@ -102,6 +103,19 @@ async def test_a_reverted_repayment_is_not_replaced_after_an_unseen_reorg(autoju
         world.ledger_blind_until = now() + 16
         await trio.sleep(60)
         assert (dollars(world.repaid()), len(world.rescues())) == (NEED, 1)
+
+
+async def test_a_revert_is_not_confirmed_once_the_ledger_has_seen_the_reorg(autojump_clock):
+    async with World(20_000).run() as world:
+        await revert_the_first_repayment(world)
+        await until(
+            lambda: [one.phase for one in world.guard.progress.values()] == [Phase.REVERTED]
+        )
+        venue, (rescue,) = world.guard.venues.for_account(world.accounts[0]), world.rescues()
+        assert await venue.confirm([rescue]) == {rescue.id}
+        world.home.reorg(3)
+        world.executor.follow(world.home)
+        assert not await venue.confirm([rescue])
 
 
 async def test_a_retry_reverts_if_a_reorg_lets_the_first_repayment_succeed(autojump_clock):

@@ -225,7 +225,9 @@ class MemoryQuote(UnwindQuote):
         return b"U" + word(amount) + word(order.below_ppm) + word(order.above_ppm) + order.owner
 
 
-async def quote_sale(chain: MemoryChain, signed: SignedOrder, position: Position, *_: object):
+async def quote_sale(
+    chain: MemoryChain, signed: SignedOrder, position: Position, *_: object
+) -> UnwindQuote:
     try:
         await chain.request()
     except RemoteFault as fault:
