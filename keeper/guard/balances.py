@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from keeper.bridges.quotes import SEND_GAS
+from keeper.chain.measured_gas import MeasuredGas
 from keeper.chain.port import Call, Chain, Fees
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
@@ -22,6 +24,8 @@ WEI_PRICE_PER_MICRO_USD = 10**20
 """Wei times a price in 10**-8 USD, per µUSD."""
 DEFAULT_COIN_PRICE = 3_000 * 10**8
 """The price of a native token while no market reports one."""
+APPROVAL_USED = 129_000
+"""The gas of an approval as measured under Amsterdam. Its receipt is not read."""
 NEVER = float("-inf")
 
 
@@ -64,6 +68,7 @@ class Balances:
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._fees: dict[ChainId, tuple[Fees, float]] = {}
         self._urgent_until = NEVER
+        self._sends = MeasuredGas(0)
 
     def track(self, chain: ChainId, token: bytes) -> bool:
         """Include a token in the readings of a chain; return whether it is new."""
@@ -134,6 +139,14 @@ class Balances:
                     self._fees[chain] = await self.chains[chain].fees(), now
         except (RemoteFault, trio.TooSlowError) as fault:
             self._failed(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
+
+    def note_send(self, bridge: str, origin: ChainId, gas_used: int) -> None:
+        """Record the gas of a deposit or burn, from its receipt."""
+        self._sends.record((bridge, origin), gas_used + APPROVAL_USED)
+
+    def send_gas(self, bridge: str, origin: ChainId) -> int:
+        """Return the gas of sending a transfer: the budget, or more if recent ones used more."""
+        return max(SEND_GAS, self._sends.units((bridge, origin)))
 
     def gas_price(self, chain: ChainId) -> int:
         """Return the current price of gas in wei."""

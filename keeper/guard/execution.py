@@ -175,6 +175,7 @@ class RescueTracker:
         found = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
         if receipt is not None and found:
             flight.transfer, flight.block_hash, flight.delay = found[0], receipt.block.hash, ""
+            self._balances.note_send(bridge.name, rescue.crossing.origin, receipt.gas_used)
 
     async def _deliver(self, rescue: Rescue, bridge: Proven, flight: _Flight) -> None:
         """Submit the attested transfer on its destination, unless that was done already."""

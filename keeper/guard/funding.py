@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall, brings, lane_of
-from keeper.bridges.quotes import DELIVERY_GAS, SEND_GAS, token_mismatch
+from keeper.bridges.quotes import DELIVERY_GAS, token_mismatch
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.balances import Balances, ChainFunds
@@ -138,7 +138,8 @@ class SourceFinder:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
         terms, repays = quote.terms, quote.can_call
         fixed = debt.value_of(terms.fee_fixed)
-        fixed += balances.gas_cost(crossing.origin, SEND_GAS, terms.value)
+        send_gas = balances.send_gas(route.bridge.name, crossing.origin)
+        fixed += balances.gas_cost(crossing.origin, send_gas, terms.value)
         fixed += 0 if repays else balances.gas_cost(self._chain, DELIVERY_GAS)
         return replace(
             source,

@@ -12,7 +12,6 @@ from itertools import islice
 import trio
 
 from keeper.bridges.known import chain_name
-from keeper.bridges.quotes import SEND_GAS
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
@@ -98,7 +97,8 @@ class LendingChain:
             route = self._services.routes.by_id.get(source.id)
             if route is not None and route.quote is not None and route.quote.balance:
                 origin = route.crossing.origin
-                wei = SEND_GAS * balances.gas_price(origin) + route.quote.terms.value
+                gas = balances.send_gas(route.bridge.name, origin)
+                wei = gas * balances.gas_price(origin) + route.quote.terms.value
                 needed[origin] = max(needed.get(origin, 0), wei)
         return [
             chain

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from keeper.guard.balances import Balances
 from keeper.guard.formatting import USD
 from keeper.guard.port import Phase
 from keeper.guard.rescue import GuardSettings, RescueMethod, RescueState
@@ -162,6 +163,25 @@ async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(a
         world.home.congested = False
         await trio.sleep(25)
         assert "overdue" not in kinds(world)
+
+
+@pytest.mark.parametrize(("used", "estimate"), [(200_000, 350_000), (303_000, 432_000)])
+async def test_a_send_above_the_gas_budget_raises_the_routes_cost(
+    autojump_clock, monkeypatch, used, estimate
+):
+    priced, gas_cost = [], Balances.gas_cost
+
+    def recorded(self, chain, gas, wei=0):
+        priced.append(gas)
+        return gas_cost(self, chain, gas, wei)
+
+    monkeypatch.setattr(Balances, "gas_cost", recorded)
+    monkeypatch.setattr("tests.support.guard_memory.GAS", used)
+    async with World(0, 20_000).run() as world:
+        world.price = FALL
+        await trio.sleep(40)
+        assert len(world.burns()) == 1
+    assert max(priced) == estimate
 
 
 async def test_a_stuck_bridge_gets_no_more_and_its_answer_is_shown(autojump_clock):
