@@ -75,7 +75,7 @@ FIRSTS_HELD = 64
 class Channel(IntEnum):
     """The first byte of a consensus frame."""
 
-    AGREEMENT = 1
+    CONSENSUS = 1
     SEALING = 2
     CEREMONY = 3
     COINS = 4
@@ -140,7 +140,7 @@ class ConsensusService:
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
-        self._echoes = Rebroadcaster(
+        self._rebroadcaster = Rebroadcaster(
             core.committee, core.me, lambda member: self._is_near(members[member].peer_id)
         )
         self._firsts: OrderedDict[tuple[int, int], float] = OrderedDict()
@@ -184,11 +184,11 @@ class ConsensusService:
             pass
         due = self._core.deadline
         wait = math.inf if due is None else max(0.0, due - self._clock())
-        deadline = min(trio.current_time() + wait, self._echoes.deadline)
+        deadline = min(trio.current_time() + wait, self._rebroadcaster.deadline)
         with trio.CancelScope(deadline=deadline) as self._idle:
             return self._process_batch(await self._network.inbox.receive())
-        if echoes := self._echoes.due(trio.current_time()):
-            return echoes
+        if rebroadcasts := self._rebroadcaster.due(trio.current_time()):
+            return rebroadcasts
         return () if due is None or due > self._clock() else self._core.tick(self._clock())
 
     def _process_batch(self, item: Inbound) -> Sequence[Effect]:
@@ -226,7 +226,7 @@ class ConsensusService:
                 self._network.report(item.peer, self._other(other, item.peer, body))
                 return ()
         text = peer_id_text(item.peer)
-        if channel != bytes((Channel.AGREEMENT,)):
+        if channel != bytes((Channel.CONSENSUS,)):
             raise RemoteFault(text, Reason.MALFORMED, "unknown channel")
         message, ours = decode(body, text), self._core.committee.epoch
         sender, epoch = self._core.committee.index_of_peer(item.peer), epoch_of(message)
@@ -240,8 +240,8 @@ class ConsensusService:
             self._note_lateness(item, message)
         effects = self._core.receive(sender, message, self._clock())
         if isinstance(message, Vote | Certificate | Proposal):
-            self._echoes.heard(sender, message)
-            return self._echoes.hold(effects, trio.current_time())
+            self._rebroadcaster.heard(sender, message)
+            return self._rebroadcaster.hold(effects, trio.current_time())
         return effects
 
     def _on_observation(self, item: Inbound, message: Message) -> Sequence[Effect]:
@@ -274,7 +274,7 @@ class ConsensusService:
                     else:
                         self._log.write(records)
                 case Broadcast(message):
-                    self._echoes.heard(self._core.me, message)
+                    self._rebroadcaster.heard(self._core.me, message)
                     self._network.broadcast(_frame(message))
                 case Send(member, message):
                     self._network.send(members[member].peer_id, _frame(message))
@@ -294,4 +294,4 @@ class ConsensusService:
 
 
 def _frame(message: Message) -> bytes:
-    return bytes((Channel.AGREEMENT,)) + encode(message)
+    return bytes((Channel.CONSENSUS,)) + encode(message)

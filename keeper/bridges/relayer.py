@@ -59,7 +59,7 @@ class BridgeRelayer:
         say: hands a frame to all other keepers; never blocks.
         bring: sends a transaction; whether it was mined and did not revert. Safe to cancel.
         heard: receives each delivery's bridge kind, crossing and latency in ms.
-        patience_s: how long a keeper waits for the previous one in turn.
+        turn_s: how long a keeper waits for the previous one in turn.
         poll_s: the interval between reads of the final heads.
     """
 
@@ -71,7 +71,7 @@ class BridgeRelayer:
         bring: Callable[[BridgeCall], Awaitable[bool]],
         heard: Callable[[str, Crossing, int], None] = lambda _kind, _crossing, _ms: None,
         *,
-        patience_s: float = 5.0,
+        turn_s: float = 5.0,
         poll_s: float = 1.0,
     ) -> None:
         self._chains, self._say, self._bring = dict(chains), say, bring
@@ -79,7 +79,7 @@ class BridgeRelayer:
         self._followed = [
             _Followed(
                 origin,
-                RoundRobin(origin.watch.keepers, patience_s, MAX_DOUBLINGS),
+                RoundRobin(origin.watch.keepers, turn_s, MAX_DOUBLINGS),
                 origin.watch.start,
             )
             for origin in origins

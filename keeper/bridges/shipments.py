@@ -195,14 +195,14 @@ def _ended(one: Shipment, state: ShipmentState, now_ms: int, why: str) -> Shipme
     return replace(one, state=state, ended_ms=now_ms, why=text)
 
 
-def trouble(one: Shipment, facts: ShipmentFacts, now_ms: int, patience: int) -> str:
+def delay_reason(one: Shipment, facts: ShipmentFacts, now_ms: int, late_multiple: int) -> str:
     """Return a warning about an open shipment, or an empty string.
 
     Args:
         one: the shipment.
         facts: the newest observation.
         now_ms: the node's clock.
-        patience: it is late after this multiple of the lane's 95th percentile.
+        late_multiple: it is late after this multiple of the lane's 95th percentile.
     """
     if not one.open:
         return ""
@@ -211,8 +211,10 @@ def trouble(one: Shipment, facts: ShipmentFacts, now_ms: int, patience: int) -> 
     if facts.closed and facts.receipt is not None and one.transfer is None:
         return "its transaction succeeded, and no log shows a transfer to this keeper"
     since = one.left_ms or one.decided_ms
-    if now_ms - since > patience * one.p95_ms:
-        return f"it takes {(now_ms - since) // 1000} s, more than {patience} times its usual most"
+    if now_ms - since > late_multiple * one.p95_ms:
+        return (
+            f"it takes {(now_ms - since) // 1000} s, more than {late_multiple} times its usual most"
+        )
     return ""
 
 

@@ -69,9 +69,9 @@ class ChainState:
 
 @dataclass(slots=True)
 class CallFrame:
-    """A contract's call context. It writes to `world` and appends (topics, data) to `logs`."""
+    """A contract's call context. It writes to `state` and appends (topics, data) to `logs`."""
 
-    world: ChainState
+    state: ChainState
     address: bytes
     call: Call
     logs: list[tuple[bytes, tuple[bytes, ...], bytes]] = field(default_factory=list)
@@ -95,7 +95,7 @@ class _Transaction:
 @dataclass(frozen=True, slots=True)
 class _Block:
     header: Header
-    world: ChainState
+    state: ChainState
     receipts: dict[bytes, Receipt]
     transactions: tuple[_Transaction, ...]
 
@@ -201,7 +201,7 @@ class SimulatedChain:
     # blocks ----------------------------------------------------------------------------------
 
     def _append(
-        self, world: ChainState, receipts: dict[bytes, Receipt], mined: tuple[_Transaction, ...]
+        self, state: ChainState, receipts: dict[bytes, Receipt], mined: tuple[_Transaction, ...]
     ) -> None:
         number = len(self._blocks)
         parent = self._blocks[-1].header.ref.hash if self._blocks else bytes(32)
@@ -211,13 +211,13 @@ class SimulatedChain:
             ref,
             parent,
             Timestamp(_GENESIS_TIME + number),
-            world.digest(),
+            state.digest(),
             mpt.EMPTY_ROOT,
             self.base_fee,
             30_000_000,
             gas,
         )
-        block = _Block(header, world, receipts, mined)
+        block = _Block(header, state, receipts, mined)
         self._blocks.append(block)
         self._all[ref.hash] = block
 
@@ -230,7 +230,7 @@ class SimulatedChain:
 
     def _chosen(self) -> tuple[_Transaction, ...]:
         """Return the transactions for the next block: in nonce order, each paying the base fee."""
-        nonces = dict(self._blocks[-1].world.nonces)
+        nonces = dict(self._blocks[-1].state.nonces)
         chosen: list[_Transaction] = []
         for transaction in sorted(self._pool.values(), key=lambda t: (t.sender, t.nonce)):
             if (
@@ -243,7 +243,7 @@ class SimulatedChain:
 
     def _mine(self, chosen: tuple[_Transaction, ...]) -> None:
         number = len(self._blocks)
-        world = self._blocks[-1].world.copy()
+        state = self._blocks[-1].state.copy()
         ref = BlockRef(
             self.id,
             BlockNumber(number),
@@ -253,10 +253,10 @@ class SimulatedChain:
         position = 0
         for transaction in chosen:
             price = min(transaction.max_fee, self.base_fee + transaction.tip)
-            ok, _, gas, written = self._execute(world, transaction.call)
-            world.nonces[transaction.sender] = transaction.nonce + 1
-            world.balances[transaction.sender] = (
-                world.balances.get(transaction.sender, 0) - gas * price
+            ok, _, gas, written = self._execute(state, transaction.call)
+            state.nonces[transaction.sender] = transaction.nonce + 1
+            state.balances[transaction.sender] = (
+                state.balances.get(transaction.sender, 0) - gas * price
             )
             logs = tuple(
                 Log(ref, position + index, transaction.hash, *entry)
@@ -264,29 +264,29 @@ class SimulatedChain:
             )
             position += len(logs)
             receipts[transaction.hash] = Receipt(transaction.hash, ref, ok, gas, Wei(price), logs)
-        self._append(world, receipts, chosen)
-        nonces = world.nonces
+        self._append(state, receipts, chosen)
+        nonces = state.nonces
         self._pool = {h: t for h, t in self._pool.items() if t.nonce >= nonces.get(t.sender, 0)}
 
     def _execute(
-        self, world: ChainState, call: Call
+        self, state: ChainState, call: Call
     ) -> tuple[bool, bytes, int, list[tuple[bytes, tuple[bytes, ...], bytes]]]:
         """Return (succeeded, output, gas, logs); a revert leaves the state unchanged."""
         gas = _INTRINSIC_GAS + 16 * len(call.data)
-        before = world.copy()
-        if world.balances.get(call.sender, 0) < call.value:
+        before = state.copy()
+        if state.balances.get(call.sender, 0) < call.value:
             return False, b"", gas, []
-        world.balances[call.sender] = world.balances.get(call.sender, 0) - call.value
-        world.balances[call.to] = world.balances.get(call.to, 0) + call.value
+        state.balances[call.sender] = state.balances.get(call.sender, 0) - call.value
+        state.balances[call.to] = state.balances.get(call.to, 0) + call.value
         contract = self.contracts.get(call.to)
         if contract is None:
             return True, b"", gas, []
-        frame = CallFrame(world, call.to, call)
+        frame = CallFrame(state, call.to, call)
         try:
             output = contract(frame)
         except Reverted as revert:
-            world.balances, world.nonces = before.balances, before.nonces
-            world.storage = before.storage
+            state.balances, state.nonces = before.balances, before.nonces
+            state.storage = before.storage
             return False, revert.output, gas, []
         return True, output, gas, frame.logs
 
@@ -434,7 +434,7 @@ class SimulatedChain:
         return tuple([self._simulated(call, at) for call in calls])
 
     def _simulated(self, call: Call, at: BlockRef | None) -> Simulation:
-        ok, output, gas, _ = self._execute(self._at(at).world.copy(), call)
+        ok, output, gas, _ = self._execute(self._at(at).state.copy(), call)
         return Simulation(ok, output, gas if ok else 0, "" if ok else "execution reverted")
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
@@ -452,15 +452,15 @@ class SimulatedChain:
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
         """Return an account with slots; the simulated state needs no proof."""
         await self._asked()
-        world = self._at(at.ref).world
+        state = self._at(at.ref).state
         return AccountProof(
             at.ref,
             address,
-            world.nonces.get(address, 0),
-            Wei(world.balances.get(address, 0)),
+            state.nonces.get(address, 0),
+            Wei(state.balances.get(address, 0)),
             mpt.EMPTY_CODE if address not in self.contracts else keccak(address),
             mpt.EMPTY_ROOT,
-            tuple([(slot, world.storage.get((address, slot), 0)) for slot in slots]),
+            tuple([(slot, state.storage.get((address, slot), 0)) for slot in slots]),
         )
 
     async def fees(self) -> Fees:
@@ -471,24 +471,24 @@ class SimulatedChain:
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
         """Return how many transactions of the account are mined."""
         await self._asked()
-        return self._at(at).world.nonces.get(account, 0)
+        return self._at(at).state.nonces.get(account, 0)
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
         """Return each account's native token balance at the head."""
         await self._asked()
-        held = self._blocks[-1].world.balances
+        held = self._blocks[-1].state.balances
         return tuple([Wei(held.get(account, 0)) for account in accounts])
 
     async def submit(self, raw: bytes) -> bytes:
         """Take a signed transaction into the mempool, as a node would."""
         await self._asked()
         new = _decode(self.id, raw)
-        world = self._blocks[-1].world
+        state = self._blocks[-1].state
         if new.hash in self._pool or any(new.hash in b.receipts for b in self._blocks):
             return new.hash
-        if new.nonce < world.nonces.get(new.sender, 0):
+        if new.nonce < state.nonces.get(new.sender, 0):
             raise RemoteFault("simulated", Reason.TX_REFUSED, "nonce too low")
-        if world.balances.get(new.sender, 0) < new.gas * new.max_fee + new.call.value:
+        if state.balances.get(new.sender, 0) < new.gas * new.max_fee + new.call.value:
             raise RemoteFault("simulated", Reason.TX_REFUSED, "insufficient funds for gas")
         for old in list(self._pool.values()):
             if (old.sender, old.nonce) == (new.sender, new.nonce):

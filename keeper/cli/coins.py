@@ -21,7 +21,7 @@ from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.chain.bitcoin.exit import ExitPath, leave, read_line
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
-from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork
+from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import is_key
 from keeper.chain.http import HttpRpc
@@ -203,7 +203,7 @@ def _ledger(spec: NetworkSpec, chain: int) -> ChainSpec:
     return found[0]
 
 
-def _locking(rules: CoinNetwork, text: str) -> bytes:
+def _locking(rules: BitcoinNetwork, text: str) -> bytes:
     try:
         return locking_script(rules, text)
     except ValueError as error:

@@ -21,7 +21,7 @@ from keeper.common.units import ChainId
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
 from keeper.node.doctor.chains import ASK_S, ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, bad, fine, fit, odd
-from keeper.settings.config import Config, rungs_text
+from keeper.settings.config import Config, policy_modes_text
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 
@@ -114,10 +114,11 @@ def _status(settings: Config) -> Any:
 def waiting(status: Any, settings: Config) -> Iterator[Finding]:
     """Check that the running node uses the policies in keeper.toml, which it reads at startup."""
     runs = status.get("policies") if isinstance(status, dict) else None
-    if runs and runs != settings.rungs:
+    if runs and runs != settings.policy_modes:
         yield odd(
             "policies_running",
-            f"the node still runs {rungs_text(runs)}; keeper.toml has {rungs_text(settings.rungs)}",
+            f"the node still runs {policy_modes_text(runs)}; "
+            f"keeper.toml has {policy_modes_text(settings.policy_modes)}",
             "restart the node",
         )
 

@@ -123,13 +123,13 @@ def _request(home: Path, chain: int, key: Path, function: str, *args: int) -> di
     found = {chain.id: chain for chain in spec.chains}.get(ChainId(chain))
     if found is None or found.contract("Perps") is None:
         raise ConfigError(f"there is no venue on chain {chain}", where="--chain")
-    house = found.contract("House")
-    if house is None:
+    pool = found.contract("House")
+    if pool is None:
         raise ConfigError(
             f"the venue on chain {chain} is of release 0.1.0: its pool accepts no deposits",
             where="--chain",
         )
-    call = BatchCall(house, encode_call("House", function, *args))
+    call = BatchCall(pool, encode_call("House", function, *args))
     (sent,) = send(settings, found.id, read_secret(key), [call])
     return {"transaction": sent, "state": "asked: keepers answer once every chain has shown it"}
 

@@ -1,8 +1,8 @@
 """A file of reserved disk space, which lets the databases beside it be written on a full disk.
 
 A transaction is broadcast only after it is in the ledger, so a full disk would prevent a rescue.
-Before each write, `Store` calls `make_room`, which shortens the reserve if the disk is nearly full.
-It is released in small steps because whatever filled the disk competes for the freed space.
+Before each write, `Store` calls `free_space`, which shortens the reserve if the disk is nearly
+full. It is released in small steps because whatever filled the disk competes for the freed space.
 """
 
 import os
@@ -27,7 +27,7 @@ def fill(folder: Path) -> None:
                 file.write(bytes(max(0, SIZE - file.tell())))
 
 
-def make_room(folder: Path) -> None:
+def free_space(folder: Path) -> None:
     """Release a part of the reserve if the disk is nearly full and the folder has a reserve."""
     with suppress(OSError):
         if _free(folder) < STEP:

@@ -56,7 +56,7 @@ class Store:
         self._lock = threading.RLock()
         self._read_only = read_only
         self._folder = None if self.path in ("", ":memory:") or read_only else Path(path).parent
-        self._make_room()
+        self._free_space()
         self._held = False
         self._idle_level: _Level | None = None
         """The level of the idle transaction that holds the write lock, if there is one."""
@@ -85,9 +85,9 @@ class Store:
                 remedy="restore it from a backup; without the vote log this keeper must not sign",
             )
 
-    def _make_room(self) -> None:
+    def _free_space(self) -> None:
         if self._folder is not None:
-            disk_reserve.make_room(self._folder)
+            disk_reserve.free_space(self._folder)
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
@@ -187,7 +187,7 @@ class Store:
     @contextmanager
     def _transaction(self, level: _Level) -> Iterator[sqlite3.Connection]:
         with self._lock, self._translate_errors():
-            self._make_room()
+            self._free_space()
             self._begin(level)
             try:
                 yield self._rows

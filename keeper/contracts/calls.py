@@ -131,12 +131,16 @@ def _award(fields: Sequence[object]) -> tuple[object, ...]:
 
 
 def execute(
-    decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes], size: int, purse: bytes
+    decision: SealedDecision,
+    seal: SealTuple,
+    proof: Sequence[bytes],
+    size: int,
+    margin_account: bytes,
 ) -> Call:
-    """Return the winner's call: close `size`, credit the bonus less the price to `purse`."""
+    """Return the winner's call: close `size`, credit bonus less price to `margin_account`."""
     first = len(decision.fields) == len(FIRST_AWARD.types)
     types = (SEAL, PROOF, _struct(FIRST_AWARD if first else AWARD), "uint256", "bytes32")
-    values = (seal, list(proof), _award(decision.fields), size, purse)
+    values = (seal, list(proof), _award(decision.fields), size, margin_account)
     return Call(decision.chain, decision.contract, _data(AWARD.call, types, values))
 
 

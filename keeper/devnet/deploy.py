@@ -233,13 +233,13 @@ async def deploy_chain(
     contracts["Escrow"] = batch.create("Escrow", snapshots, delays.escape)
     venues = []
     if venue:
-        house = account_id(network, batch.next_address)
+        pool = account_id(network, batch.next_address)
         contracts["Perps"] = batch.create(
             "Perps",
             snapshots,
             awards,
             contracts["Escrow"],
-            house,
+            pool,
             list(receivers),
             parameters.liquidation.public_after_blocks,
             sequencer,

@@ -38,7 +38,7 @@ from keeper.devnet.litecoind import (
     with_coins,
 )
 from keeper.devnet.playground import run_bridge
-from keeper.devnet.reaper import run_warden
+from keeper.devnet.reaper import run_reaper
 from keeper.settings import home as home_folder
 from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec
@@ -105,7 +105,7 @@ async def run_cluster(
     say("starting chains (the first time, anvil is fetched)")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_warden())
+        guard = await stack.enter_async_context(run_reaper())
         anvils = {}
         for index in range(chains):
             block_s = weather[index].mined_s if weather else 1

@@ -341,7 +341,7 @@ async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool
     return bool(await ask("eth_call", [asked, "latest"]) == "0x" + block_hash.hex())
 
 
-def parameters(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> Parameters:
+def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return the network's shared parameters.
 
     Raises:
@@ -351,7 +351,7 @@ def parameters(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> Param
     if plan.set == "devnet":
         return base
     if plan.set == "main":
-        return _with_costs(main_set(base, paces), plan, paces)
+        return _with_costs(main_set(base, timings), plan, timings)
     path = plan.folder / plan.set
     try:
         return parse(toml_of(read_text(path)) if path.suffix == ".toml" else _json(path))
@@ -364,16 +364,16 @@ def _json(path: Path) -> Any:
     return found.get("set", found) if isinstance(found, dict) else found
 
 
-def main_set(base: Parameters, paces: Mapping[ChainId, BlockTiming]) -> Parameters:
+def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return parameters whose time limits allow for the slowest chain's finality."""
-    slowest = max(pace.final_s for pace in paces.values())
+    slowest = max(timing.final_s for timing in timings.values())
     life, outage = 2 * slowest + 600, 4 * slowest + 1_800
     chains = tuple(
         ChainParameters(
             chain.chain,
-            ceil_div(3 * paces[chain.chain].final_s, 2),
+            ceil_div(3 * timings[chain.chain].final_s, 2),
             ceil_div(3 * slowest, 2),
-            max(30, ceil_div(3 * paces[chain.chain].block_ms, 1000)),
+            max(30, ceil_div(3 * timings[chain.chain].block_ms, 1000)),
             chain.bridge_class,
         )
         for chain in base.margin.chains
@@ -397,12 +397,12 @@ def main_set(base: Parameters, paces: Mapping[ChainId, BlockTiming]) -> Paramete
 
 
 def _with_costs(
-    base: Parameters, plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]
+    base: Parameters, plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
 ) -> Parameters:
     """Return a set with the plan's payout period, bond value, and minimums worth the gas."""
     costs = {
         chain.id: chain.transaction_cost
-        or (SLOW_COST if paces[chain.id].block_ms >= SLOW_BLOCK_MS else FAST_COST)
+        or (SLOW_COST if timings[chain.id].block_ms >= SLOW_BLOCK_MS else FAST_COST)
         for chain in plan.chains
     }
     chains = tuple(
@@ -414,7 +414,7 @@ def _with_costs(
         for one in base.margin.chains
     )
     reward_ticks = 1000 * plan.payout_s // plan.tick_ms
-    price = native_price(plan, paces)
+    price = native_price(plan, timings)
     per_unit = ceil_div(_WEI_PER_UNIT_E8, price) if price else base.competition.bond_per_unit
     return dataclasses.replace(
         base,
@@ -425,7 +425,7 @@ def _with_costs(
     )
 
 
-def native_price(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> int:
+def native_price(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> int:
     """Return the price of the hub's native token in 10**-8 dollars, or 0 if the plan has none.
 
     A hub that is not built in is taken to use ether, as in a keeper's settings. Of several feeds
@@ -433,7 +433,7 @@ def native_price(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> int
     """
     name = native_symbol(plan.hub) or "ETH"
     prices = [
-        paces[chain.id].prices_e8.get(feed, 0)
+        timings[chain.id].prices_e8.get(feed, 0)
         for chain in plan.chains
         for feed in (
             *(one.feed for one in chain.tokens if one.symbol == f"W{name}"),
@@ -444,14 +444,14 @@ def native_price(plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming]) -> int
 
 
 def describe_bond_value(
-    plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming], numbers: Parameters
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], numbers: Parameters
 ) -> str:
     """Return the price at which a parameter set values bonds, and the source of that price."""
     if plan.set != "main":
         source = "the set's bond_per_unit"
     elif plan.native_e8:
         source = "native_usd"
-    elif native_price(plan, paces):
+    elif native_price(plan, timings):
         source = "the plan's feed"
     else:
         source = "an assumption, because the plan has no feed for it: set native_usd"
@@ -465,30 +465,30 @@ def bond_value(numbers: Parameters) -> str:
 
 
 def faults(
-    plan: NetworkPlan, paces: Mapping[ChainId, BlockTiming], numbers: Parameters
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], numbers: Parameters
 ) -> Iterator[str]:
     """Yield each reason why the plan cannot work, with the two conflicting values."""
     limits, clearing = numbers.breakers, numbers.clearing
     native = native_symbol(plan.hub)
-    if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, paces):
+    if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, timings):
         yield f"bonds are in {native}, for which the plan has no feed: set native_usd to its price"
     for chain in plan.chains:
-        pace = paces[chain.id]
+        timing = timings[chain.id]
         where = f"chain {chain.id}"
-        final = f"its blocks are final after {pace.final_s} s"
-        if not pace.tells_blocks:
+        final = f"its blocks are final after {timing.final_s} s"
+        if not timing.tells_blocks:
             yield (
                 f"{where}: contracts there cannot tell its blocks (EIP-2935): no member could be"
                 " held to a false one"
             )
         for name in ("credit", "release", "transfer"):
             life = getattr(clearing, f"{name}_blocks")
-            if life < pace.final_s + _MARGIN_S:
+            if life < timing.final_s + _MARGIN_S:
                 yield f"{where}: a {name} lives {life} s, and {final}"
-        if limits.state_soft_age_s < pace.final_s + _MARGIN_S:
+        if limits.state_soft_age_s < timing.final_s + _MARGIN_S:
             yield f"{where}: state is old after {limits.state_soft_age_s} s, and {final}"
         declared = numbers.margin.chain_of[chain.id].finality_s
-        if declared < pace.final_s:
+        if declared < timing.final_s:
             yield f"{where}: margins count with finality after {declared} s, and {final}"
         known = numbers.margin.asset_of
         for token in chain.tokens:
@@ -500,7 +500,7 @@ def faults(
         feeds = [(one.symbol, one.feed, one.heartbeat_s) for one in chain.tokens]
         feeds += [(symbol_text(one.symbol), one.feed, one.heartbeat_s) for one in chain.markets]
         for name, feed, heartbeat in feeds:
-            silent = pace.silent_s.get(feed, 0)
+            silent = timing.silent_s.get(feed, 0)
             if silent is None:
                 yield f"{where}: 0x{feed.hex()} is no feed of {name}"
             elif silent > heartbeat + limits.oracle_age_s:

@@ -21,12 +21,12 @@ import trio
 Guard = Callable[[int], Awaitable[None]]
 """Registers a process that must stop when this one exits."""
 
-PATIENCE_S = 10.0
+KILL_TIMEOUT_S = 10.0
 """Time between SIGTERM and SIGKILL, enough for a keeper to close its database."""
 
 
 @asynccontextmanager
-async def run_warden() -> AsyncIterator[Guard]:
+async def run_reaper() -> AsyncIterator[Guard]:
     """Run the reaper inside the context, and yield the function that registers a child."""
     process = await trio.lowlevel.open_process(
         [sys.executable, "-m", "keeper.devnet.reaper"],
@@ -48,7 +48,7 @@ async def run_warden() -> AsyncIterator[Guard]:
             await process.wait()
 
 
-def watch(names: Iterable[str], patience_s: float = PATIENCE_S) -> None:
+def watch(names: Iterable[str], timeout_s: float = KILL_TIMEOUT_S) -> None:
     """Read one process id per line, and stop those processes when the input ends."""
     held = []
     for name in names:
@@ -58,7 +58,7 @@ def watch(names: Iterable[str], patience_s: float = PATIENCE_S) -> None:
     for fd in held:
         poll.register(fd, select.POLLIN)
         _send(fd, signal.SIGTERM)
-    end, left = time.monotonic() + patience_s, set(held)
+    end, left = time.monotonic() + timeout_s, set(held)
     while left and time.monotonic() < end:
         for fd, _ in poll.poll(1_000 * (end - time.monotonic())):
             poll.unregister(fd)

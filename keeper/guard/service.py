@@ -137,7 +137,7 @@ class Guard:
         if version != self._version:
             self._version = version
             self.hedging.reload()
-            self.watch(self._store.wards())
+            self.watch(self._store.guarded_accounts())
 
     def watch(self, accounts: Sequence[GuardedAccount]) -> None:
         """Replace the set of guarded accounts."""

@@ -38,7 +38,7 @@ class GuardStore:
         """Return a value that changes when accounts or orders may have changed."""
         return self._store.version()[0], self._edits
 
-    def wards(self) -> list[GuardedAccount]:
+    def guarded_accounts(self) -> list[GuardedAccount]:
         """Return every guarded account."""
         return self._read(GuardedAccount, "SELECT body FROM guard_ward ORDER BY key")
 

@@ -88,7 +88,7 @@ def guards_accounts(config: Config) -> bool:
     if not (config.home / "guard.db").exists():
         return False
     with closing(open_store(config, read_only=True)) as store:
-        return bool(store.wards())
+        return bool(store.guarded_accounts())
 
 
 def liquidator_chains(config: Config) -> set[ChainId]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.port import Chain
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -13,7 +13,7 @@ from keeper.transactions.bitcoin_lock import BitcoinLock
 from keeper.transactions.request import Mode
 
 
-def coin_chains(
+def bitcoin_chains(
     network: NetworkSpec, endpoints: Mapping[ChainId, Sequence[str]], store: Store, hub: Chain
 ) -> dict[ChainId, Chain]:
     """Return the UTXO chains of a network.
@@ -23,7 +23,7 @@ def coin_chains(
     """
     hub_spec = network.chain(network.hub)
     return {
-        spec.id: CoinChain(spec, endpoints[spec.id], store, hub, hub_spec)
+        spec.id: BitcoinChain(spec, endpoints[spec.id], store, hub, hub_spec)
         for spec in network.chains
         if spec.ledger
     }
@@ -34,7 +34,7 @@ def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> Payer:
     chains = {
         chain: watcher.chain
         for chain, watcher in parts.watchers.items()
-        if isinstance(watcher.chain, CoinChain)
+        if isinstance(watcher.chain, BitcoinChain)
     }
     lock = BitcoinLock(parts.store, parts.home / "keys")
     sends = parts.executor.mode is Mode.LIVE

@@ -130,10 +130,10 @@ class Node:
         contracts = dict(self.chains)
         """The chains that have contracts and gas."""
         if network.has_coins:
-            from keeper.node.bitcoin import coin_chains  # loaded only for UTXO chains
+            from keeper.node.bitcoin import bitcoin_chains  # loaded only for UTXO chains
 
             hub = self.chains[network.hub]
-            self.chains |= coin_chains(network, config.endpoints, self.store, hub)
+            self.chains |= bitcoin_chains(network, config.endpoints, self.store, hub)
         count_calls(self.metrics, self.chains)
         self.watchers = {
             chain.id: Watcher(
@@ -159,7 +159,7 @@ class Node:
             Mode(config.node.mode),
             senders(keys, contracts),
             metrics=self.metrics,
-            coin_price=self._coin_price,
+            coin_price=self._native_price,
         )
         self.recorder = CompetitionRecorder(
             config.home / "records",
@@ -207,7 +207,10 @@ class Node:
         )
         funds = account_of(keys, SenderRole.SETTLEMENT)
         self.guard = guard_of(config, contracts, self.executor, funds, self.metrics)
-        parts = seen.status, lambda: {"guards": self.guard.status(), "policies": config.rungs}
+        parts = (
+            seen.status,
+            lambda: {"guards": self.guard.status(), "policies": config.policy_modes},
+        )
         self.status = StatusRoutes(
             config.node.mode, self.metrics, seen.health, parts, lambda: self.epochs.shown
         )
@@ -245,7 +248,7 @@ class Node:
                 )
         return None
 
-    def _coin_price(self, chain: ChainId) -> int:
+    def _native_price(self, chain: ChainId) -> int:
         """Return the price of a chain's native token from any feed that has it, or 0."""
         market = self.config.coins.get(chain)
         seen = (price for watcher in self.watchers.values() for price in watcher.prices)

@@ -221,13 +221,13 @@ class StandaloneNode:
             for chain in self.chains
             if (trouble := self._trouble(chain))
         ]
-        desks = [
+        venue_statuses = [
             ("venue", f"{row['venue']}: {row['trouble']}")
             for row in self._venues()
             if row["trouble"]
         ]
         gas = [("gas", why) for why in self.owner.out_of_gas()]
-        return Health((*chains, *desks, *gas, *not_ready(self.guard.statuses())))
+        return Health((*chains, *venue_statuses, *gas, *not_ready(self.guard.statuses())))
 
     def _trouble(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
@@ -258,6 +258,6 @@ class StandaloneNode:
             "chains": {str(chain): self._followed(chain) for chain in self.followed},
             "desks": self._venues(),
             "guards": self.guard.status(),
-            "policies": self.config.rungs,
+            "policies": self.config.policy_modes,
             "peers": [],
         }

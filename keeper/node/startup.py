@@ -22,7 +22,7 @@ from keeper.common.units import ChainId
 log = structlog.get_logger(__name__)
 
 PAUSE_S = 0.5
-PATIENCE_S = 3.0
+TIMEOUT_S = 3.0
 """Startup waits this long for all chains, to reject a wrong endpoint before any work is done."""
 
 
@@ -48,7 +48,7 @@ async def reach(
 
     for chain in tell:
         nursery.start_soon(one, chain)
-    with trio.move_on_after(PATIENCE_S if tell else 0):
+    with trio.move_on_after(TIMEOUT_S if tell else 0):
         await done.wait()
 
 

@@ -38,7 +38,7 @@ class SupervisedNode(Protocol):
 
 
 LOCK_FILE = "keeper.lock"
-ROOM = 1 << 20
+MIN_FREE_BYTES = 1 << 20
 """Free bytes needed before a node restarts: a few minutes of its votes."""
 LOOK_S = 2.0
 
@@ -123,7 +123,7 @@ def _writable(file: Path, owner: StorageOutage) -> bool:
     """Return whether the disk has space and no other program writes to the database."""
     try:
         with tempfile.TemporaryFile(dir=file.parent) as trial:
-            trial.write(bytes(ROOM))
+            trial.write(bytes(MIN_FREE_BYTES))
             trial.flush()
             os.fsync(trial.fileno())
         with closing(Store(file)) as store:

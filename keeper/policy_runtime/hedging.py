@@ -90,7 +90,7 @@ class Hedger(PolicyLoop):
     Args:
         network: the descriptor.
         owner: the urgent sender's address, which owns the margin accounts.
-        purse: the address that holds the keeper's tokens on every chain.
+        wallet: the address that holds the keeper's tokens on every chain.
         policy: chooses the trades.
         executor: sends the transactions.
         chains: queried for venues and tokens.
@@ -102,7 +102,7 @@ class Hedger(PolicyLoop):
         self,
         network: NetworkSpec,
         owner: bytes,
-        purse: bytes,
+        wallet: bytes,
         policy: Decider,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
@@ -111,7 +111,7 @@ class Hedger(PolicyLoop):
     ) -> None:
         super().__init__(policy, LOOK_S)
         self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
-        self._network, self._purse = network, purse
+        self._network, self._wallet = network, wallet
         self._executor, self._chains, self._show = executor, chains, show
         self._credit = credit
         self._sent: dict[Place, list[PendingOrder]] = {}
@@ -202,7 +202,7 @@ class Hedger(PolicyLoop):
         for name in ("credit", "exposure", "waiting"):
             asks += [(name, account) for account in accounts]
         reads = [Call(perps, encode_call("Perps", *ask)) for ask in asks]
-        reads += [Call(token.address, balance_of(self._purse)) for token in tokens]
+        reads += [Call(token.address, balance_of(self._wallet)) for token in tokens]
         answers = await chain.calls(reads, head.ref)
         said = {ask: _answer(ask[0], one) for ask, one in zip(asks, answers, strict=False)}
         funds = [

@@ -206,7 +206,7 @@ def _tail(
             -highspy.kHighsInf,
             0.0,
         )
-        terms.append((first + 1 + at, case.chance_ppt / 1e12 / share))
+        terms.append((first + 1 + at, case.probability_ppt / 1e12 / share))
     for place, weight in terms:
         cost[place] = weight * task.cvar_ppm / PPM
     if task.cvar_limit:

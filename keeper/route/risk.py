@@ -31,7 +31,7 @@ class Scenario:
     """Verifiers that fail together, and how likely it is, in 10**-12."""
 
     failed: frozenset[bytes]
-    chance_ppt: int
+    probability_ppt: int
 
 
 def failure_ppm(lane: Lane, hazards: Mapping[BridgeClass, int] = HAZARD_PPM_PER_DAY) -> int:
@@ -76,7 +76,7 @@ def cvar(exposure: Mapping[bytes, int], cases: Sequence[Scenario], alpha_ppm: in
     if tail <= 0:
         return max((loss(exposure, case) for case in cases), default=0)
     total = 0
-    for lost, probability in sorted((loss(exposure, case), case.chance_ppt) for case in cases)[
+    for lost, probability in sorted((loss(exposure, case), case.probability_ppt) for case in cases)[
         ::-1
     ]:
         part = min(probability, left)

@@ -44,9 +44,12 @@ CREDENTIAL = "keeper-password"
 """The name of the systemd credential that holds the keystore password."""
 
 
-def rungs_text(rungs: Mapping[str, Mapping[str, str]]) -> str:
+def policy_modes_text(policy_modes: Mapping[str, Mapping[str, str]]) -> str:
     """Return each policy and its mode as text for the operator."""
-    return ", ".join(f"{rung['policy']} in {rung['mode']} mode" for rung in rungs.values())
+    return ", ".join(
+        f"{policy_mode['policy']} in {policy_mode['mode']} mode"
+        for policy_mode in policy_modes.values()
+    )
 
 
 class EndpointSettings(dict[ChainId, tuple[str, ...]]):
@@ -164,7 +167,7 @@ class Config(Section, frozen=True, kw_only=True):
         return min(self.modes.get(kind, self.node.mode), self.node.mode, key=MODES.index)
 
     @property
-    def rungs(self) -> dict[str, dict[str, str]]:
+    def policy_modes(self) -> dict[str, dict[str, str]]:
         """The name and mode of each of this node's policies, by kind."""
         named = {LIQUIDATION: LIQUIDATION, **self.policies}
         return {kind: {"policy": name, "mode": self.mode_of(kind)} for kind, name in named.items()}
@@ -174,7 +177,7 @@ class Config(Section, frozen=True, kw_only=True):
         """The node's mode and any lower policy modes, as text for the operator."""
         lower = [
             f", {kind} in {one['mode']} mode"
-            for kind, one in self.rungs.items()
+            for kind, one in self.policy_modes.items()
             if one["mode"] != self.node.mode
         ]
         return f"{self.node.mode} mode{''.join(lower)}"

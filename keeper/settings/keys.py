@@ -19,7 +19,7 @@ from keeper.common.files import read_json, read_text, text_of, toml_of
 from keeper.common.hashing import keccak
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
-from p2p.frost.keyfile import SAFE, Work, read_private, seal, unseal, write_new
+from p2p.frost.keyfile import SAFE, Work, decrypt, encrypt, read_private, write_new
 from p2p.identity import peer_id_of
 
 MAX_KDF_MEMORY = 2**30
@@ -129,7 +129,7 @@ def create(folder: Path, password: str, work: Work = SAFE, operator: bytes | Non
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     keys = Keys(operator or PrivateKey().secret, secrets.token_bytes(32))
     for name, secret in ((OPERATOR, keys.operator), (IDENTITY, keys.identity)):
-        encrypted = seal(secret, password.encode(), name.encode(), secrets.token_bytes, work)
+        encrypted = encrypt(secret, password.encode(), name.encode(), secrets.token_bytes, work)
         write_new(folder / name, encrypted)
     return keys
 
@@ -153,7 +153,7 @@ def load(folder: Path, password: str) -> Keys:
     decrypted = []
     for name in (OPERATOR, IDENTITY):
         path = folder / name
-        plain, tag = unseal(read_private(path), password.encode(), str(path))
+        plain, tag = decrypt(read_private(path), password.encode(), str(path))
         if tag != name.encode() or len(plain) != 32:
             raise KeyFileError(
                 f"this file is not an {name}", where=str(path), remedy="restore it from a backup"

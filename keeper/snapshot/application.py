@@ -85,11 +85,11 @@ class SnapshotApplication:
         self,
         setting: Setting,
         tables: Tables,
-        shelf: StateStorage | None = None,
+        storage: StateStorage | None = None,
         beside: DerivationWorker | None = None,
     ) -> None:
         """Start an epoch. The first starts at genesis, and later ones need a call of `restore`."""
-        self.setting, self.tables, self._storage, self._worker = setting, tables, shelf, beside
+        self.setting, self.tables, self._storage, self._worker = setting, tables, storage, beside
         self.bodies: dict[bytes, bytes] = {}
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:

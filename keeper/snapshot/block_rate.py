@@ -42,7 +42,7 @@ def advance(state: bytes, cut: Mapping[ChainId, CutBlock]) -> bytes:
 
 def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
     """Return the blocks that a chain produces in a time, rounded up; 0 if the rate is unknown."""
-    ref, known = context.cut[chain], _marks(context.pace).get(chain)
+    ref, known = context.cut[chain], _marks(context.block_rates).get(chain)
     number, at = known[0] if known else (ref.number, ref.timestamp)
     passed = ref.timestamp - at
     return 0 if passed < SHORTEST_S else ceil_div(seconds * (ref.number - number), passed)
@@ -50,7 +50,7 @@ def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
 
 def seconds_of(context: Context, chain: ChainId, blocks: int) -> int:
     """Return the seconds that some blocks take, rounded up; 0 if the rate is unknown."""
-    ref, known = context.cut[chain], _marks(context.pace).get(chain)
+    ref, known = context.cut[chain], _marks(context.block_rates).get(chain)
     number, at = known[0] if known else (ref.number, ref.timestamp)
     passed, made = ref.timestamp - at, ref.number - number
     return 0 if passed < SHORTEST_S or not made else ceil_div(blocks * passed, made)

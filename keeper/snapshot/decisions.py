@@ -96,7 +96,7 @@ class Context:
         network: the descriptor.
         parameters: the set in force.
         governed: state of `keeper.snapshot.governance` after this view.
-        pace: state of `keeper.snapshot.block_rate` after this view.
+        block_rates: state of `keeper.snapshot.block_rate` after this view.
         epoch: committee epoch.
         rule_set: number of the rules in force; a rule that changed branches on it
             (docs/explanation/epochs.md).
@@ -122,7 +122,7 @@ class Context:
     network: NetworkSpec
     parameters: Parameters
     governed: bytes
-    pace: bytes
+    block_rates: bytes
     epoch: int
     rule_set: int
     view: int

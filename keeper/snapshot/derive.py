@@ -332,7 +332,7 @@ def _context(
         network=network,
         parameters=parameters,
         governed=state,
-        pace=block_rate.advance(parent.book.rules.get(block_rate.STATE, b""), cut),
+        block_rates=block_rate.advance(parent.book.rules.get(block_rate.STATE, b""), cut),
         epoch=setting.epoch,
         rule_set=setting.rule_set,
         view=view,
@@ -361,7 +361,7 @@ def _context(
         forgery.UNSPENT: unspent,
         dust.STATE: sources.dust.encode() if sources.dust else b"",
     }
-    states = {governance.STATE: state, block_rate.STATE: context.pace}
+    states = {governance.STATE: state, block_rate.STATE: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
     outstanding = still_outstanding(in_flight, held, clocks)
     left = {decision.leaf for decision in outstanding}

@@ -31,9 +31,9 @@ from keeper.transactions.worker import Hints, SenderTally, SenderWorker
 log = structlog.get_logger(__name__)
 
 SCHEDULES: Mapping[SenderRole, Schedule] = {
-    SenderRole.URGENT: Schedule(tip_ppm=2 * PPM, patience=1),
-    SenderRole.SETTLEMENT: Schedule(patience=3),
-    SenderRole.HOUSEKEEPING: Schedule(patience=10),
+    SenderRole.URGENT: Schedule(tip_ppm=2 * PPM, replace_after=1),
+    SenderRole.SETTLEMENT: Schedule(replace_after=3),
+    SenderRole.HOUSEKEEPING: Schedule(replace_after=10),
 }
 
 
@@ -64,12 +64,12 @@ class Executor:
         clock: Callable[[], float] = time.time,
         coin_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
-        self.mode, self._chains, self._coin_price = mode, chains, coin_price
+        self.mode, self._chains, self._native_price = mode, chains, coin_price
         self._urgent = schedules.get(SenderRole.URGENT, SCHEDULES[SenderRole.URGENT])
         self._equipment = equip(mode, keys)
         self._journal = GroupCommit(ledger, clock)
         tally = SenderTally(metrics or Metrics())
-        self._lanes = {
+        self._workers = {
             (chain, lane): SenderWorker(
                 chains[chain], lane, signer, schedules[lane], ledger, self._journal, tally, poll_s
             )
@@ -82,17 +82,17 @@ class Executor:
         if order.index(mode) >= order.index(self.mode):
             return self
         lower = copy(self)
-        lower.mode, lower._equipment, lower._lanes = mode, equip(mode, {}), {}
+        lower.mode, lower._equipment, lower._workers = mode, equip(mode, {}), {}
         return lower
 
     def address(self, chain: ChainId, lane: SenderRole) -> bytes | None:
         """Return the account of a sender, in live mode."""
-        found = self._lanes.get((chain, lane))
+        found = self._workers.get((chain, lane))
         return None if found is None else found.signer.address
 
     def _signers(self) -> set[Sender]:
         """Return the signers; one account can sign on several chains."""
-        return {lane.signer for lane in self._lanes.values()}
+        return {lane.signer for lane in self._workers.values()}
 
     def unsigned(self) -> dict[bytes, str]:
         """Return the accounts that cannot sign now, and why."""
@@ -104,12 +104,12 @@ class Executor:
             nursery.start_soon(self._journal.run)
             for signer in self._signers():
                 nursery.start_soon(signer.run)
-            for lane in self._lanes.values():
+            for lane in self._workers.values():
                 nursery.start_soon(lane.run)
 
     def poke(self, chain: ChainId) -> None:
         """Wake the senders of a chain, so that they do not wait for their next poll."""
-        for (each, _), lane in self._lanes.items():
+        for (each, _), lane in self._workers.items():
             if each == chain:
                 lane.wake.set()
 
@@ -171,7 +171,7 @@ class Executor:
         if not self._equipment.rehearses:
             return [self._not_sent(each, Status.RECORDED) for each in intents]
         first, prepared = intents[0], None
-        lane = self._lanes.get((first.chain, first.lane))
+        lane = self._workers.get((first.chain, first.lane))
         stored = [await self._journal.task(each.key) for each in intents]
         if stored[0] is None:
             with priority(Priority.EXECUTOR):
@@ -205,7 +205,7 @@ class Executor:
 
     def _capped(self, intent: Intent) -> Intent:
         """Return the intent with its dollar fee cap converted to the native token."""
-        price = self._coin_price(intent.chain)
+        price = self._native_price(intent.chain)
         if not intent.cap_usd or price <= 0:
             return intent
         return replace(intent, fee_cap=Wei(intent.cap_usd * 10 ** (18 + PRICE_DECIMALS) // price))

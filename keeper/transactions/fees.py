@@ -34,7 +34,7 @@ class Schedule:
         tip_floor: the minimum tip in wei per gas; nodes drop transactions without a tip.
         headroom_ppm: multiplier of the base fee; 2,000,000 covers six full blocks in a row.
         bump_ppm: the fee increase of each replacement.
-        patience: an attempt is replaced after this many blocks, and seconds, without progress.
+        replace_after: an attempt is replaced after this many blocks, and seconds, without progress.
         gas_ppm: gas limit as a share of the estimate.
     """
 
@@ -42,13 +42,13 @@ class Schedule:
     tip_floor: Wei = Wei(1)  # noqa: RUF009 a NewType of an int is immutable
     headroom_ppm: int = 2 * PPM
     bump_ppm: int = 1_130_000
-    patience: int = 3
+    replace_after: int = 3
     gas_ppm: int = 1_250_000
 
     def __post_init__(self) -> None:
         if self.bump_ppm < 1_125_000:
             raise ValueError(f"a bump of {self.bump_ppm} ppm is refused by nodes")
-        if self.patience < 1 or self.gas_ppm < PPM:
+        if self.replace_after < 1 or self.gas_ppm < PPM:
             raise ValueError("patience is at least one block, gas at least the estimate")
 
 

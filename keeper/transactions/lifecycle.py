@@ -147,8 +147,8 @@ def _pending(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
         return Cancel(bump(schedule, facts.market, last.offer))
     if not (facts.known or facts.accepted) and last.offer.max_fee >= facts.market.base:
         return Resend(last)
-    patience = max(schedule.patience, schedule.patience * 1000 // facts.block_ms)
-    if age >= patience and (line or last.offer.max_fee < facts.market.base):
+    replace_after = max(schedule.replace_after, schedule.replace_after * 1000 // facts.block_ms)
+    if age >= replace_after and (line or last.offer.max_fee < facts.market.base):
         higher = _outbid_cancel if last.cancels else _outbid
         action = higher(task, facts, schedule)
         if action is not None:

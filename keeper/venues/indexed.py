@@ -130,7 +130,7 @@ class IndexedVenue(ABC):
 
     @property
     @abstractmethod
-    def _coin_price(self) -> int:
+    def _native_price(self) -> int:
         """The native token's price in 10**-8 USD."""
 
     @property
@@ -249,7 +249,7 @@ class IndexedVenue(ABC):
         if self._fees is not None:
             then, estimate = self._fees
             price = max(price, estimate + head.base_fee - then.base_fee)
-        return api.Gas(self.chain.id, price, self._coin_price)
+        return api.Gas(self.chain.id, price, self._native_price)
 
     # Work between blocks.
 

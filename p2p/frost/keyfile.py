@@ -56,7 +56,7 @@ def _key(passphrase: bytes, work: Work, salt: bytes) -> bytes:
     return bytes(argon2id.kdf(32, passphrase, salt, work.operations, work.memory))
 
 
-def seal(
+def encrypt(
     plain: bytes, passphrase: bytes, tag: bytes, random_bytes: RandomBytes, work: Work = SAFE
 ) -> bytes:
     """Return the bytes of an encrypted file. `tag` is authenticated but not encrypted."""
@@ -68,7 +68,7 @@ def seal(
     return bytes(msgpack.packb([header, box]))
 
 
-def unseal(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, bytes]:
+def decrypt(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, bytes]:
     """Decrypt a file and return (plain, tag).
 
     Raises:
@@ -90,7 +90,7 @@ def unseal(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, bytes
         plain = sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key)
     except (CryptoError, TypeError, ValueError) as error:
         if not passphrase.startswith(_BOM):
-            return unseal(raw, _BOM + passphrase, where)
+            return decrypt(raw, _BOM + passphrase, where)
         raise KeyFileError(
             "the passphrase is wrong or the file is damaged",
             where=where,
@@ -159,7 +159,7 @@ def save_key_share(
     """
     fields = [share.identifier, share.signing_share.reveal(), share.group.encode()]
     plain = bytes(msgpack.packb(fields))
-    write_new(path, seal(plain, passphrase, share.group.digest(), random_bytes, work))
+    write_new(path, encrypt(plain, passphrase, share.group.digest(), random_bytes, work))
 
 
 def load_key_share(path: Path, passphrase: bytes) -> KeyShare:
@@ -168,7 +168,7 @@ def load_key_share(path: Path, passphrase: bytes) -> KeyShare:
     Raises:
         KeyFileError: missing, readable by others, damaged, or the passphrase is wrong.
     """
-    plain, tag = unseal(read_private(path), passphrase, str(path))
+    plain, tag = decrypt(read_private(path), passphrase, str(path))
     try:
         return _share_of(msgpack.unpackb(plain), tag)
     except (ValueError, TypeError, msgpack.UnpackException) as error:

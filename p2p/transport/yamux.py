@@ -133,7 +133,7 @@ class Stream(IMuxedStream):
     def __init__(self, number: int, muxer: "Muxer") -> None:
         self.number, self.muxer, self.muxed_conn = number, muxer, muxer
         self.buffer = bytearray()
-        self.room = WINDOW_BYTES
+        self.send_window = WINDOW_BYTES
         self._unacknowledged = 0
         self.sent_fin = self.got_fin = self.was_reset = False
         self.changed = trio.Event()
@@ -199,11 +199,11 @@ class Stream(IMuxedStream):
                     raise MuxedStreamReset("stream was reset")
                 if self.sent_fin:
                     raise MuxedStreamClosed("stream is closed for writing")
-                if not self.room:
+                if not self.send_window:
                     await self.changed.wait()
                     continue
-                part = view[: min(self.room, FRAME_BYTES)]
-                self.room -= len(part)
+                part = view[: min(self.send_window, FRAME_BYTES)]
+                self.send_window -= len(part)
                 await self.muxer.write_frame(DATA, 0, self.number, len(part), part)
                 view = view[len(part) :]
 
@@ -464,7 +464,7 @@ class Muxer(IMuxedConn):
             else:
                 raise Misbehaviour(Reason.MALFORMED, "unknown frame type")
 
-    async def _on_stream(self, flags: int, number: int, body: bytes, room: int) -> None:
+    async def _on_stream(self, flags: int, number: int, body: bytes, send_window: int) -> None:
         stream = self._streams.get(number)
         if flags & SYN:
             if stream is not None or not self._is_theirs(number):
@@ -474,12 +474,12 @@ class Muxer(IMuxedConn):
             return  # late frames of a stream that was reset
         if body:
             stream.fed(body)
-        stream.room += room
-        if stream.room > 2**32:
+        stream.send_window += send_window
+        if stream.send_window > 2**32:
             raise Misbehaviour(Reason.MALFORMED, "send window overflow")
         stream.got_fin |= bool(flags & FIN)
         stream.was_reset |= bool(flags & RST)
-        if room or flags & (FIN | RST):
+        if send_window or flags & (FIN | RST):
             stream.wake()
             self.forget_closed(stream)
 

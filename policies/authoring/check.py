@@ -30,7 +30,7 @@ from policies.records.format import decisions_bytes
 from policies.sandbox.discovery import body_of, source_of
 from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """A view that takes longer ends the check: no budget is that long."""
 SHIFT_VIEWS, SHIFT_MS = 1_000_003, 86_400_000 * 7 + 1
 CLOCKS = frozenset(
@@ -94,7 +94,7 @@ async def _serve(
     encode = api.encoder().encode
     answers, times = [], []
     started = trio.current_time()
-    child = await Child.open(spec, spec.mem_mb or 512, PATIENCE_S)
+    child = await Child.open(spec, spec.mem_mb or 512, TIMEOUT_S)
     boot_ms = (trio.current_time() - started) * 1000
     fault: PolicyFault | None = None
     try:
@@ -103,14 +103,14 @@ async def _serve(
             try:
                 for view in views:
                     before = trio.current_time()
-                    with trio.fail_after(PATIENCE_S):
+                    with trio.fail_after(TIMEOUT_S):
                         answer = await child.ask(encode(api.Request(view, state)), view.view)
                     times.append(int((trio.current_time() - before) * 1e6))
                     state = answer.state
                     answers.append(answer)
                     step()
             except trio.TooSlowError:
-                fault = PolicyFault("slow", f"no answer to a view in {PATIENCE_S:g} s")
+                fault = PolicyFault("slow", f"no answer to a view in {TIMEOUT_S:g} s")
             except PolicyFault as found:
                 fault = found
             await child.let_go()
@@ -167,10 +167,10 @@ def shifted(view: api.MarketView) -> api.MarketView:
 
 def shuffled(view: api.MarketView) -> api.MarketView:
     """Return the same situation with its lists in another order."""
-    chance = random.Random(view.view)
+    rng = random.Random(view.view)
 
     def mixed(items: Sequence[Any]) -> tuple[Any, ...]:
-        return tuple(chance.sample(items, len(items)))
+        return tuple(rng.sample(items, len(items)))
 
     return msgspec.structs.replace(
         view,

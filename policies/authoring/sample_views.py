@@ -22,11 +22,11 @@ USD = 10**6
 
 def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
     """Return the views of a fall by a quarter, one a second."""
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
+    simulator = MarketSimulator(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
     views = []
     for step in range(count):
         prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))
-        views.append(stocked(world.tick(world.now_ms + 1_000, prices), step))
+        views.append(stocked(simulator.tick(simulator.now_ms + 1_000, prices), step))
     return views
 
 

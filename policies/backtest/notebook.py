@@ -182,12 +182,12 @@ def run(
             with_accounts(spec, about, record) for spec, about in zip(specs, abouts, strict=True)
         ]
         ticks = min(count_ticks(record) - settings.first, settings.ticks or 1 << 62)
-        worlds = [
+        seeded_settings = [
             msgspec.structs.replace(settings, seed=settings.seed + at, kind=kind)
             for at in range(seeds)
         ]
-        runs = [Run(spec, world) for spec in specs for world in worlds]
-        notes, assumed = notes_in(record), assumptions_of(record, worlds[0])
+        runs = [Run(spec, run_settings) for spec in specs for run_settings in seeded_settings]
+        notes, assumed = notes_in(record), assumptions_of(record, seeded_settings[0])
         scores: dict[int, Score] = {}
         if on:
             play_on(on, runs, record, ticks, scores.__setitem__)
@@ -202,7 +202,7 @@ def run(
             in_trio(work)
     rows = [scores[at] for at in range(len(runs))]
     grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
-    return Results(name, worlds[0], grouped, notes, assumed)
+    return Results(name, seeded_settings[0], grouped, notes, assumed)
 
 
 def kind_of(kinds: Sequence[str]) -> Kind:

@@ -20,7 +20,7 @@ import trio
 from keeper.common.units import PPM, symbol_text
 from policies import api
 from policies.api import DEBT, Account, Act, MarketView, Price, Task
-from policies.backtest.runner import PATIENCE_S, quantile
+from policies.backtest.runner import TIMEOUT_S, quantile
 from policies.backtest.score import MAX_POINTS, AwardResult, Score
 from policies.backtest.trial import kind_of, possible
 from policies.lib import sizing
@@ -239,13 +239,13 @@ async def rerun_policy(
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
     every = max(1, views // MAX_POINTS)
-    child = await Child.open(spec, spec.mem_mb or 512, PATIENCE_S, quiet=True)
+    child = await Child.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
     try:
         for entry in entries_of(path, desk, entries):
             match entry:
                 case Viewed(view=view):
                     before = trio.current_time()
-                    with trio.fail_after(PATIENCE_S):
+                    with trio.fail_after(TIMEOUT_S):
                         answer = await child.ask(encode(api.Request(view, state)), view.view)
                     times.append(int((trio.current_time() - before) * 1e6))
                     state = answer.state
@@ -261,7 +261,7 @@ async def rerun_policy(
                 case _:
                     continue
     except trio.TooSlowError:
-        raise PolicyFault("slow", f"no answer within {PATIENCE_S:g} s") from None
+        raise PolicyFault("slow", f"no answer within {TIMEOUT_S:g} s") from None
     finally:
         await child.close()
     books.sample()

@@ -19,11 +19,11 @@ from policies.backtest.worker import TrialFinished, TrialJob, TrialProgress
 from policies.records.format import RecordError
 from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec, search_path
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 TRIAL_BOOT_S = 600.0
 """Longest start of a trial, which first reads the record up to where it begins."""
 Progress = Callable[[str, int], None]
-__all__ = ["MAX_POINTS", "PATIENCE_S", "Score", "Settings", "count_ticks", "load", "run_policy"]
+__all__ = ["MAX_POINTS", "TIMEOUT_S", "Score", "Settings", "count_ticks", "load", "run_policy"]
 
 _decode = msgspec.msgpack.Decoder(TrialProgress | TrialFinished | api.Fault).decode
 
@@ -107,7 +107,7 @@ def job_of(
         search_path(spec.target),
         msgspec.json.encode(dict(spec.config)).decode(),
         (spec.mem_mb or 512) << 20,
-        PATIENCE_S,
+        TIMEOUT_S,
         str(Path(path).absolute()),
         settings,
         ticks,
@@ -137,7 +137,7 @@ async def _followed(
             frame: TrialProgress | TrialFinished | api.Fault = _decode(await child.frame())
         except PolicyFault as fault:
             if "SIGALRM" in fault.detail:
-                return PolicyFault("slow", f"no answer within {PATIENCE_S:g} s")
+                return PolicyFault("slow", f"no answer within {TIMEOUT_S:g} s")
             return fault
         match frame:
             case TrialProgress():

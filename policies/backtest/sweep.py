@@ -51,9 +51,9 @@ class SettingRange:
     low: int = 0
     high: int = 0
 
-    def drawn(self, chance: random.Random) -> Any:
+    def drawn(self, rng: random.Random) -> Any:
         """Return a random value."""
-        return chance.choice(self.values) if self.values else chance.randint(self.low, self.high)
+        return rng.choice(self.values) if self.values else rng.randint(self.low, self.high)
 
 
 def choice_of(text: str) -> SettingRange:
@@ -86,8 +86,8 @@ def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list
         ValueError: a range without a step in a grid, or too many combinations.
     """
     if count:
-        chance = random.Random(seed)
-        return [{choice.name: choice.drawn(chance) for choice in choices} for _ in range(count)]
+        rng = random.Random(seed)
+        return [{choice.name: choice.drawn(rng) for choice in choices} for _ in range(count)]
     for choice in choices:
         if not choice.values:
             raise ValueError(
@@ -213,25 +213,27 @@ def sweep(
             raise LookupError(
                 f"{policy} has no setting {choice.name!r} (known: {', '.join(known)})"
             )
-    world = settings or Settings()
-    world = msgspec.structs.replace(
-        world, rivals=world.rivals or read_rivals(rivals), kind=kind_of([about["kind"]])
+    run_settings = settings or Settings()
+    run_settings = msgspec.structs.replace(
+        run_settings,
+        rivals=run_settings.rivals or read_rivals(rivals),
+        kind=kind_of([about["kind"]]),
     )
-    configs = combinations(found, draw, world.seed)
+    configs = combinations(found, draw, run_settings.seed)
     if len(configs) * seeds * stretches > MAX_RUNS:
         raise ValueError(f"more than {MAX_RUNS:,} runs; take fewer settings, seeds or stretches")
-    need_use(accounts, world.kind)
-    path_seed = world.seed if random_path else None
+    need_use(accounts, run_settings.kind)
+    path_seed = run_settings.seed if random_path else None
     with as_record(source, how, opening, data, accounts, path_seed) as record:
         if is_recorded(record):
             raise ValueError(f"{source}: a node's record can be backtested; a sweep needs prices")
-        assumed, notes = assumptions_of(record, world), notes_in(record)
+        assumed, notes = assumptions_of(record, run_settings), notes_in(record)
         ticks = count_ticks(record)
         spec = with_accounts(spec, about, record)
         length = ticks // stretches
         plans: list[tuple[Row, Run]] = []
         for config, stretch, seed in itertools.product(configs, range(stretches), range(seeds)):
-            here = msgspec.structs.replace(world, seed=world.seed + seed)
+            here = msgspec.structs.replace(run_settings, seed=run_settings.seed + seed)
             if stretches > 1:
                 here = msgspec.structs.replace(here, first=stretch * length, ticks=length)
             row = {"run": len(plans), **config, "stretch": stretch, "seed": here.seed}

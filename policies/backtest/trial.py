@@ -140,12 +140,12 @@ class Trial:
     """
 
     def __init__(self, name: str, start: MarketView, settings: Settings) -> None:
-        self.world = MarketSimulator(start, settings.costs())
+        self.simulator = MarketSimulator(start, settings.costs())
         self.score = Score(name, capital=_worth_of(start))
         self.settings = settings
         usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
         self._field = Field(settings.rivals or usual, settings.seed)
-        self._chance = random.Random(settings.seed)
+        self._rng = random.Random(settings.seed)
         self._pending: dict[bytes, _Pending] = {}
         self._most: dict[bytes, int] = {}
         """The maximum profit of each open task at the current prices."""
@@ -156,7 +156,7 @@ class Trial:
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
         """Settle due awards at the new prices and return the policy's view."""
-        view = self.world.tick(at_ms, prices)
+        view = self.simulator.tick(at_ms, prices)
         score = self.score
         score.ticks += 1
         due = [pending for pending in self._pending.values() if pending.due <= score.ticks]
@@ -164,11 +164,11 @@ class Trial:
             del self._pending[pending.task.task]
             self._settle(pending)
         if due:
-            view = self.world.again()
-        self._most = {task.task: self.world.best_profit(task) for task in view.tasks}
+            view = self.simulator.again()
+        self._most = {task.task: self.simulator.best_profit(task) for task in view.tasks}
         for task in view.tasks:
             self._offer(task, self._most[task.task] - task.reserve)
-        score.worst_bad_debt = max(score.worst_bad_debt, self.world.bad_debt)
+        score.worst_bad_debt = max(score.worst_bad_debt, self.simulator.bad_debt)
         if not self._pending:
             return view
         open_tasks = tuple(task for task in view.tasks if task.task not in self._pending)
@@ -232,7 +232,7 @@ class Trial:
             place.lost += 1
             self._note(pending, "lost", settled.volume)
             return
-        kept, gas = settled.profit - pending.price, self.world.gas_cost(task)
+        kept, gas = settled.profit - pending.price, self.simulator.gas_cost(task)
         score.executed += 1
         score.volume += settled.volume
         score.gross += settled.profit
@@ -249,10 +249,10 @@ class Trial:
     def _execute(self, pending: _Pending) -> Settled | None:
         """Execute an award. A rival halves its size up to three times to avoid a revert."""
         size = pending.size
-        settled = self.world.settle(pending.task, size)
+        settled = self.simulator.settle(pending.task, size)
         while pending.act is None and settled and settled.reverted and size > pending.size // 8:
             size //= 2
-            settled = self.world.settle(pending.task, size)
+            settled = self.simulator.settle(pending.task, size)
         return settled
 
     def _note(
@@ -261,7 +261,7 @@ class Trial:
         task, act = pending.task, pending.act
         self.score.closes.append(
             AwardResult(
-                self.world.now_ms,
+                self.simulator.now_ms,
                 result,
                 kind_of(task),
                 symbol_text(task.market),
@@ -289,7 +289,7 @@ class Trial:
             rival = self._field.bid(task, self._most[task.task], self.score.ticks)
             bid = 0 if ours is None else ours
             if act is not None and ours is not None and (rival is None or ours >= rival[0]):
-                shows = self._chance.randrange(PPM) >= self.settings.no_show_ppm
+                shows = self._rng.randrange(PPM) >= self.settings.no_show_ppm
                 price = task.reserve if rival is None else rival[0]
                 self._pending[task.task] = _Pending(
                     due, task, int(act.size), price, bid, self.score.policy, act, shows
@@ -300,9 +300,18 @@ class Trial:
 
     def sample(self) -> None:
         """Add a point to the curves."""
-        world = self.world
-        price = next((world.prices[market] for market in world.markets if market != USDC), 0)
-        now = (world.now_ms, price, self.score.net, world.bad_debt, self._regret(), world.worth())
+        simulator = self.simulator
+        price = next(
+            (simulator.prices[market] for market in simulator.markets if market != USDC), 0
+        )
+        now = (
+            simulator.now_ms,
+            price,
+            self.score.net,
+            simulator.bad_debt,
+            self._regret(),
+            simulator.worth(),
+        )
         for curve, value in zip(self.score.curves.values(), now, strict=True):
             curve.append(value)
 
@@ -314,7 +323,7 @@ class Trial:
     def finish(self) -> Score:
         """Return the final score."""
         score = self.score
-        score.bad_debt = self.world.bad_debt
+        score.bad_debt = self.simulator.bad_debt
         score.regret = self._regret()
         score.conclude()
         return score
@@ -338,13 +347,13 @@ def possible(view: MarketView, decisions: tuple[api.Decision, ...]) -> tuple[dic
         task = tasks.get(act.task)
         if task is None or not isinstance(act, Act) or act.task in found:
             continue
-        purse = (task.chain, task.market)
+        fund = (task.chain, task.market)
         repaid = int(act.size) if is_lending(task) and act.size > task.loan else 0
-        if act.size <= 0 or repaid > free.get(purse, 0):
+        if act.size <= 0 or repaid > free.get(fund, 0):
             refused += 1
             continue
         if repaid:
-            free[purse] -= repaid
+            free[fund] -= repaid
         found[act.task] = act
     return found, refused
 

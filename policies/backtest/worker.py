@@ -95,7 +95,7 @@ class Simulator(Protocol):
         ...
 
 
-def arena_of(name: str, start: MarketView, settings: Settings) -> Simulator:
+def simulator_for(name: str, start: MarketView, settings: Settings) -> Simulator:
     """Return the simulator for a kind of policy."""
     match settings.kind:
         case api.Kind.ROUTING | api.Kind.FILLING:
@@ -215,7 +215,7 @@ def _run(job: TrialJob) -> None:
     sys.path[:] = job.path.split(os.pathsep)
     try:
         start, market = opened(job.record, job.settings)
-        arena = arena_of(job.name, start, job.settings)
+        simulator = simulator_for(job.name, start, job.settings)
     except (RecordError, ValueError, LookupError) as error:
         pipe.send(api.Fault("record", str(error)))
         return
@@ -227,26 +227,26 @@ def _run(job: TrialJob) -> None:
     gc.collect()
     gc.freeze()
     try:
-        pipe.send(_play(pipe, arena, market, _Player(policy, wire), job))
+        pipe.send(_play(pipe, simulator, market, _Player(policy, wire), job))
     except RecordError as error:
         pipe.send(api.Fault("record", str(error)))
 
 
 def _play(
     pipe: worker.Pipe,
-    arena: Simulator,
+    simulator: Simulator,
     market: Iterator[RecordedMarket],
     player: _Player,
     job: TrialJob,
 ) -> TrialFinished | api.Fault:
     """Go through the ticks, sending rows on the way; return how it ended."""
     every = max(1, job.ticks // MAX_POINTS)
-    closes, said = arena.score.closes, arena.score.said
+    closes, said = simulator.score.closes, simulator.score.said
     clock, count = time.perf_counter_ns, 0
     digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
     for tick in market:
         count += 1
-        view = arena.view(tick.at_ms, tick.prices)
+        view = simulator.view(tick.at_ms, tick.prices)
         signal.setitimer(signal.ITIMER_REAL, job.alarm_s)
         before = clock()
         answer = player.ask(view)
@@ -255,12 +255,12 @@ def _play(
             signal.setitimer(signal.ITIMER_REAL, 0)
             return answer
         digest.update(decisions_bytes(answer))
-        arena.award(view, answer)
+        simulator.award(view, answer)
         if job.decisions:
             said.extend(_said(view, one) for one in answer)
         sampled = count % every == 1 or every == 1
         if sampled:
-            arena.sample()
+            simulator.sample()
         if not job.closes:
             closes.clear()
         elif sampled or len(closes) + len(said) > BATCH:
@@ -268,8 +268,8 @@ def _play(
             closes.clear()
             said.clear()
     signal.setitimer(signal.ITIMER_REAL, 0)
-    arena.sample()
-    score = arena.finish()
+    simulator.sample()
+    score = simulator.finish()
     if job.closes:
         pipe.send(TrialProgress(count, closes, said))
     closes.clear()

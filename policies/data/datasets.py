@@ -93,13 +93,13 @@ _TURNS = ((0, 2_000), (720, 1_990), (728, 1_750), (960, 1_880), (1_440, 1_900))
 
 def sample() -> Series:
     """Return a synthetic day of one-minute candles, which is the same every time."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     start = int(datetime(2000, 1, 1, tzinfo=UTC).timestamp()) * 1000
     rows, before = [], _TURNS[0][1] * PRICE_UNIT
     for (first, left), (last, right) in pairwise(_TURNS):
         for minute in range(first, last):
             cents = 100 * left + 100 * (right - left) * (minute + 1 - first) // (last - first)
-            close = (cents + int(200 * chance.random()) - 100) * PRICE_UNIT // 100
+            close = (cents + int(200 * rng.random()) - 100) * PRICE_UNIT // 100
             ends = sorted((before, close))
             rows.append((start + 60_000 * minute, before, *ends, close))
             before = close

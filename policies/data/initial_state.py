@@ -55,25 +55,25 @@ def book_of(price: int, at_ms: int, accounts: int, seed: int) -> MarketView:
 
 def open_book(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: int) -> MarketView:
     """Return accounts opened at the prices of one or more markets, in 10**-8 USD."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     markets = sorted(prices)
     rows = []
     for _ in range(accounts):
-        owner = chance.randbytes(32)
-        market = markets[0] if len(markets) == 1 else chance.choice(markets)
-        size = chance.randrange(5, 500) * _lots(market, prices[market])
+        owner = rng.randbytes(32)
+        market = markets[0] if len(markets) == 1 else rng.choice(markets)
+        size = rng.randrange(5, 500) * _lots(market, prices[market])
         worth = size * prices[market] // 10**20
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             # Requirement 5 %: collateral of 6 to 60 % of the notional is 1 to 55 % from the edge.
-            side = 1 if chance.random() < 0.7 else -1
-            cash = worth * chance.randrange(60_000, 600_000) // 1_000_000
+            side = 1 if rng.random() < 0.7 else -1
+            cash = worth * rng.randrange(60_000, 600_000) // 1_000_000
             legs = [
                 Leg(CHAIN, PERPS, market, PERP, side * size, -side * worth, 0),
                 Leg(CHAIN, PERPS, USDC, COLLATERAL, cash, 0, 0),
             ]
         else:
             # Threshold 82.5 %: a debt of 40 to 80 % of the collateral breaks at 3 to 52 % down.
-            debt = worth * chance.randrange(400_000, 800_000) // 1_000_000
+            debt = worth * rng.randrange(400_000, 800_000) // 1_000_000
             legs = [
                 Leg(CHAIN, POOL, market, COLLATERAL, size, 0, 0),
                 Leg(CHAIN, POOL, USDC, DEBT, debt, 0, 0),

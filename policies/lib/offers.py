@@ -116,8 +116,10 @@ def _perp(
     allowed = _allowed(task, held, price, limits)
     curves = books.depth.get((task.chain, task.market))
     if curves:
-        room = max(sizing.largest_within(curve.points, limits.max_impact_ppm) for curve in curves)
-        allowed = min(allowed, room)
+        headroom = max(
+            sizing.largest_within(curve.points, limits.max_impact_ppm) for curve in curves
+        )
+        allowed = min(allowed, headroom)
     wanted = sizing.size_for(value, price.price, price.decimals)
     size = min(held, held if limits.most or sized else wanted, allowed)
     size = sizing.whole_if_dust(size, held, task.min_left, allowed)

@@ -99,8 +99,8 @@ def largest_within(points: Sequence[tuple[int, int]], limit_ppm: int) -> int:
         if impact <= limit_ppm:
             best = at
         elif impact > below_impact:
-            room = (at - below_size) * (limit_ppm - below_impact) // (impact - below_impact)
-            return max(best, below_size + max(0, room))
+            headroom = (at - below_size) * (limit_ppm - below_impact) // (impact - below_impact)
+            return max(best, below_size + max(0, headroom))
         below_size, below_impact = at, impact
     return best
 

@@ -70,10 +70,10 @@ class RecordFolder:
         self._writer.append(entry)
 
     def _drop_oldest(self) -> None:
-        room = self._keep
+        headroom = self._keep
         for file in reversed(self.files()):
-            room -= max(1, file.stat().st_size // self._max_bytes)
-            if room < 0:
+            headroom -= max(1, file.stat().st_size // self._max_bytes)
+            if headroom < 0:
                 file.unlink()
 
     def gap(self) -> None:

@@ -24,9 +24,9 @@ def views_in(path: Path) -> Iterator[MarketView]:
         yield from views_of(path)
         return
     start, market = load(path)
-    world = MarketSimulator(start)
+    simulator = MarketSimulator(start)
     for tick in market:
-        yield world.tick(tick.at_ms, tick.prices)
+        yield simulator.tick(tick.at_ms, tick.prices)
 
 
 def readable(value: Any) -> Any:

@@ -32,7 +32,7 @@ from policies.records.format import (
 )
 from policies.sandbox.process import Child, PolicyFault, PolicySpec
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,7 +319,7 @@ class _Asker:
         self._child: Child | None = None
 
     async def __aenter__(self) -> "_Asker":
-        self._child = await Child.open(self._spec, self._spec.mem_mb or 512, PATIENCE_S, quiet=True)
+        self._child = await Child.open(self._spec, self._spec.mem_mb or 512, TIMEOUT_S, quiet=True)
         return self
 
     async def __aexit__(self, *_: Any) -> None:
@@ -334,11 +334,11 @@ class _Asker:
         """Return the decisions on a view."""
         assert self._child is not None
         try:
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TIMEOUT_S):
                 answer = await self._child.ask(
                     self._encode(api.Request(view, self._state)), view.view
                 )
         except trio.TooSlowError:
-            raise PolicyFault("slow", f"no answer within {PATIENCE_S:g} s") from None
+            raise PolicyFault("slow", f"no answer within {TIMEOUT_S:g} s") from None
         self._state = answer.state
         return answer.decisions

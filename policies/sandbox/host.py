@@ -117,8 +117,8 @@ class PolicyHost:
     def budget_s(self) -> float:
         """Time for one view: the operator's, else the manifest's, else 50 ms."""
         ready = None if self._child is None else self._child.ready
-        wish = ready.budget_ms if ready is not None else 50
-        return (self.spec.budget_ms or wish) / 1000
+        requested_ms = ready.budget_ms if ready is not None else 50
+        return (self.spec.budget_ms or requested_ms) / 1000
 
     @property
     def broken(self) -> bool:

@@ -171,20 +171,20 @@ async def member(
     members = tuple(one.address for one in committee.members)
     setting = replace(world.setting, config=committee.config, members=members)
     application = SnapshotApplication(setting, world)
-    hearing = BidPool(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))
+    bid_pool = BidPool(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))
     bidder = Bidder(NETWORK_ID, 1, committee.config, signer.address, world.parameters)
     log = StoreLog(Store(folder / f"{index}.db"))
     log.write((OpenedLog(committee.config),))
     core = Consensus(committee, index, signer, application, log, timing)
 
     def say(kind: bytes, body: bytes) -> None:
-        hearing.take(kind + body)
+        bid_pool.take(kind + body)
         if kind == REVEAL:
             application.offer(body)
         network.publish(Topic.BIDS, kind + body)
 
     def take(peer: bytes, frame: bytes) -> Verdict:
-        reason = hearing.take(frame)
+        reason = bid_pool.take(frame)
         if reason is not None:
             return verdict_of(reason)
         if frame[:1] == REVEAL:
@@ -200,7 +200,7 @@ async def member(
         if index == 0:
             bench.note(snapshot)
         view, state = snapshot.header.view, decode(snapshot.book.rules["award"])
-        hearing.advance(view, state)
+        bid_pool.advance(view, state)
         for body in bidder.follow(view, state)[0]:
             say(REVEAL, body)
         wishes = [
@@ -228,7 +228,7 @@ async def member(
         tick = timing.tick_at(time.time()) + 1
         while True:
             await trio.sleep(max(0.0, timing.start_of(tick) - time.time()))
-            commitments, reveals = hearing.seen()
+            commitments, reveals = bid_pool.seen()
             body = replace(
                 world.observed(tick)[index].body, commitments=commitments, reveals=reveals
             )

@@ -17,7 +17,7 @@ from scipy.sparse import coo_matrix
 
 from keeper.common.units import PPM
 from policies.api import MarketView
-from policies.backtest.simulators.hedging import BAND, GAS_UNITS, ROOM, HedgingSimulator
+from policies.backtest.simulators.hedging import BAND, GAS_UNITS, VENUE_CAPACITY, HedgingSimulator
 from policies.backtest.trial import Settings, opened
 from policies.data.initial_state import ETH
 from policies.data.sources import Opening, as_record
@@ -80,7 +80,7 @@ def cheapest(views: Sequence[MarketView]) -> float:
             gas = books.gas_cost(venue.chain, GAS_UNITS)
             assert gas is not None, "the world knows what gas costs"
             stopped = books.stopped(1, venue.chain, ETH, venue.account)
-            room = ROOM / 1e6 / price
+            room = VENUE_CAPACITY / 1e6 / price
             cost[first] = cost[first + 1] = venue.fee_ppm / PPM * price
             cost[first + 2] = (venue.fee_fixed + gas) / 1e6
             share = (after.now_ms - view.now_ms) / DAY_MS

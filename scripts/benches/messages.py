@@ -27,7 +27,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, markets_of
 from keeper.devnet.launch import PASSWORD, run_cluster
-from keeper.devnet.reaper import run_warden
+from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import (
     ETHER,
     FIRST,
@@ -36,7 +36,7 @@ from keeper.devnet.scenarios.guard import (
     USD,
     GuardStage,
     command,
-    town_of,
+    deploy_stage,
 )
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
 from keeper.node.monitoring.alerts import KINDS
@@ -51,7 +51,7 @@ from tests.support.anvil import frozen
 from tests.support.receiver import Receiver
 
 LIMIT_S = 30.0
-PATIENCE_S = 90.0
+TIMEOUT_S = 90.0
 AFTER_S = 12.0
 """The pause between two faults, in which a duplicate alert would arrive."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
@@ -101,7 +101,7 @@ async def play(faults: list[Fault], receiver: Receiver) -> bool:
 
 async def _heard(receiver: Receiver, since: int, title: str) -> float:
     """Return when a message with this title came, or infinity."""
-    with trio.move_on_after(PATIENCE_S):
+    with trio.move_on_after(TIMEOUT_S):
         while True:
             for at, said in receiver.came[since:]:
                 if said.endswith(f": {title}"):
@@ -111,7 +111,7 @@ async def _heard(receiver: Receiver, since: int, title: str) -> float:
 
 
 async def _ready(one: KeeperProcess) -> None:
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while not ((said := await one.ready()) and said["ready"]):  # noqa: ASYNC110
             await trio.sleep(0.2)
 
@@ -163,7 +163,7 @@ def _home(
         p2p_port=None, http_port=port, password_file=password, work=QUICK,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
-        file.write("".join(town.sections() for town in towns) + _notify(receiver))
+        file.write("".join(stage.sections() for stage in towns) + _notify(receiver))
     return port, made
 
 
@@ -176,7 +176,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
     binary = await trio.to_thread.run_sync(ensure_anvil, CACHE)
     disk = Disk(folder / "disk")
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_warden())
+        guard = await stack.enter_async_context(run_reaper())
         anvils = [
             await stack.enter_async_context(
                 run_anvil(binary, AnvilSpec(ChainId(FIRST + at)), guard)
@@ -184,8 +184,8 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
             for at in range(3)
         ]
         # A chain without a venue is hardly read, so each chain that gets a fault has one.
-        towns = [await town_of(anvil, at, CACHE / "npm") for at, anvil in enumerate(anvils)]
-        town = towns[0]
+        towns = [await deploy_stage(anvil, at, CACHE / "npm") for at, anvil in enumerate(anvils)]
+        stage = towns[0]
         mounted = await stack.enter_async_context(disk.mounted())
         home = disk.folder / "home"
         port, keys = _home(home, anvils, towns, receiver)
@@ -196,7 +196,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         for anvil in anvils:
             for who in (urgent, purse):
                 await anvil.rpc.call("anvil_setBalance", [who, hex(100 * ETHER)])
-        borrower = town.shop.people[GUARDED]
+        borrower = stage.shop.people[GUARDED]
         for anvil in anvils:
             await command(home, "venue", "deploy-helper", "--chain", str(anvil.chain))
         words = ("--venue", "aave0", "--floor", "1.25", "--target", "1.3")
@@ -212,8 +212,8 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
                 "guard_funds",
                 "A guard lacks funds",
                 "The guard has funds again",
-                partial(town.price, START * 4 // 5),
-                partial(town.usdc.tx, "mint", purse, 8_000 * USD),
+                partial(stage.price, START * 4 // 5),
+                partial(stage.usdc.tx, "mint", purse, 8_000 * USD),
             )
         )
         if mounted:
@@ -265,7 +265,7 @@ async def member(folder: Path, receiver: Receiver) -> bool:
         first, feeds = cluster.keepers[0], Feeds(cluster, markets_of(cluster))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(feeds.run)
-            await cluster.wait("a sealed view", all_sealed, PATIENCE_S)
+            await cluster.wait("a sealed view", all_sealed, TIMEOUT_S)
             await first.stop()
             with (first.home / "keeper.toml").open("a") as file:
                 file.write(_notify(receiver))
@@ -290,7 +290,7 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
     async def come_back() -> None:
         for one in others:
             await one.start()
-        with trio.fail_after(PATIENCE_S):  # one more makes a quorum
+        with trio.fail_after(TIMEOUT_S):  # one more makes a quorum
             while not any([await one.ready() for one in others]):  # noqa: ASYNC110
                 await trio.sleep(0.1)
 
@@ -309,7 +309,7 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
 async def _shown(cluster: Cluster, feeds: Feeds, change_ppm: int, tripped: bool) -> None:
     """Move the price, and wait until the keepers agree that the breaker has tripped or reset."""
     await feeds.move(MARKET, change_ppm)
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while await _tripped(cluster.keepers[0]) is not tripped:  # noqa: ASYNC110
             await trio.sleep(0.1)
 

@@ -24,7 +24,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.order import OnchainOrder, Order
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
-from keeper.contracts.records.house import Lender, PoolShares, wishes
+from keeper.contracts.records.house import Lender, PoolShares, pool_requests
 from keeper.contracts.records.ledger import LossLedger
 from keeper.flows import certified_state
 from keeper.flows.client.connection import Connection, Receipt
@@ -393,7 +393,7 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
         del home.sent[1:]
         home.play("alice")
     home.view()
-    found = sorted(wishes(net.spec.chains[0], net.tables[0]), key=lambda one: one.place)
+    found = sorted(pool_requests(net.spec.chains[0], net.tables[0]), key=lambda one: one.place)
     assert [(one.lend, one.part) for one in found] == [(1_250_500_000, 0), (0, 125_000), (0, 10**6)]
     assert {one.account for one in found} == {account_id(net.worlds[0].actor("alice"))}
     shown = home.run("house", "show", hexed(net.worlds[0].actor("alice")))

@@ -75,7 +75,7 @@ def sites_of(world: Pooled) -> dict[ChainId, Site]:
     return {chain: end.site for chain, end in world.ends.items()}
 
 
-def couriers(
+def bridge_relayers(
     world: Pooled, silent: frozenset[int] = frozenset()
 ) -> AbstractAsyncContextManager[list[bytes]]:
     """Four keepers that hear each other, less the silent ones. Yields all that was said."""
@@ -83,7 +83,7 @@ def couriers(
 
 
 async def test_keepers_carry_a_token_out_and_back(anvil_binary: Path) -> None:
-    async with pooled(anvil_binary) as world, couriers(world, frozenset({1})):
+    async with pooled(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
         alice = await mint(world, 900 * ONE)
         await arrival(world, await send(world, 0, 700 * ONE))
         assert await world.balance(AWAY, alice) == 700 * ONE
@@ -105,13 +105,13 @@ async def test_below_the_threshold_nothing_arrives_and_strangers_messages_are_no
         allow, plain = world.route.sends(crossing, 40 * ONE, raw, raw, terms)
         called = _with_data(world, raw, 40 * ONE, plain.value * 3)
         await home.site.run([allow, called], alice)
-        async with couriers(world, frozenset({0, 3})) as said:
+        async with bridge_relayers(world, frozenset({0, 3})) as said:
             with fail_after(30):
                 while len({frame[40:] for frame in said}) < 2:
                     await trio.lowlevel.checkpoint()
             assert {frame[8:40] for frame in said} == {transfer.id}
             assert await stage(world, transfer) is Stage.SENT
-        async with couriers(world, frozenset({0})):  # one more keeper comes
+        async with bridge_relayers(world, frozenset({0})):  # one more keeper comes
             await arrival(world, transfer)
         assert await world.balance(AWAY, alice) == 60 * ONE
 
@@ -132,7 +132,7 @@ async def test_a_transfer_above_the_rate_limit_there_arrives_when_it_is_let_in(
         alice = await mint(world, 100 * ONE)
         transfer = await send(world, 0, 60 * ONE)
         await world.limit(AWAY, into=(True, 59 * ONE, 0))
-        async with couriers(world):
+        async with bridge_relayers(world):
             with fail_after(30):
                 while not await _failed(world, transfer):
                     await trio.lowlevel.checkpoint()

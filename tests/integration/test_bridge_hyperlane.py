@@ -129,7 +129,7 @@ async def test_the_own_tree_has_the_hooks_root(anvil_binary: Path) -> None:
             assert (tree.root, tree.count - 1) == tuple(await hook.call("latestCheckpoint"))
 
 
-def couriers(
+def bridge_relayers(
     world: Bridged, silent: frozenset[int] = frozenset()
 ) -> AbstractAsyncContextManager[list[bytes]]:
     """Four keepers that hear each other, less the silent ones. Yields all that was said."""
@@ -143,7 +143,7 @@ async def arrival(world: Bridged, transfer: Transfer) -> None:
 
 
 async def test_keepers_carry_a_warp_transfer_out_and_back(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world, couriers(world, frozenset({1})):
+    async with bridged(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
         shop = world.sites[HOME].shop
         await world.token.tx("mint", 250_000 * 10**6, sender=shop.people[ALICE])
         out = await send(world, 0, 250_000 * 10**6, ALICE, BOB)
@@ -166,14 +166,14 @@ async def test_below_the_threshold_nothing_arrives_and_strangers_messages_are_no
         mailbox = site.parts["mailbox"]
         foreign = calldata("dispatch(uint32,bytes32,bytes)", AWAY, word(raw(site, BOB)), b"hi")
         await site.run([BridgeCall(HOME, mailbox.raw, foreign, 10**18)])
-        async with couriers(world, frozenset({0, 3})) as said:
+        async with bridge_relayers(world, frozenset({0, 3})) as said:
             transfer = await send(world, 0, 10**9, ALICE, BOB)
             with fail_after(30):
                 while len({frame[8:] for frame in said}) < 2:
                     await trio.lowlevel.checkpoint()
             assert {frame[8:40] for frame in said} == {transfer.id}
             assert await stage(world, transfer) is Stage.SENT
-        async with couriers(world, frozenset({0})):  # one more keeper comes
+        async with bridge_relayers(world, frozenset({0})):  # one more keeper comes
             await arrival(world, transfer)
 
 

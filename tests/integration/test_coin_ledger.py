@@ -10,8 +10,8 @@ from keeper.chain.bitcoin.encoding import address, locking_script
 from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
 from keeper.chain.bitcoin.ledger import INPUT_VSIZE, SPEND_VSIZE, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.payments import CoinPayment, decided, spends
-from keeper.chain.bitcoin.transactions import CoinOutput
+from keeper.chain.bitcoin.payments import BitcoinPayment, decided, spends
+from keeper.chain.bitcoin.transactions import BitcoinOutput
 from keeper.chain.bitcoin.vault import home
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.errors import RemoteFault
@@ -73,8 +73,8 @@ async def test_the_life_of_a_vault(tmp_path: Path) -> None:
         (request,) = vault.withdraw_requests(COINS, await table_of(chain, daemon))
         assert (request.amount, request.nonce) == (wish, 7)
         leaf = b"\x11" * 32
-        pay = CoinPayment(
-            leaf, account, held, CoinOutput(wish, locking_script(NETWORK, payee)),
+        pay = BitcoinPayment(
+            leaf, account, held, BitcoinOutput(wish, locking_script(NETWORK, payee)),
             decided(leaf, nonce=7), group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (first,) = spends(NETWORK, pay)
@@ -98,14 +98,14 @@ async def test_the_life_of_a_vault(tmp_path: Path) -> None:
         (coin,) = [coin for coin in coins(table, account) if coin.value > COIN]
         to = home(NETWORK, group.x_only, winner)
         leaf = b"\x22" * 32
-        pay = CoinPayment(
-            leaf, account, (coin,), CoinOutput(COIN, to.locking), decided(leaf, winner),
+        pay = BitcoinPayment(
+            leaf, account, (coin,), BitcoinOutput(COIN, to.locking), decided(leaf, winner),
             group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (spend,) = spends(NETWORK, pay)
-        _, strangers = deal(3, 4, seed="others")
+        _, foreign_signers = deal(3, 4, seed="others")
         with pytest.raises(RemoteFault, match="Schnorr"):
-            await chain.submit(signed(spend, strangers).encode())
+            await chain.submit(signed(spend, foreign_signers).encode())
         await chain.submit(signed(spend, shares).encode())
         table = await table_of(chain, daemon)
         assert vault.balance(COINS, table, winner, LTC.address) == COIN - RESERVE

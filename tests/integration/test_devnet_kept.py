@@ -216,7 +216,7 @@ async def slashes_a_liar(control: Control) -> None:
         status = await get_json("127.0.0.1", control.keepers[0]["http_port"], "/status")
         for n in (1, 2):
             lie = vote(committee, signer, status["view"] + AHEAD, bytes([n]) * 32)
-            p2p.broadcast(bytes((Channel.AGREEMENT,)) + encode(lie))
+            p2p.broadcast(bytes((Channel.CONSENSUS,)) + encode(lie))
         call = {
             "to": "0x" + bonds.hex(),
             "data": "0x" + encode_call("Bonds", "stake", liar.address).hex(),

@@ -152,7 +152,7 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
 
 
 def lane_of(executor: Executor) -> SenderWorker:
-    return executor._lanes[CHAIN, SenderRole.URGENT]
+    return executor._workers[CHAIN, SenderRole.URGENT]
 
 
 async def test_a_lane_survives_its_endpoints(anvil_binary: Path) -> None:

@@ -239,7 +239,11 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
 
         def stored(address):
             with GuardContext(home).book() as store:
-                return next(store.order(one) for one in store.wards() if one.owner == raw(address))
+                return next(
+                    store.order(one)
+                    for one in store.guarded_accounts()
+                    if one.owner == raw(address)
+                )
 
         def hardware(typed):
             message = encode_typed_data(full_message=typed)

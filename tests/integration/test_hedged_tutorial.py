@@ -81,9 +81,9 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     await trio.sleep(0.2)
                     matched = max(await stage.sizes()) < size and await stage.delta() <= basis.BAND
 
-        cash = await stage.town.usdc.call("balanceOf", stage.town.shop.people[basis.GUARDED])
+        cash = await stage.lending.usdc.call("balanceOf", stage.lending.shop.people[basis.GUARDED])
         assert lines.pop(0) == "keeper run"
-        await stage.town.price(2_195)
+        await stage.lending.price(2_195)
         with stage.lock:
             stage.exchange.set_mark("ETH", Decimal(2_195))
         nursery = await stack.enter_async_context(trio.open_nursery())
@@ -97,9 +97,9 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     short = -stage.exchange.traders[trader].positions["ETH"].size
                     stage.exchange.deleverage(trader, "ETH", short - left)
                 await matched_below(left + 0.1)
-            owner = stage.town.shop.people[basis.GUARDED]
-            assert await stage.town.aave.health(owner) == 2**256 - 1
-            proceeds = await stage.town.usdc.call("balanceOf", owner) - cash
+            owner = stage.lending.shop.people[basis.GUARDED]
+            assert await stage.lending.aave.health(owner) == 2**256 - 1
+            proceeds = await stage.lending.usdc.call("balanceOf", owner) - cash
             assert proceeds / 10**6 == pytest.approx(9 * 2_195 - basis.DEBT, abs=400)
             page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
             assert len(page.json()["portfolio"]["accounts"]) == 2

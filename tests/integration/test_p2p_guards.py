@@ -50,7 +50,7 @@ from p2p.transport.host import Libp2pNetwork, _close
 from p2p.transport.noise_io import Socket
 from p2p.transport.yamux import STREAMS_INBOUND, Muxer
 from tests.support.p2p_attacker import MESHSUB, Attacker, prefixed, rpc
-from tests.support.p2p_contract import PATIENCE_S, eventually, gossiping, id_of, ids, seed_of, take
+from tests.support.p2p_contract import TIMEOUT_S, eventually, gossiping, id_of, ids, seed_of, take
 from tests.support.p2p_ports import free_ports
 from tests.support.p2p_stock import attacked, stock
 from tests.support.waiting import fail_after
@@ -357,7 +357,7 @@ async def test_5_strangers_give_way_before_keepers() -> None:
 async def test_5_a_port_is_taken_once() -> None:
     async with ours() as (network, _):
         again = Libp2pNetwork(seed_of(1), network.addresses[0])
-        with pytest.raises(LocalError, match="in use"), fail_after(PATIENCE_S):
+        with pytest.raises(LocalError, match="in use"), fail_after(TIMEOUT_S):
             await again.run()
 
 
@@ -613,7 +613,7 @@ async def test_13_nobody_is_dialled_because_a_stranger_says_so() -> None:
         assert not dialled.is_set()
         async with stock() as (host, address, _), attacked(address) as attacker:
             await hears_of(attacker, where)
-            with fail_after(PATIENCE_S):
+            with fail_after(TIMEOUT_S):
                 await dialled.wait()
             assert ID(attacker.me) in host.get_peerstore().peer_ids(), "and will dial it too"
         nursery.cancel_scope.cancel()

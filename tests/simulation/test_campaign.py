@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.chain.bitcoin.ledger import CoinLedger
+from keeper.chain.bitcoin.ledger import BitcoinLedger
 from keeper.devnet.litecoind import COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_chains import HOUR
@@ -61,7 +61,7 @@ def test_seed_15_coin_deposits_above_the_limit_of_one_block_count_as_they_mature
 
 @pytest.mark.parametrize("matured", [0, 1_000 * COIN], ids=["late", "early"])
 def test_control_a_coin_deposit_that_matures_at_the_wrong_time_is_found(monkeypatch, matured):
-    monkeypatch.setattr(CoinLedger, "_matured", lambda *_: matured)
+    monkeypatch.setattr(BitcoinLedger, "_matured", lambda *_: matured)
     run = Campaign(1, attacks=["coins"])
     run.coins.deposits.append((run.id("kai"), 200 * COIN))
     with pytest.raises(Violation, match=r"^ownership"):

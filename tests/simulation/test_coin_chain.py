@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from keeper.chain.bitcoin import daemons
-from keeper.chain.bitcoin.client import CoinChain, table_at
-from keeper.chain.bitcoin.transactions import CoinOutput, Transaction
+from keeper.chain.bitcoin.client import BitcoinChain, table_at
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
 from keeper.chain.bitcoin.vault import home
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
@@ -31,7 +31,7 @@ T0 = 1296688602
 
 def deposit(number: int, value: int = COIN) -> Transaction:
     at = home(NETWORK, GROUP.x_only, ACCOUNT, OWNER)
-    return Transaction((stranger(number),), (CoinOutput(value, at.locking),))
+    return Transaction((stranger(number),), (BitcoinOutput(value, at.locking),))
 
 
 @pytest.fixture
@@ -50,11 +50,11 @@ def hub() -> Hub:
     return made
 
 
-def chain(urls: list[str], hub: Hub, store: Store | None = None) -> CoinChain:
-    return CoinChain(SPEC, urls, store or Store(":memory:"), hub, HUB)  # type: ignore[arg-type]
+def chain(urls: list[str], hub: Hub, store: Store | None = None) -> BitcoinChain:
+    return BitcoinChain(SPEC, urls, store or Store(":memory:"), hub, HUB)  # type: ignore[arg-type]
 
 
-async def held(port: CoinChain) -> int:
+async def held(port: BitcoinChain) -> int:
     """Return the vault's total balance at the finalized block."""
     final = await port.head(Level.FINAL)
     await port.history([], 0, final.ref)

@@ -12,7 +12,7 @@ import pytest
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
 from keeper.chain.bitcoin.ledger import (
-    CoinLedger,
+    BitcoinLedger,
     HubEvent,
     NewKey,
     NewOwner,
@@ -21,7 +21,7 @@ from keeper.chain.bitcoin.ledger import (
 )
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import spends
-from keeper.chain.bitcoin.transactions import CoinOutput, Transaction
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
 from keeper.chain.bitcoin.vault import home
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import IndexedLog, Table, first_table
@@ -69,7 +69,7 @@ class Coins:
     def __init__(self) -> None:
         self.id, self.number, self.rate = CHAIN, 1, 1_000
         self.network = NETWORKS[LEDGER]
-        self.ledger = CoinLedger(self.network, VAULT, TOKEN, SPEC.finality_depth)
+        self.ledger = BitcoinLedger(self.network, VAULT, TOKEN, SPEC.finality_depth)
         self.table: Table = first_table(folds=True)
         self.heads: dict[int, tuple[bytes, Table]] = {}
         self.asked: list[HubEvent] = []
@@ -114,7 +114,7 @@ class CoinWorld(World):
     def pay_in(self, value: int, key: int = 0) -> None:
         at = home(self.coins.network, KEYS[key], ALICE, OWNERS[0]).locking
         self.coins.waiting.append(
-            Transaction((stranger(self.coins.number),), (CoinOutput(value, at),))
+            Transaction((stranger(self.coins.number),), (BitcoinOutput(value, at),))
         )
 
     def views(self, count: int = 1) -> list[Decision]:

@@ -33,7 +33,7 @@ FUSED = bytes.fromhex("fe" * 20)
 
 
 def fused(frame: CallFrame) -> bytes:
-    if frame.world.storage.get((FUSED, 1)):
+    if frame.state.storage.get((FUSED, 1)):
         raise Reverted
     return b""
 
@@ -48,7 +48,7 @@ class Rig:
         """Let every sender poll the current chain state twice."""
         for _ in range(2):
             self.executor.poke(CHAIN)
-            for lane in list(self.executor._lanes.values()):
+            for lane in list(self.executor._workers.values()):
                 rounds = lane.rounds
                 while lane.rounds < rounds + 1:
                     self.executor.poke(CHAIN)
@@ -157,7 +157,7 @@ def fused_now() -> bytes:
 async def test_a_fee_cap_in_dollars_follows_the_gas_token_price() -> None:
     """A fixed cap of 0.05 tokens would pay for nothing if the token is worth 20 cents."""
     async with rig() as at, trio.open_nursery() as nursery:
-        at.executor._coin_price = lambda _: 20_000_000
+        at.executor._native_price = lambda _: 20_000_000
         wanted = intent(17, fee_cap=Wei(1), cap_usd=3)
         nursery.start_soon(at.executor.submit, wanted)
         while at.state(wanted) is not TaskState.SENT:
@@ -497,8 +497,8 @@ async def test_a_reported_base_fee_below_the_head_blocks_is_ignored(monkeypatch)
 def gate(frame: CallFrame) -> bytes:
     """Accepts b"use" only after b"approve"."""
     if frame.call.data == b"approve":
-        frame.world.storage[FUSED, 2] = 1
-    elif not frame.world.storage.get((FUSED, 2)):
+        frame.state.storage[FUSED, 2] = 1
+    elif not frame.state.storage.get((FUSED, 2)):
         raise Reverted
     return b""
 
@@ -514,7 +514,7 @@ async def test_dependent_calls_are_sent_together_and_mined_in_one_block() -> Non
         await at.block(4)
         first, second = await at.executor.submit_together(pair)
         assert (first.succeeded, second.succeeded, first.block) == (True, True, second.block)
-        assert at.executor._lanes[CHAIN, SenderRole.URGENT].hints == {}
+        assert at.executor._workers[CHAIN, SenderRole.URGENT].hints == {}
 
 
 async def test_a_dependent_call_is_not_sent_without_its_predecessor() -> None:

@@ -50,7 +50,7 @@ ME = Signer(SECRET).address
 USD = 10**6
 FLOOR = 300 * USD
 WIDE = RoutingLimits(transfer_usd=10_000, window_usd=50_000)
-PATIENT = {lane: Schedule(patience=10_000) for lane in SenderRole}
+PATIENT = {lane: Schedule(replace_after=10_000) for lane in SenderRole}
 VIEW = api.MarketView(
     view=1, now_ms=1_000, seed=1, prices=(api.Price(USDC, 10**8, 6, 0),),
     gas=(api.Gas(HOME, 10**9, 2_000 * 10**8), api.Gas(AWAY, 10**9, 2_000 * 10**8)),
@@ -147,7 +147,7 @@ class Node:
         """Run the executor until nothing more can happen before the next block."""
         with trio.fail_after(20):
             while not self.quiet():
-                for lane in self.executor._lanes.values():
+                for lane in self.executor._workers.values():
                     lane.wake.set()
                 await trio.lowlevel.checkpoint()
 

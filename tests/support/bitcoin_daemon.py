@@ -8,7 +8,7 @@ from keeper.chain.bitcoin.blocks import root_of
 from keeper.chain.bitcoin.encoding import compact
 from keeper.chain.bitcoin.headers import BitcoinHeader, target_of
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from keeper.chain.rpc import Request, RpcError
 
 NETWORK = NETWORKS["bitcoin-regtest"]
@@ -23,7 +23,7 @@ FIRST = Transaction(
         ),
     ),
     (
-        CoinOutput(
+        BitcoinOutput(
             50 * 10**8,
             bytes.fromhex(
                 "4104678afdb0fe5548271967f1a67130b7105cd6a828e03909a67962e0ea1f61deb649f6bc3f4cef38c4"
@@ -60,7 +60,7 @@ class FakeDaemon:
         height, (last, _) = len(self.blocks), self.blocks[-1]
         coinbase = Transaction(
             (Input(Outpoint(bytes(32), 0xFFFFFFFF), 0, compact(height) + bytes([self.seed, 1])),),
-            (CoinOutput(NETWORK.subsidy(height) + 1_000, b"\x51"),),
+            (BitcoinOutput(NETWORK.subsidy(height) + 1_000, b"\x51"),),
         )
         whole = (coinbase, *transactions)
         root = root_of([one.txid for one in whole])

@@ -12,10 +12,17 @@ from types import SimpleNamespace
 from typing import cast
 
 from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
-from keeper.chain.bitcoin.ledger import Coin, CoinLedger, HubEvent, NewKey, NewOwner, decode_coins
+from keeper.chain.bitcoin.ledger import (
+    BitcoinLedger,
+    Coin,
+    HubEvent,
+    NewKey,
+    NewOwner,
+    decode_coins,
+)
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
-from keeper.chain.bitcoin.payments import CoinPayment, Spend, spends
-from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
+from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import VaultAddress, home
 from keeper.chain.index.table import IndexedLog, first_table
 from keeper.common.units import ChainId
@@ -23,7 +30,7 @@ from keeper.contracts.records.events import LEAF_USED
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.decisions import Context, CutBlock, Decision
-from keeper.snapshot.settlement.bitcoin import CoinRule, payments_of
+from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
 from tests.support.coins import LTC
 from tests.support.frost import deal
 
@@ -59,7 +66,7 @@ class CoinWorld:
         tokens = (LTC,)
         self.spec = ChainSpec(CHAIN, (("Vault", VAULT),), tokens, ledger=self.name)
         self.net = NetworkSpec(bytes(32), 0, 500, ChainId(1), (self.spec,))
-        self.ledger = CoinLedger(self.network, VAULT, LTC.address, self.depth)
+        self.ledger = BitcoinLedger(self.network, VAULT, LTC.address, self.depth)
         self.table = first_table(folds=True)
         asked = [NewOwner(*pair) for pair in zip(ACCOUNTS, OWNERS, strict=True)]
         self.block(asked=[NewKey(1, KEYS[0]), *asked])
@@ -80,7 +87,7 @@ class CoinWorld:
     def pay(self, *outputs: tuple[int, int], committee: int = 0) -> Transaction:
         """Return a third party's payment of (account, amount) pairs."""
         self.paid += 1
-        made = [CoinOutput(value, self.home(who, committee).locking) for who, value in outputs]
+        made = [BitcoinOutput(value, self.home(who, committee).locking) for who, value in outputs]
         return Transaction((stranger(self.paid),), tuple(made))
 
     def block(
@@ -111,7 +118,7 @@ class CoinWorld:
         self.decisions.append(made)
         return made
 
-    def view(self) -> tuple[CoinPayment, ...]:
+    def view(self) -> tuple[BitcoinPayment, ...]:
         """Run a view on the unpaid decisions, and return the payments in flight."""
         self.decisions = [
             one for one in self.decisions if self.table.get(VAULT, LEAF_USED, one.leaf) is None
@@ -123,9 +130,9 @@ class CoinWorld:
             cut={CHAIN: CutBlock(CHAIN, self.height, b"", b"", self.time)},
             seen_chains=lambda: [(self.spec, self.table)],
         )
-        self.state, made = CoinRule().derive(cast(Context, context), self.state)
+        self.state, made = BitcoinRule().derive(cast(Context, context), self.state)
         assert made == ()
         return payments_of(self.state).get(CHAIN, ())
 
-    def spends(self, payment: CoinPayment) -> tuple[Spend, ...]:
+    def spends(self, payment: BitcoinPayment) -> tuple[Spend, ...]:
         return spends(self.network, payment)

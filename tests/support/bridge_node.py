@@ -94,11 +94,11 @@ def executor_of(store: Store, chains: dict[ChainId, Chain], key: bytes) -> Execu
     return Executor(TransactionLedger(store), chains, Mode.LIVE, lanes, poll_s=0.02)
 
 
-async def serve(network: Libp2pNetwork, couriers: BridgeRelayers) -> None:
+async def serve(network: Libp2pNetwork, bridge_relayers: BridgeRelayers) -> None:
     while True:
         item = await network.inbox.receive()
         if item.protocol == Topic.MESSAGES:
-            network.report(item.peer, couriers.take(item.peer, item.frame))
+            network.report(item.peer, bridge_relayers.take(item.peer, item.frame))
 
 
 async def fund(world: Bridged, account: bytes) -> None:
@@ -115,16 +115,16 @@ async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nurser
     store = Store(":memory:")
     chains: dict[ChainId, Chain] = {chain: site.chain for chain, site in world.sites.items()}
     executor = executor_of(store, chains, KEYS[me])
-    couriers = couriers_of(world, executor, network, KEYS[me])
+    bridge_relayers = couriers_of(world, executor, network, KEYS[me])
 
     async def work() -> None:
         with closing(store):  # closed only after its last user
             async with trio.open_nursery() as own:
-                for run in (executor.run, couriers.run):
+                for run in (executor.run, bridge_relayers.run):
                     own.start_soon(run)
 
     nursery.start_soon(work)
-    nursery.start_soon(serve, network, couriers)
+    nursery.start_soon(serve, network, bridge_relayers)
     account = lane_address(KEYS[me], SenderRole.SETTLEMENT)
     await fund(world, account)
     return account

@@ -18,12 +18,12 @@ async def running(
 ) -> AsyncIterator[list[bytes]]:
     """Run a relayer for each key except the silent ones. Yields all published frames."""
     said: list[bytes] = []
-    couriers: dict[int, BridgeRelayer] = {}
+    bridge_relayers: dict[int, BridgeRelayer] = {}
 
     def voice(me: int) -> Callable[[bytes], None]:
         def say(frame: bytes) -> None:
             said.append(frame)
-            for place, other in couriers.items():
+            for place, other in bridge_relayers.items():
                 if place != me:
                     other.take(frame)
 
@@ -40,11 +40,11 @@ async def running(
     for me, key in enumerate(keys):
         if me not in silent:
             origins = origins_of([bridge], key)
-            couriers[me] = BridgeRelayer(
-                origins, chains, voice(me), purse(me), patience_s=0.2, poll_s=0.02
+            bridge_relayers[me] = BridgeRelayer(
+                origins, chains, voice(me), purse(me), turn_s=0.2, poll_s=0.02
             )
     async with trio.open_nursery() as nursery:
-        for courier in couriers.values():
+        for courier in bridge_relayers.values():
             nursery.start_soon(courier.run)
         yield said
         nursery.cancel_scope.cancel()

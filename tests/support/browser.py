@@ -22,7 +22,7 @@ FLAGS = [
     "--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync",
     "--disable-background-networking", "--disable-component-update",
 ]  # fmt: skip
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class Browser:
@@ -70,12 +70,12 @@ class Browser:
 
     def wait(self, script: str, *arguments: Any) -> Any:
         """Poll a JavaScript expression and return its first truthy result."""
-        end = time.monotonic() + patient(PATIENCE_S)
+        end = time.monotonic() + patient(TIMEOUT_S)
         while time.monotonic() < end:
             found = self.run(script, *arguments)
             if found:
                 return found
-        raise AssertionError(f"not true in {PATIENCE_S:g} s: {script}")
+        raise AssertionError(f"not true in {TIMEOUT_S:g} s: {script}")
 
     def picture(self, path: Path) -> None:
         """Write a picture of the whole page."""
@@ -85,7 +85,7 @@ class Browser:
 
 def _when_up(ask: Callable[[], Any]) -> Any:
     """Return the first answer; the driver takes a moment to listen."""
-    end = time.monotonic() + patient(PATIENCE_S)
+    end = time.monotonic() + patient(TIMEOUT_S)
     while True:
         try:
             return ask()

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from keeper.chain.bitcoin.ledger import (
     COINS,
-    CoinLedger,
+    BitcoinLedger,
     HubEvent,
     NewKey,
     NewOwner,
@@ -14,7 +14,7 @@ from keeper.chain.bitcoin.ledger import (
 )
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import spends
-from keeper.chain.bitcoin.transactions import CoinOutput, Transaction
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
 from keeper.chain.bitcoin.vault import home
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
@@ -43,7 +43,7 @@ class Coins:
     def __init__(self, run: "Campaign") -> None:
         self.run, self.spec = run, ledger_spec()
         self.network, self.token = NETWORKS[self.spec.ledger], self.spec.tokens[0].address
-        self.ledger = CoinLedger(
+        self.ledger = BitcoinLedger(
             self.network, self.spec.vault, self.token, self.spec.finality_depth
         )
         self.table: Table = FOLDING
@@ -81,7 +81,9 @@ class Coins:
             for account, value in self.deposits:
                 self.nonce += 1
                 to = home(self.network, self.ledger.keys[-1], account, self.ledger.owners[account])
-                mined.append(Transaction((stranger(self.nonce),), (CoinOutput(value, to.locking),)))
+                mined.append(
+                    Transaction((stranger(self.nonce),), (BitcoinOutput(value, to.locking),))
+                )
                 self.deposited.setdefault(self.height, Counter())[account] += value
             self.deposits = []
         block = [(transaction.txid, transaction) for transaction in mined]

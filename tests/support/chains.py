@@ -34,7 +34,7 @@ def echo(frame: CallFrame) -> bytes:
     if not data:
         raise Reverted
     word = data[:32].ljust(32, b"\0")
-    frame.world.storage[frame.address, 0] = int.from_bytes(word, "big")
+    frame.state.storage[frame.address, 0] = int.from_bytes(word, "big")
     frame.logs.append((frame.address, (word,), data))
     return data
 

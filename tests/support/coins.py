@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.bitcoin.payments import Spend
 from keeper.chain.bitcoin.transactions import Transaction
@@ -96,9 +96,9 @@ class Hub:
         return last.number, tuple(found)
 
 
-def chain_of(url: str, hub: Hub, store: Store | None = None) -> CoinChain:
+def chain_of(url: str, hub: Hub, store: Store | None = None) -> BitcoinChain:
     """Return the ledger as a keeper sees it."""
-    return CoinChain(COINS, [url], store or Store(":memory:"), hub, HUB)  # type: ignore[arg-type]
+    return BitcoinChain(COINS, [url], store or Store(":memory:"), hub, HUB)  # type: ignore[arg-type]
 
 
 def signed(spend: Spend, shares: dict[Identifier, KeyShare]) -> Transaction:

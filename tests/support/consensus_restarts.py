@@ -14,7 +14,7 @@ LINKS = {
 }
 """Milliseconds → seconds that a message takes."""
 TIMING = Timing(0.0, tick_s=0.5, bound_s=0.15, grace_s=0.05, skip_s=3.0, heartbeat_s=1.0)
-AWAY_S, PATIENCE_S = 3.0, 60.0
+AWAY_S, TIMEOUT_S = 3.0, 60.0
 
 
 class Forgetful(ToyApplication):
@@ -58,6 +58,6 @@ def goes_on(
     def are_on() -> bool:
         return all(max(one.finals, default=0) > reached for one in cluster.keepers)
 
-    cluster.run(cluster.now + PATIENCE_S, are_on)
+    cluster.run(cluster.now + TIMEOUT_S, are_on)
     assert cluster.is_safe()
     return are_on()

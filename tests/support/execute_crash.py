@@ -28,7 +28,7 @@ from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
 
 CHAIN = ChainId(31501)
 KEY = mnemonic_key(0)
-PATIENT = Schedule(patience=10_000)
+PATIENT = Schedule(replace_after=10_000)
 """Blocks come as fast as they can: on a busy machine every other step would be an outbidding."""
 
 

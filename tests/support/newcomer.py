@@ -66,9 +66,11 @@ class Newcomer:
                 assert keeper.process.poll() is None, (keeper.home / "keeper.log").read_text()
                 await self.made.shop.anvil.mine()
                 await trio.sleep(0.2)
-                desks: list[dict[str, Any]] = (await keeper.status() or {}).get("desks") or [{}]
-                if desks[0].get("acts"):
-                    return desks[0]
+                venue_statuses: list[dict[str, Any]] = (await keeper.status() or {}).get(
+                    "desks"
+                ) or [{}]
+                if venue_statuses[0].get("acts"):
+                    return venue_statuses[0]
         finally:
             await keeper.stop()
 

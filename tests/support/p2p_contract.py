@@ -21,7 +21,7 @@ from p2p.scoring import PeerStanding, Reject
 from tests.support.waiting import fail_after
 
 POLL_S = 0.01
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 """A generous timeout for a loaded machine. Only a failing test waits this long."""
 PROBE = b"does gossip reach you?"
 
@@ -41,7 +41,7 @@ def ids(*indices: int) -> frozenset[bytes]:
     return frozenset(id_of(index) for index in indices)
 
 
-async def eventually(fact: Callable[[], Any], within: float = PATIENCE_S) -> None:
+async def eventually(fact: Callable[[], Any], within: float = TIMEOUT_S) -> None:
     """Return once `fact()` holds.
 
     Raises:
@@ -82,7 +82,7 @@ class Cluster:
             with scope:
                 await node.run(task_status=task_status)
 
-        with fail_after(PATIENCE_S):
+        with fail_after(TIMEOUT_S):
             await self.nursery.start(run)
         self.scopes[index], self.nodes[index] = scope, node
         return node
@@ -97,7 +97,7 @@ class Cluster:
         await self.meshed(*range(size))
         return nodes
 
-    async def meshed(self, *indices: int, within: float = PATIENCE_S) -> None:
+    async def meshed(self, *indices: int, within: float = TIMEOUT_S) -> None:
         """Wait until these nodes are linked with each other."""
         pairs = [(i, j) for i in indices for j in indices if i != j]
         await eventually(
@@ -110,7 +110,7 @@ class Cluster:
         del self.nodes[index]
 
 
-async def take(node: Node, count: int, within: float = PATIENCE_S) -> list[Inbound]:
+async def take(node: Node, count: int, within: float = TIMEOUT_S) -> list[Inbound]:
     """Return the next frames of a node's inbox."""
     items: list[Inbound] = []
     with trio.move_on_after(patient(within)):
@@ -133,7 +133,7 @@ def empty(node: Node) -> bool:
 async def gossiping(source: Network, *sinks: Network) -> None:
     """Wait until one node's gossip reaches the others; meshes form at a heartbeat."""
     waiting = list(sinks)
-    with fail_after(PATIENCE_S):
+    with fail_after(TIMEOUT_S):
         while waiting:
             source.publish(Topic.SEALS, PROBE)
             await trio.sleep(0.1)
@@ -183,7 +183,7 @@ async def publish_reaches_everybody_once_but_not_us(cluster: Cluster) -> None:
 
 async def request_is_answered_or_refused(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
-    with pytest.raises(RemoteFault) as refused, fail_after(PATIENCE_S):
+    with pytest.raises(RemoteFault) as refused, fail_after(TIMEOUT_S):
         await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"nobody serves this")
     assert refused.value.reason is Reason.REFUSED
 
@@ -193,14 +193,14 @@ async def request_is_answered_or_refused(cluster: Cluster) -> None:
 
     nodes[1].serve(StreamProtocol.SYNC, later)
     nodes[1].serve(StreamProtocol.NEED, lambda _peer, frame: frame * 1000)
-    with fail_after(PATIENCE_S):
+    with fail_after(TIMEOUT_S):
         assert await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"?") == id_of(0) + b"?"
         assert len(await nodes[0].request(id_of(1), StreamProtocol.NEED, b"x" * 1000)) == 1_000_000
 
 
 async def request_to_nobody_is_unreachable(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
-    with pytest.raises(RemoteFault) as gone, fail_after(PATIENCE_S):
+    with pytest.raises(RemoteFault) as gone, fail_after(TIMEOUT_S):
         await nodes[0].request(id_of(5), StreamProtocol.SYNC, b"")
     assert gone.value.reason is Reason.UNREACHABLE
 
@@ -208,7 +208,7 @@ async def request_to_nobody_is_unreachable(cluster: Cluster) -> None:
 async def request_of_too_many_bytes_costs_the_asker(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
     nodes[1].serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
-    with pytest.raises(RemoteFault), fail_after(PATIENCE_S):
+    with pytest.raises(RemoteFault), fail_after(TIMEOUT_S):
         await nodes[0].request(id_of(1), StreamProtocol.SYNC, bytes(65 * 1024))
     await eventually(lambda: Reason.OVERSIZE in dict(nodes[1].gate.scores.drops(id_of(0))))
 
@@ -237,7 +237,7 @@ async def a_fault_in_a_handler_is_the_askers(cluster: Cluster) -> None:
         raise RemoteFault(peer.hex(), Reason.MALFORMED)
 
     nodes[1].serve(StreamProtocol.SYNC, handler)
-    with pytest.raises(RemoteFault), fail_after(PATIENCE_S):
+    with pytest.raises(RemoteFault), fail_after(TIMEOUT_S):
         await nodes[0].request(id_of(1), StreamProtocol.SYNC, b"?")
     await eventually(lambda: nodes[1].gate.scores.drops(id_of(0)) == ((Reason.MALFORMED, 1),))
 
@@ -265,7 +265,7 @@ async def a_stranger_may_follow_but_not_speak(cluster: Cluster) -> None:
     await eventually(lambda: cluster.linked(stranger, id_of(0)))
     await eventually(lambda: cluster.linked(stranger, id_of(1)))
     nodes[0].serve(StreamProtocol.SYNC, lambda _peer, _frame: b"history")
-    with fail_after(PATIENCE_S):
+    with fail_after(TIMEOUT_S):
         assert await stranger.request(id_of(0), StreamProtocol.SYNC, b"") == b"history"
     await gossiping(nodes[1], stranger)
     nodes[1].publish(Topic.CERTIFICATES, b"final")
@@ -296,7 +296,7 @@ async def who_has_not_heard_yet_is_not_punished(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
     nodes[0].allow(ids(0, 1), frozenset())
     gate, peer = nodes[0].gate, id_of(2)
-    with fail_after(PATIENCE_S):
+    with fail_after(TIMEOUT_S):
         while dict(gate.scores.drops(peer)).get(Reason.NOT_A_MEMBER, 0) < 6:
             nodes[2].publish(Topic.OBSERVATIONS, b"of a member that was")
             nodes[2].broadcast(b"a vote of a member that was")
@@ -334,7 +334,7 @@ async def a_member_that_floods_is_slowed_down_and_others_are_heard(cluster: Clus
     gate = nodes[2].gate
     nodes[1].send(id_of(2), b"honest")
     items: list[Inbound] = []
-    with fail_after(PATIENCE_S):
+    with fail_after(TIMEOUT_S):
         while not items or items[-1].peer != id_of(1):
             items.append(await nodes[2].inbox.receive())
     assert len(items) <= limits.frames_burst + 60

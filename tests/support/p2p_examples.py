@@ -38,7 +38,7 @@ def examples() -> dict[str, bytes]:
     )
     return {
         "Ping": frame(PING, bytes(7) + b"\x01"),
-        "Message on a link": frame(MESSAGE, bytes((Channel.AGREEMENT,)) + encode(Need(9))),
+        "Message on a link": frame(MESSAGE, bytes((Channel.CONSENSUS,)) + encode(Need(9))),
         "Observation": encode(seen),
         "Vote": encode(vote),
         "Certificate": encode(final),

@@ -24,7 +24,7 @@ from keeper.common.reasons import Reason
 from p2p.port import Role
 from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_contract import PATIENCE_S, id_of, seed_of
+from tests.support.p2p_contract import TIMEOUT_S, id_of, seed_of
 from tests.support.p2p_ports import free_ports
 from tests.support.p2p_victim import MEMBERS, PARTS, VICTIM
 
@@ -198,7 +198,7 @@ class Arena:
             async with attacker.running(), trio.open_nursery() as nursery:
                 nursery.start_soon(come_back)
                 await trio.sleep(seconds)
-                with trio.move_on_after(PATIENCE_S):
+                with trio.move_on_after(TIMEOUT_S):
                     while until and not await trio.to_thread.run_sync(  # noqa: ASYNC110
                         self._is_cut_off, attacker.me, until
                     ):

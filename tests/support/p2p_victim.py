@@ -32,7 +32,7 @@ from p2p.service import Channel, ConsensusService
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.consensus_cluster import ToyApplication
-from tests.support.p2p_contract import PATIENCE_S, id_of, seed_of
+from tests.support.p2p_contract import TIMEOUT_S, id_of, seed_of
 from tests.support.waiting import fail_after
 
 VICTIM, HONEST, TWIN = 0, 1, 2
@@ -148,7 +148,7 @@ class Honest:
             for peer in self.trips:
                 stamp = json.dumps([number, time.monotonic()]).encode()
                 self.network.send(peer, bytes((Channel.SEALING,)) + stamp)
-        with trio.move_on_after(PATIENCE_S):
+        with trio.move_on_after(TIMEOUT_S):
             while any(len(trips) < count for trips in self.trips.values()):  # noqa: ASYNC110
                 await trio.sleep(0.01)
         victim, twin = (sorted(self.trips[id_of(index)].values()) for index in (VICTIM, TWIN))

@@ -54,15 +54,15 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
     snapshot = replace(start, book=replace(start.book, prices=prices))
     costs = ExecutionCosts(spec, chains, settings.coins, ())
-    couriers = BridgeRelayers(cast(Any, parts), settings)
-    work = routing_of(cast(Any, parts), settings, setting, costs, dict, couriers.traffic)
+    bridge_relayers = BridgeRelayers(cast(Any, parts), settings)
+    work = routing_of(cast(Any, parts), settings, setting, costs, dict, bridge_relayers.traffic)
     assert work is not None
     work._pause_s = 0.1
     async with trio.open_nursery() as nursery:
         await nursery.start(peers.run)
-        for service in (executor.run, couriers.run, costs.run, work.run):
+        for service in (executor.run, bridge_relayers.run, costs.run, work.run):
             nursery.start_soon(service)
-        nursery.start_soon(serve, peers, couriers)
+        nursery.start_soon(serve, peers, bridge_relayers)
         view = 0
         while True:
             view += 1

@@ -68,7 +68,7 @@ class Keeper:
     signer: EcdsaSigner
     secret: bytes
     share: KeyShare
-    hearing: BidPool
+    bid_pool: BidPool
     bidder: Bidder
 
     @property
@@ -158,10 +158,10 @@ class TwoChains:
             for index in self.indexes.values():
                 funds = ["0x" + signer.address.hex(), COINS]
                 await index.anvil.rpc.call("anvil_setBalance", funds)
-            hearing = BidPool(self.network.id, 1, config, self._stake)
+            bid_pool = BidPool(self.network.id, 1, config, self._stake)
             bidder = Bidder(self.network.id, 1, config, signer.address, self.parameters)
             share = shares[Identifier(number + 1)]
-            self.keepers.append(Keeper(signer, secret, share, hearing, bidder))
+            self.keepers.append(Keeper(signer, secret, share, bid_pool, bidder))
             join = encode_call("Bonds", "join", keccak(signer.address)[:20], b"peer")
             await self.send(HUB, secret, BatchCall(self.contract(HUB, "Bonds"), join, BOND))
         await install_committee(
@@ -280,11 +280,11 @@ class TwoChains:
         self, keeper: Keeper, heads: tuple[SeenHead, ...], stamp: int
     ) -> SignedObservation:
         if self.view_number > 1:
-            keeper.hearing.advance(self.view_number - 1, self.competition)
+            keeper.bid_pool.advance(self.view_number - 1, self.competition)
         prices = tuple(SeenPrice(m, price, stamp) for m, price in sorted(self.prices.items()))
         lie = self.lies.get(keeper.address)
         seen = heads if lie is None else tuple(lie(head) for head in heads)
-        body = ObservationBody(self.tick, seen, prices, *keeper.hearing.seen())
+        body = ObservationBody(self.tick, seen, prices, *keeper.bid_pool.seen())
         return sign_observation(
             self.committee, keeper.signer, self.tick, body.roots(), observation.encode(body)
         )
@@ -340,7 +340,7 @@ class TwoChains:
 
     def _gossip(self, frame: bytes) -> None:
         for keeper in self.keepers:
-            assert keeper.hearing.take(frame) is None
+            assert keeper.bid_pool.take(frame) is None
         if frame[:1] == REVEAL:
             for application in self.applications:
                 application.offer(frame[1:])

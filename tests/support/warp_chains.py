@@ -51,15 +51,15 @@ def _slot(*parts: bytes) -> int:
 
 def _add(frame: CallFrame, token: bytes, owner: bytes, amount: int) -> None:
     place = token, _slot(b"balance", owner)
-    left = frame.world.storage.get(place, 0) + amount
+    left = frame.state.storage.get(place, 0) + amount
     if left < 0:
         raise Reverted(b"balance")
-    frame.world.storage[place] = left
+    frame.state.storage[place] = left
 
 
 def _token(frame: CallFrame) -> bytes | None:
     """Answer as an ERC-20 of the called address."""
-    call, storage = frame.call, frame.world.storage
+    call, storage = frame.call, frame.state.storage
     selector, body = call.data[:4], call.data[4:]
     if selector == _selector("balanceOf(address)"):
         return storage.get((frame.address, _slot(b"balance", body[12:32])), 0).to_bytes(32, "big")
@@ -108,14 +108,14 @@ class WarpWorld:
 
     def fund(self, chain: ChainId, owner: bytes, amount: int, coin: int = ETHER) -> None:
         """Give tokens and coin at the present head."""
-        end, world = ENDS[chain], self.chains[chain]._blocks[-1].world
+        end, world = ENDS[chain], self.chains[chain]._blocks[-1].state
         place = end.token or end.router, _slot(b"balance", owner)
         world.storage[place] = world.storage.get(place, 0) + amount
         world.balances[owner] = world.balances.get(owner, 0) + coin
 
     def held(self, chain: ChainId, owner: bytes) -> int:
         """Return the tokens of an owner at the newest block."""
-        end, world = ENDS[chain], self.chains[chain]._blocks[-1].world
+        end, world = ENDS[chain], self.chains[chain]._blocks[-1].state
         return world.storage.get((end.token or end.router, _slot(b"balance", owner)), 0)
 
     def mine(self, blocks: int = 1) -> None:
@@ -152,7 +152,7 @@ class WarpWorld:
     def _transfer(
         self, end: End, frame: CallFrame, to: int, recipient: bytes, amount: int
     ) -> bytes:
-        call, storage = frame.call, frame.world.storage
+        call, storage = frame.call, frame.state.storage
         if call.value < COIN:
             raise Reverted(b"fee")
         if end.token:
@@ -181,7 +181,7 @@ class WarpWorld:
             if selector == _selector("recipientIsm(address)"):
                 return word(end.ism)
             if selector == _selector("delivered(bytes32)"):
-                done = frame.world.storage.get((end.mailbox, _slot(b"done", body[:32])), 0)
+                done = frame.state.storage.get((end.mailbox, _slot(b"done", body[:32])), 0)
                 return done.to_bytes(32, "big")
             if selector == _selector("process(bytes,bytes)"):
                 _, raw = decode(["bytes", "bytes"], body)
@@ -193,9 +193,9 @@ class WarpWorld:
     def _process(self, end: End, frame: CallFrame, raw: bytes) -> None:
         message = decode_hyperlane(raw)
         place = end.mailbox, _slot(b"done", message.id)
-        if frame.world.storage.get(place):
+        if frame.state.storage.get(place):
             raise Reverted(b"delivered")
-        frame.world.storage[place] = 1
+        frame.state.storage[place] = 1
         recipient, amount = message.body[12:32], int.from_bytes(message.body[32:64], "big")
         frame.logs.append((end.mailbox, (PROCESSED, message.id), b""))
         if not self.unpaid:

@@ -10,7 +10,7 @@ from keeper.chain.bitcoin.blocks import read_block
 from keeper.chain.bitcoin.encoding import Reader, address, compact, locking_script
 from keeper.chain.bitcoin.headers import BitcoinHeader, bits_of, retarget
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.transactions import CoinOutput, read_transaction
+from keeper.chain.bitcoin.transactions import BitcoinOutput, read_transaction
 from keeper.chain.bitcoin.vault import leaf_hash, tap_tweak
 from p2p.frost.group import SECP256K1_GROUP
 from p2p.frost.suite import TR
@@ -45,7 +45,7 @@ def test_taproot_sighashes() -> None:
     (case,) = vectors()["keyPathSpending"]
     transaction, *_ = read_transaction(Reader(bytes.fromhex(case["given"]["rawUnsignedTx"])))
     spent = [
-        CoinOutput(one["amountSats"], bytes.fromhex(one["scriptPubKey"]))
+        BitcoinOutput(one["amountSats"], bytes.fromhex(one["scriptPubKey"]))
         for one in case["given"]["utxosSpent"]
     ]
     made = transaction.sighashes(spent)

@@ -106,7 +106,7 @@ class Across(Ends[AcrossEnd]):
     ) -> None:
         super().__init__(asset, ends, verifier, timing, security)
         self._fee = fee_fixed, fee_ppm
-        self._patience, self._api = patience_s, api or fees.AcrossApi()
+        self._fill_window_s, self._api = patience_s, api or fees.AcrossApi()
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the SpokePool on the origin."""
@@ -140,7 +140,7 @@ class Across(Ends[AcrossEnd]):
         unwraps, fault = wrapped == word(there.token), ""
         if no_deposits or no_fills:
             fault = "deposits are paused" if no_deposits else "fills are paused"
-        elif self._patience > longest:
+        elif self._fill_window_s > longest:
             fault = f"the pool takes deadlines of at most {longest} s"
         elif unwraps and not there.handler:
             fault = (
@@ -208,7 +208,7 @@ class Across(Ends[AcrossEnd]):
         allow = calldata("approve(address,uint256)", here.pool, amount)
         deposit = calldata(
             _DEPOSIT, word(sender), word(recipient), word(here.token), word(there.token), amount,
-            brings(terms, amount), there.chain, bytes(32), self._patience, 0, message,
+            brings(terms, amount), there.chain, bytes(32), self._fill_window_s, 0, message,
         )  # fmt: skip
         return BridgeCall(here.chain, here.token, allow), BridgeCall(here.chain, here.pool, deposit)
 

@@ -120,19 +120,19 @@ class Ccip(Ends[CcipEnd]):
                 answers(("uint256",), figures[0]),
                 answers(_POOL_FEE, figures[1]),
             )
-            room = min(_tokens(figures[2], 0), _tokens(figures[3], 1))
+            headroom = min(_tokens(figures[2], 0), _tokens(figures[3], 1))
             if there.lock_box:
-                room = min(room, answers(("uint256",), figures[5])[0])
+                headroom = min(headroom, answers(("uint256",), figures[5])[0])
             if bps >= BPS:
                 raise ValueError(f"a fee of {bps} basis points")
         except ValueError:
             return LaneTerms(
                 capacity=0, fault=fault or "its contracts do not say what they ask or take"
             )
-        if room > 0 and figures[4] != (1).to_bytes(32, "big"):
+        if headroom > 0 and figures[4] != (1).to_bytes(32, "big"):
             fault = fault or "its pool would not pay out"
         # the pool counts what is left after its fee, rounded up
-        capacity = min(room * BPS // (BPS - bps), UNBOUNDED)
+        capacity = min(headroom * BPS // (BPS - bps), UNBOUNDED)
         return LaneTerms(fee_ppm=bps * 100, value=value, capacity=capacity, fault=fault)
 
     def sends(

@@ -132,7 +132,7 @@ class Hyperlane(Ends[End]):
             )
             ppm = 0 if self.validators else _taken(replies[4])
             known = not self.validators or self._is_ours(replies[4])
-            room = answers(("uint256",), replies[5])[0] if there.token else UNBOUNDED
+            headroom = answers(("uint256",), replies[5])[0] if there.token else UNBOUNDED
             collateral = [end.token for end in (here, there) if end.token]
             held = [answers(("address",), reply)[0] for reply in replies[6 if there.token else 5 :]]
         except (ValueError, IndexError):
@@ -146,7 +146,7 @@ class Hyperlane(Ends[End]):
             fault = "another module checks its messages"
         elif not known:
             fault = "its multisig has other validators or another threshold"
-        return LaneTerms(fee_ppm=ppm, value=fee, capacity=room, fault=fault)
+        return LaneTerms(fee_ppm=ppm, value=fee, capacity=headroom, fault=fault)
 
     def _is_ours(self, reply: bytes) -> bool:
         validators, threshold = answers(("address[]", "uint8"), reply)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from keeper.chain.bitcoin.encoding import Reader, compact
 from keeper.chain.bitcoin.headers import BitcoinHeader
-from keeper.chain.bitcoin.networks import CoinNetwork, sha256d
+from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import Transaction, read_transaction
 
 MAX_TRANSACTIONS = 1 << 17
@@ -24,7 +24,7 @@ _HOGEX_OUTPUT, _HOGEX_FLAG_BYTES = bytes.fromhex("5820"), 3
 
 
 @dataclass(frozen=True, slots=True)
-class CoinBlock:
+class BitcoinBlock:
     """A header, its transactions with their ids (the coinbase first), and its virtual size."""
 
     header: BitcoinHeader
@@ -32,7 +32,9 @@ class CoinBlock:
     vsize: int
 
 
-def read_block(network: CoinNetwork, height: int, header: BitcoinHeader, raw: bytes) -> CoinBlock:
+def read_block(
+    network: BitcoinNetwork, height: int, header: BitcoinHeader, raw: bytes
+) -> BitcoinBlock:
     """Parse and verify the block of a proven header.
 
     Raises:
@@ -61,7 +63,7 @@ def read_block(network: CoinNetwork, height: int, header: BitcoinHeader, raw: by
     last = transactions[-1].outputs
     if network.mweb and count > 1 and last and last[0].locking.startswith(_HOGEX_OUTPUT):
         total += _HOGEX_FLAG_BYTES
-    return CoinBlock(
+    return BitcoinBlock(
         header, tuple(zip(ids, transactions, strict=True)), (3 * stripped + total) // 4
     )
 

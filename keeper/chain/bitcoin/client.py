@@ -14,13 +14,13 @@ from typing import NoReturn
 
 import trio
 
-from keeper.chain.bitcoin.blocks import CoinBlock
+from keeper.chain.bitcoin.blocks import BitcoinBlock
 from keeper.chain.bitcoin.daemons import STRIDE, Daemons, trusted_headers
 from keeper.chain.bitcoin.header_store import HeaderStore
 from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
 from keeper.chain.bitcoin.hub_events import HubEvents
-from keeper.chain.bitcoin.ledger import CoinLedger, Record
-from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork, sha256d
+from keeper.chain.bitcoin.ledger import BitcoinLedger, Record
+from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.scan import Scan
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.finality import DepthFinality
@@ -52,7 +52,7 @@ POLL_S = 1.0
 RETRY_S = 2.0
 
 
-def network_of(spec: ChainSpec) -> CoinNetwork:
+def network_of(spec: ChainSpec) -> BitcoinNetwork:
     """Return the consensus rules of a chain.
 
     Raises:
@@ -67,7 +67,7 @@ def network_of(spec: ChainSpec) -> CoinNetwork:
     return NETWORKS[spec.ledger]
 
 
-def new_ledger(spec: ChainSpec) -> CoinLedger:
+def new_ledger(spec: ChainSpec) -> BitcoinLedger:
     """Return the vault's state before the chain's first block.
 
     Raises:
@@ -79,7 +79,7 @@ def new_ledger(spec: ChainSpec) -> CoinLedger:
             f"the Bitcoin-family chain {spec.id} needs one vault and one token",
             where="the network descriptor",
         )
-    return CoinLedger(network_of(spec), vault, spec.tokens[0].address, spec.finality_depth)
+    return BitcoinLedger(network_of(spec), vault, spec.tokens[0].address, spec.finality_depth)
 
 
 def table_at(store: Store, spec: ChainSpec, height: int) -> Table:
@@ -91,7 +91,7 @@ def table_at(store: Store, spec: ChainSpec, height: int) -> Table:
     return table
 
 
-class CoinChain:
+class BitcoinChain:
     """One keeper's client of a Bitcoin-family chain.
 
     Args:
@@ -374,7 +374,7 @@ class CoinChain:
         self._refuse("its inputs have scripts")
 
 
-def _rate(network: CoinNetwork, height: int, block: CoinBlock) -> int:
+def _rate(network: BitcoinNetwork, height: int, block: BitcoinBlock) -> int:
     """Return a block's average fee rate, in base units per 1,000 virtual bytes."""
     earned = sum(output.value for output in block.transactions[0][1].outputs)
     return 1000 * max(0, earned - network.subsidy(height)) // block.vsize

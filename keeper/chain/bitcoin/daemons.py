@@ -13,9 +13,9 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.chain.bitcoin.blocks import CoinBlock, read_block
+from keeper.chain.bitcoin.blocks import BitcoinBlock, read_block
 from keeper.chain.bitcoin.headers import PERIOD, BitcoinHeader, Branch
-from keeper.chain.bitcoin.networks import CoinNetwork
+from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.http import HttpRpc
@@ -58,7 +58,7 @@ class Daemons:
 
     def __init__(
         self,
-        network: CoinNetwork,
+        network: BitcoinNetwork,
         urls: Sequence[str],
         trusted: tuple[int, Sequence[BitcoinHeader]] | None = None,
         clock: Callable[[], float] = time.time,
@@ -160,7 +160,7 @@ class Daemons:
         for header in self.branch.forget(height):
             self._heights.pop(header.id, None)
 
-    async def block(self, height: int) -> CoinBlock:
+    async def block(self, height: int) -> BitcoinBlock:
         """Return the verified block at a height of the current branch.
 
         Raises:
@@ -168,7 +168,7 @@ class Daemons:
         """
         header = self.branch.at(height)
 
-        async def fetch(rpc: Rpc) -> CoinBlock:
+        async def fetch(rpc: Rpc) -> BitcoinBlock:
             raw = _bytes(rpc, await rpc.call("getblock", [header.id[::-1].hex(), 0]))
             try:
                 return await trio.to_thread.run_sync(read_block, self.network, height, header, raw)
@@ -253,7 +253,7 @@ def checked_pin(height: int, pin: str) -> str:
 
 
 async def trusted_headers(
-    network: CoinNetwork, urls: Sequence[str], height: int, pin: str
+    network: BitcoinNetwork, urls: Sequence[str], height: int, pin: str
 ) -> tuple[int, list[BitcoinHeader]]:
     """Return the height of the pinned header's parent, and both headers.
 

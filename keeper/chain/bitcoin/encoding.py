@@ -3,7 +3,7 @@
 import hashlib
 from typing import Final
 
-from keeper.chain.bitcoin.networks import CoinNetwork
+from keeper.chain.bitcoin.networks import BitcoinNetwork
 
 _CHARS: Final = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 _GENERATORS: Final = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
@@ -108,7 +108,7 @@ def _head(prefix: str) -> list[int]:
     return [ord(c) >> 5 for c in prefix] + [0] + [ord(c) & 31 for c in prefix]
 
 
-def address(network: CoinNetwork, locking: bytes) -> str:
+def address(network: BitcoinNetwork, locking: bytes) -> str:
     """Return the address of a segwit locking script.
 
     Raises:
@@ -127,7 +127,7 @@ def address(network: CoinNetwork, locking: bytes) -> str:
     return network.prefix + "1" + "".join(_CHARS[digit] for digit in data)
 
 
-def locking_script(network: CoinNetwork, text: str) -> bytes:
+def locking_script(network: BitcoinNetwork, text: str) -> bytes:
     """Return the locking script of a segwit address.
 
     Raises:

@@ -14,7 +14,13 @@ from typing import Final
 from coincurve import PrivateKey
 
 from keeper.chain.bitcoin.encoding import pay_to_taproot
-from keeper.chain.bitcoin.transactions import LEAF_VERSION, CoinOutput, Input, Outpoint, Transaction
+from keeper.chain.bitcoin.transactions import (
+    LEAF_VERSION,
+    BitcoinOutput,
+    Input,
+    Outpoint,
+    Transaction,
+)
 from keeper.chain.bitcoin.vault import EXIT_AFTER, exit_script, leaf_hash, tap_tweak
 from p2p.frost.group import SECP256K1_GROUP
 from p2p.frost.suite import TR
@@ -82,12 +88,12 @@ def leave(
     total = sum(value for _, value in coins)
 
     def made(value: int) -> Transaction:
-        return Transaction(inputs, (CoinOutput(value, to),))
+        return Transaction(inputs, (BitcoinOutput(value, to),))
 
     fee = made(total).signed([(bytes(64), script, control)] * len(coins)).vsize * rate
     if total - fee < fee:
         raise ValueError(f"the coins are worth {total} units, and the fee would be {fee}")
-    spent = [CoinOutput(value, way.locking) for _, value in coins]
+    spent = [BitcoinOutput(value, way.locking) for _, value in coins]
     whole = made(total - fee)
     digests = whole.sighashes(spent, leaf_hash(script))
     return whole.signed([(key.sign_schnorr(digest), script, control) for digest in digests])

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keeper.chain.bitcoin.networks import CoinNetwork, sha256d
+from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 
 PERIOD: Final = 2016
 """Blocks between two changes of the difficulty."""
@@ -43,7 +43,7 @@ def bits_of(target: int) -> int:
     return size << 24 | word
 
 
-def retarget(network: CoinNetwork, bits: int, elapsed_s: int) -> int:
+def retarget(network: BitcoinNetwork, bits: int, elapsed_s: int) -> int:
     """Return the next period's target in compact form.
 
     Args:
@@ -103,7 +103,9 @@ class Branch:
     Invariants: `headers[0]` has the height `first`; all headers after the trusted ones are valid.
     """
 
-    def __init__(self, network: CoinNetwork, first: int, trusted: Sequence[BitcoinHeader]) -> None:
+    def __init__(
+        self, network: BitcoinNetwork, first: int, trusted: Sequence[BitcoinHeader]
+    ) -> None:
         """Begin with trusted headers.
 
         Args:

@@ -1,14 +1,14 @@
 """Turn the blocks of a Bitcoin-family chain into the records that a `Vault` contract would log.
 
     blocks ───────────────┐                       Balance, WithdrawRequested, LeafUsed
-    requests on the hub ──┴─▶ CoinLedger.take ─▶  and its own records: Coins, Held and the keys
+    requests on the hub ──┴─▶ `take` ─▶           and its own records: Coins, Held and the keys
 
 Margins, credits, releases and transfers therefore need not know about UTXOs. The records follow
 from final blocks alone: a request or key applies from the first block that is not older than it.
 
-A deposit counts by its depth (`CoinNetwork.credit_step`), less the fee to spend it at the highest
-rate. It does not count if its key had already been replaced, or once it has not moved for 75 days,
-because its owner can take it on the 90th.
+A deposit counts by its depth (`BitcoinNetwork.credit_step`), less the fee to spend it at the
+highest rate. It does not count if its key had already been replaced, or once it has not moved for
+75 days, because its owner can take it on the 90th.
 
 A payment of the vault names its decision: leaf ‖ receiving account ‖ nonce. Only the committee's
 key can sign an input with `REPLACEABLE`, because the owner's script forbids that sequence.
@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from keeper.chain.bitcoin.encoding import remarked
-from keeper.chain.bitcoin.networks import CoinNetwork
+from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import REPLACEABLE, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import NOBODY, home, is_key
 from keeper.common.abi import word
@@ -162,7 +162,7 @@ class _Held:
 
 
 @dataclass(slots=True)
-class CoinLedger:
+class BitcoinLedger:
     """The vault's state after the last applied block.
 
     Args:
@@ -173,7 +173,7 @@ class CoinLedger:
     Invariants: the sum of all balances never exceeds that of the UTXOs; UTXOs are ordered by age.
     """
 
-    network: CoinNetwork
+    network: BitcoinNetwork
     vault: bytes
     token: bytes
     depth: int

@@ -21,7 +21,7 @@ def scrypt(header: bytes) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class CoinNetwork:
+class BitcoinNetwork:
     """The rules of one chain.
 
     Args:
@@ -92,7 +92,7 @@ _TESTNET4_ROOT = "7aa0a7ae1e223414cb807e40cd57e667b718e42aaf9306db9102fe28912b7b
 _LITECOIN_ROOT = "97ddfbbae6be97fd6cdf3e7ca13232a3afff2353e29badfab7f73011edd4ced9"
 
 
-_BITCOIN = CoinNetwork(
+_BITCOIN = BitcoinNetwork(
     "bitcoin",
     "bc",
     _genesis(_BITCOIN_ROOT, 1231006505, 0x1D00FFFF, 2083236893),
@@ -108,7 +108,7 @@ _BITCOIN = CoinNetwork(
     stress_rate=200,
     segwit_height=481_824,
 )
-_LITECOIN = CoinNetwork(
+_LITECOIN = BitcoinNetwork(
     "litecoin",
     "ltc",
     _genesis(_LITECOIN_ROOT, 1317972665, 0x1E0FFFF0, 2084524493),
@@ -127,7 +127,7 @@ _LITECOIN = CoinNetwork(
 )
 
 
-def _regtest(main: CoinNetwork, prefix: str, root: str, nonce: int) -> CoinNetwork:
+def _regtest(main: BitcoinNetwork, prefix: str, root: str, nonce: int) -> BitcoinNetwork:
     return replace(
         main,
         name=f"{main.name}-regtest",

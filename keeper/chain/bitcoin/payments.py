@@ -14,8 +14,8 @@ from typing import Final
 
 from keeper.chain.bitcoin.encoding import remark
 from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2, Coin, Remark
-from keeper.chain.bitcoin.networks import CoinNetwork, sha256d
-from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
+from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import VaultAddress, home
 from keeper.common.codec import Later
 
@@ -28,7 +28,7 @@ _SIGNATURE: Final = (bytes(64),)
 
 
 @dataclass(frozen=True, slots=True)
-class CoinPayment:
+class BitcoinPayment:
     """A payment that executes one decision, or moves UTXOs to their account's newest address.
 
     Args:
@@ -47,7 +47,7 @@ class CoinPayment:
     leaf: bytes
     account: bytes
     coins: tuple[Coin, ...]
-    payout: CoinOutput | None
+    payout: BitcoinOutput | None
     remark: bytes
     committee: bytes
     owner: bytes
@@ -70,9 +70,9 @@ class Spend:
     spent: tuple[tuple[VaultAddress, int], ...]
 
     @property
-    def outputs(self) -> list[CoinOutput]:
+    def outputs(self) -> list[BitcoinOutput]:
         """The spent outputs, which the signatures cover."""
-        return [CoinOutput(value, at.locking) for at, value in self.spent]
+        return [BitcoinOutput(value, at.locking) for at, value in self.spent]
 
     @property
     def fee(self) -> int:
@@ -91,7 +91,7 @@ def decided(leaf: bytes, to: bytes = bytes(32), nonce: int = 0) -> bytes:
     return Remark(leaf, to, nonce).encode()
 
 
-def rate_of(network: CoinNetwork, first: int, raised: int, rule_set: int = 1) -> int:
+def rate_of(network: BitcoinNetwork, first: int, raised: int, rule_set: int = 1) -> int:
     """Return a fee rate after `raised` increases by half, capped at the network's stress rate.
 
     From rule set 2 on an increase adds at least one unit per virtual byte, or is left out: older
@@ -108,7 +108,7 @@ def rate_of(network: CoinNetwork, first: int, raised: int, rule_set: int = 1) ->
     return rate
 
 
-def spends(network: CoinNetwork, payment: CoinPayment) -> tuple[Spend, ...]:
+def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...]:
     """Return a payment's chain of transactions, or none if it cannot pay its fee."""
     raised = payment.raised if network.replaces else 0
     first = _payment(network, payment, rate_of(network, payment.rate, raised, payment.rule_set))
@@ -125,7 +125,7 @@ def spends(network: CoinNetwork, payment: CoinPayment) -> tuple[Spend, ...]:
     return tuple(made)
 
 
-def _size(inputs: Sequence[Input], outputs: Sequence[CoinOutput]) -> int:
+def _size(inputs: Sequence[Input], outputs: Sequence[BitcoinOutput]) -> int:
     """Return the exact size of a transaction once it is signed by keys."""
     signed = Transaction(tuple(inputs), tuple(outputs), (_SIGNATURE,) * len(inputs))
     return signed.vsize
@@ -135,19 +135,19 @@ def _fee(size: int, rate: int) -> int:
     return -(-size * rate // 1000)
 
 
-def _payment(network: CoinNetwork, payment: CoinPayment, rate: int) -> Spend | None:
+def _payment(network: BitcoinNetwork, payment: BitcoinPayment, rate: int) -> Spend | None:
     spent = tuple(
         (home(network, coin.committee, payment.account, coin.owner), coin.value)
         for coin in payment.coins
     )
     inputs = tuple(Input(coin.outpoint) for coin in payment.coins)
     paid = [] if payment.payout is None else [payment.payout]
-    data_outputs = [CoinOutput(0, remark(payment.remark))] if payment.remark else []
+    data_outputs = [BitcoinOutput(0, remark(payment.remark))] if payment.remark else []
     back = home(network, payment.committee, payment.account, payment.owner).locking
     left = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
-    change = left - _fee(_size(inputs, [*paid, CoinOutput(0, back), *data_outputs]), rate)
+    change = left - _fee(_size(inputs, [*paid, BitcoinOutput(0, back), *data_outputs]), rate)
     if change >= max(network.dust, _fee(INPUT_VSIZE, rate)):
-        outputs = [*paid, CoinOutput(change, back), *data_outputs]
+        outputs = [*paid, BitcoinOutput(change, back), *data_outputs]
     elif paid and left >= _fee(_size(inputs, [*paid, *data_outputs]), rate):
         outputs = [*paid, *data_outputs]  # uneconomical change goes to the fee
     else:
@@ -156,7 +156,7 @@ def _payment(network: CoinNetwork, payment: CoinPayment, rate: int) -> Spend | N
 
 
 def _child(
-    network: CoinNetwork, payment: CoinPayment, before: Sequence[Spend], rate: int
+    network: BitcoinNetwork, payment: BitcoinPayment, before: Sequence[Spend], rate: int
 ) -> Spend | None:
     """Return a child that spends the last change output and pays the fee of the whole package."""
     at = home(network, payment.committee, payment.account, payment.owner)
@@ -166,14 +166,14 @@ def _child(
         return None
     value = parent.outputs[places[-1]].value
     inputs = (Input(Outpoint(parent.txid, places[-1])),)
-    size = _size(inputs, [CoinOutput(0, at.locking)])
+    size = _size(inputs, [BitcoinOutput(0, at.locking)])
     whole = size + sum(
         _size(spend.transaction.inputs, spend.transaction.outputs) for spend in before
     )
     change = value - max(_fee(size, 1000), _fee(whole, rate) - sum(spend.fee for spend in before))
     if change < network.dust:
         return None
-    child = Transaction(inputs, (CoinOutput(change, at.locking),), lock_time=payment.lock_time)
+    child = Transaction(inputs, (BitcoinOutput(change, at.locking),), lock_time=payment.lock_time)
     return Spend(child, ((at, value),))
 
 

@@ -1,6 +1,6 @@
 """Scan each final block of a Bitcoin-family chain once, and store the data that affects the vault.
 
-    block, hub events ─▶ CoinLedger ─▶ records      one row per block: its header, the hub's events
+    block, hub events ─▶ BitcoinLedger ─▶ records   one row per block: its header, the hub's events
                                                     and the relevant transactions
 
 A restart replays the rows, which is cheap for blocks without activity. The records of any block can
@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgpack
 
-from keeper.chain.bitcoin.blocks import CoinBlock
+from keeper.chain.bitcoin.blocks import BitcoinBlock
 from keeper.chain.bitcoin.encoding import Reader
 from keeper.chain.bitcoin.headers import BitcoinHeader
 from keeper.chain.bitcoin.ledger import (
-    CoinLedger,
+    BitcoinLedger,
     HubEvent,
     NewKey,
     NewOwner,
@@ -43,7 +43,7 @@ class Scan:
         fresh: creates the vault's state before the first block.
     """
 
-    def __init__(self, store: Store, chain: int, fresh: Callable[[], CoinLedger]) -> None:
+    def __init__(self, store: Store, chain: int, fresh: Callable[[], BitcoinLedger]) -> None:
         self._store, self._chain, self._fresh = store, chain, fresh
         store.table(
             "coins",
@@ -63,7 +63,7 @@ class Scan:
         for scanned in self._fold(self.state):
             self._remember(*scanned)
 
-    def _fold(self, state: CoinLedger) -> Iterator[ScannedBlock]:
+    def _fold(self, state: BitcoinLedger) -> Iterator[ScannedBlock]:
         rows = self._store.read(
             "SELECT height, header, seen FROM coin_blocks WHERE chain = ? ORDER BY height",
             (self._chain,),
@@ -114,7 +114,7 @@ class Scan:
         return rows[0][0] if rows else None
 
     def take(
-        self, height: int, block: CoinBlock, rate: int, asked: Sequence[HubEvent], hub: int
+        self, height: int, block: BitcoinBlock, rate: int, asked: Sequence[HubEvent], hub: int
     ) -> None:
         """Apply and store the next block. If the write is lost, the block is scanned again."""
         events = [[_EVENT_TYPES.index(type(one)), *_fields(one)] for one in asked]

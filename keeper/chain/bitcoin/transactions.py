@@ -49,7 +49,7 @@ class Input:
 
 
 @dataclass(frozen=True, slots=True)
-class CoinOutput:
+class BitcoinOutput:
     """An amount, and the script that locks it."""
 
     value: int
@@ -65,7 +65,7 @@ class Transaction:
     """A transaction. `witnesses` is empty or has one stack per input."""
 
     inputs: tuple[Input, ...]
-    outputs: tuple[CoinOutput, ...]
+    outputs: tuple[BitcoinOutput, ...]
     witnesses: tuple[tuple[bytes, ...], ...] = ()
     version: int = 2
     lock_time: int = 0
@@ -95,7 +95,7 @@ class Transaction:
         """Return a copy with a witness stack for every input."""
         return replace(self, witnesses=tuple(witnesses))
 
-    def sighashes(self, spent: Sequence[CoinOutput], leaf: bytes = b"") -> list[bytes]:
+    def sighashes(self, spent: Sequence[BitcoinOutput], leaf: bytes = b"") -> list[bytes]:
         """Return the signature hash of each input (SIGHASH_DEFAULT).
 
         Args:
@@ -163,6 +163,6 @@ def _input(reader: Reader) -> Input:
     return Input(outpoint, reader.number(4), script)
 
 
-def _output(reader: Reader) -> CoinOutput:
+def _output(reader: Reader) -> BitcoinOutput:
     value = int.from_bytes(reader.take(8), "little", signed=True)
-    return CoinOutput(value, reader.sized())
+    return BitcoinOutput(value, reader.sized())

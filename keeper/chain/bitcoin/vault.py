@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Final
 
 from keeper.chain.bitcoin.encoding import pay_to_taproot, script_number, sized, tagged
-from keeper.chain.bitcoin.networks import CoinNetwork
+from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import LEAF_VERSION
 from p2p.frost.group import SECP256K1_GROUP
 from p2p.frost.suite import TR
@@ -96,7 +96,7 @@ def is_key(raw: bytes) -> bool:
 
 @lru_cache(maxsize=4096)
 def home(
-    network: CoinNetwork, committee: bytes, account: bytes, owner: bytes = NOBODY
+    network: BitcoinNetwork, committee: bytes, account: bytes, owner: bytes = NOBODY
 ) -> VaultAddress:
     """Derive an account's address from public, fixed-length inputs.
 

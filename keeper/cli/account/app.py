@@ -84,14 +84,14 @@ def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
 
 def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return an account's share of each liquidity pool and the part being withdrawn, in ppm."""
-    houses = decode(state.book.rules.get(LEDGER_STATE, b"")).houses
+    pools = decode(state.book.rules.get(LEDGER_STATE, b"")).houses
     return [
         {
             "chain": chain,
             "part_ppm": held.shares * PPM // shares.total,
             "leaving_ppm": held.leaving * PPM // shares.total,
         }
-        for chain, shares in sorted(houses.items())
+        for chain, shares in sorted(pools.items())
         for held in [shares.lenders.get(account)]
         if held is not None
     ]

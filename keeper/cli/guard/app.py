@@ -95,7 +95,8 @@ def add(
     name = margin.account_venue(guard, owner, venue) if exchange else guard.propose_venue(venue)
     with guard.book() as store:
         stored = next(
-            (one for one in store.wards() if (one.owner, one.venue) == (owner, name)), None
+            (one for one in store.guarded_accounts() if (one.owner, one.venue) == (owner, name)),
+            None,
         )
     settings = settings_of(
         given("floor", floor), given("target", target), given("most", most),
@@ -162,7 +163,7 @@ def _print_list(rows: Sequence[Mapping[str, Any]], title: str, empty: str, as_js
 def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the guarded accounts."""
     with GuardContext(home).book() as store:
-        accounts, orders = store.wards(), store.orders()
+        accounts, orders = store.guarded_accounts(), store.orders()
     rows = [
         {
             "account": to_checksum_address(one.owner),
@@ -248,7 +249,9 @@ def rehearse(
 def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List what the guard did, or would have done, newest first."""
     with GuardContext(home).book() as store:
-        names = {account.key: to_checksum_address(account.owner) for account in store.wards()}
+        names = {
+            account.key: to_checksum_address(account.owner) for account in store.guarded_accounts()
+        }
         rescues = store.rescues()
     rows = [
         {

@@ -205,7 +205,9 @@ class GuardContext:
         owner, venue = address_of(address, "ADDRESS"), self.section(venue)
         with self.book() as store:
             found = [
-                one for one in store.wards() if one.owner == owner and venue in ("", one.venue)
+                one
+                for one in store.guarded_accounts()
+                if one.owner == owner and venue in ("", one.venue)
             ]
         if len(found) != 1:
             state = "is under guard at several venues" if found else "is not under guard"

@@ -67,7 +67,10 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
     section, _, name = venue.partition("/")
     section = guard.section(section)
     with guard.book() as store:
-        if any((one.owner, one.venue) == (owner, guard.section(venue)) for one in store.wards()):
+        if any(
+            (one.owner, one.venue) == (owner, guard.section(venue))
+            for one in store.guarded_accounts()
+        ):
             return guard.section(venue)
 
     async def names(running: Guard) -> list[str] | None:
@@ -129,7 +132,9 @@ def key(
     guard = GuardContext(home)
     venue = guard.section(venue)
     with guard.book() as store:
-        owners = {one.owner for one in store.wards() if one.venue.partition("/")[0] == venue}
+        owners = {
+            one.owner for one in store.guarded_accounts() if one.venue.partition("/")[0] == venue
+        }
     owners = {address_of(account, "--account")} if account else owners
     if len(owners) != 1:
         problem = "several addresses are" if owners else "no address is"

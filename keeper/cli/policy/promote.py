@@ -48,8 +48,8 @@ def promote_home(
     if to not in MODES:
         raise ConfigError(f"unknown mode {to!r}", where="--to", remedy=f"one of {', '.join(MODES)}")
     before = load(home)
-    known = before.rungs.get(kind, {}).get("policy") == policy
-    was = before.mode_of(kind) if kind in before.rungs else "off"
+    known = before.policy_modes.get(kind, {}).get("policy") == policy
+    was = before.mode_of(kind) if kind in before.policy_modes else "off"
     here, there = MODES.index(was), MODES.index(to)
     if not known and there > MODES.index("shadow"):
         raise ConfigError(
@@ -79,8 +79,8 @@ def promote_home(
     for name, mode in modes.items():
         text = _with_line(text, "modes", name, mode)
     after = _read_as(home, text)
-    rungs = {**before.rungs, kind: {"policy": policy, "mode": to}}
-    if after is None or (after.node.mode, after.rungs) != (node, rungs):
+    policy_modes = {**before.policy_modes, kind: {"policy": policy, "mode": to}}
+    if after is None or (after.node.mode, after.policy_modes) != (node, policy_modes):
         lines = "".join(f', {name} = "{mode}" into [modes]' for name, mode in modes.items())
         raise ConfigError(
             "the file's layout does not allow an automatic change; it was left unchanged",
@@ -88,7 +88,7 @@ def promote_home(
             remedy=f'write mode = "{node}" into [node], {kind} = "{policy}" into [policies]{lines}',
         )
     write_settings(path, text)
-    previous = before.rungs.get(kind, {}).get("policy", policy)
+    previous = before.policy_modes.get(kind, {}).get("policy", policy)
     return {
         "kind": kind,
         "policy": policy,
@@ -103,7 +103,7 @@ def promote_home(
 def _modes(before: Config, kind: str, to: str) -> dict[str, str]:
     """Return the modes to write so that only this policy's mode changes."""
     if MODES.index(to) > MODES.index(before.node.mode):
-        others = {name: one["mode"] for name, one in before.rungs.items() if name != kind}
+        others = {name: one["mode"] for name, one in before.policy_modes.items() if name != kind}
         return others | ({kind: to} if kind in before.modes else {})
     return {kind: to} if to != before.node.mode or kind in before.modes else {}
 

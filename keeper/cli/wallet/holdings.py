@@ -161,7 +161,7 @@ def _read_guard(settings: Config) -> tuple[set[str], Counter[ChainId]]:
                 and not (one.delivered or one.returned)
             ):
                 incoming[one.crossing.destination] += one.amount
-        return {account.venue for account in store.wards()}, incoming
+        return {account.venue for account in store.guarded_accounts()}, incoming
 
 
 def _configured_tokens(settings: Config, chain: ChainId) -> list[bytes]:

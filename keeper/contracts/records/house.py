@@ -36,7 +36,7 @@ class PoolRequest:
     part: int
 
 
-def wishes(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
+def pool_requests(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
     """Yield the last requests of every account, answered ones included."""
     for (account, place), data in rows(records, spec.contract("House"), WISHED, 2, 3):
         numbers = (unsigned(data, 0), unsigned(data, 1), unsigned(data, 2))

@@ -26,7 +26,12 @@ from keeper.devnet.drill.forks import BOND_WEI, ChainFork, copies_of
 from keeper.devnet.drill.report import Drill, Line, Progress, silent
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.auction.bidder import Bidder, Reservation
-from keeper.policy_runtime.auction.market_view import Place, bonuses_of, market_view, wishes_of
+from keeper.policy_runtime.auction.market_view import (
+    Place,
+    bonuses_of,
+    desired_bids_of,
+    market_view,
+)
 from keeper.policy_runtime.recorder import earned
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -77,16 +82,21 @@ class DrillSession:
 
     def __init__(
         self,
-        council: SoloCommittee,
+        committee: SoloCommittee,
         host: PolicyHost,
         executor: Executor,
         ledger: TransactionLedger,
         signer: EcdsaSigner,
         progress: Progress,
     ) -> None:
-        self.council, self.host, self.executor, self.progress = council, host, executor, progress
+        self.committee, self.host, self.executor, self.progress = (
+            committee,
+            host,
+            executor,
+            progress,
+        )
         self._ledger = ledger
-        setting = council.setting
+        setting = committee.setting
         self.network, self._signer = setting.network, signer
         self.bidder = Bidder(
             self.network.id, setting.epoch, setting.config, signer.address, setting.parameters
@@ -100,13 +110,13 @@ class DrillSession:
 
     async def learn(self) -> None:
         """Read the venues' liquidation bonuses."""
-        markets = [market.symbol for market in self.council.setting.parameters.margin.markets]
-        for copy in self.council.copies.by_chain.values():
+        markets = [market.symbol for market in self.committee.setting.parameters.margin.markets]
+        for copy in self.committee.copies.by_chain.values():
             self.bonuses |= await bonuses_of(self.network, copy.chain, markets)
 
     def find_people(self) -> None:
         """Record every account that holds a position."""
-        for account, legs in self.council.snapshot.legs.items():
+        for account, legs in self.committee.snapshot.legs.items():
             if account not in self._apart and any(_is_open(leg) for leg in legs):
                 self.tallies[account] = Tally()
 
@@ -118,37 +128,37 @@ class DrillSession:
     async def at_price(self, price_ppm: int) -> None:
         """Derive views at the current prices until no task is open."""
         for _ in range(VIEWS):
-            state = await self.council.view()
+            state = await self.committee.view()
             self._note(price_ppm)
-            for body in self.bidder.follow(self.council.snapshot.header.view, state)[0]:
-                self.council.bodies[keccak(body)] = body
+            for body in self.bidder.follow(self.committee.snapshot.header.view, state)[0]:
+                self.committee.bodies[keccak(body)] = body
             await self._execute(state)
             if state.collecting and state.tasks:
                 await self._bid(state)
-            if not (self.council.commits or state.awards or state.revealing):
+            if not (self.committee.commits or state.awards or state.revealing):
                 return  # nothing to close, or the policy skips: retry at the next price
 
     def _note(self, price_ppm: int) -> None:
         """Update each account's health and result."""
-        snapshot = self.council.snapshot
+        snapshot = self.committee.snapshot
         for account, tally in self.tallies.items():
             margin = snapshot.margins.get(account)
             still_open = any(_is_open(leg) for leg in snapshot.legs.get(account, ()))
-            ill = margin is not None and not margin.healthy and still_open
-            if ill and not tally.closes:
+            liquidatable = margin is not None and not margin.healthy and still_open
+            if liquidatable and not tally.closes:
                 assert margin is not None
                 tally.before_ppm, tally.price_ppm = margin.health_ppm, price_ppm
-            if tally.closes and not ill and not tally.done:
+            if tally.closes and not liquidatable and not tally.done:
                 tally.done = True
                 tally.after_ppm = 0 if margin is None else margin.health_ppm
         self.progress("accounts", len(self.tallies) - self.left)
 
     async def _bid(self, state: AwardState) -> None:
         """Run the policy and commit to its bids."""
-        council = self.council
+        committee = self.committee
         view = market_view(
-            council.setting,
-            council.snapshot,
+            committee.setting,
+            committee.snapshot,
             state.tasks,
             await self._gas(),
             self.bonuses,
@@ -167,25 +177,25 @@ class DrillSession:
                     tally.why = outcome.fault or decision.why
         commit = self.bidder.commit(
             state.collecting,
-            wishes_of(outcome.decisions, values),
+            desired_bids_of(outcome.decisions, values),
             Reservation(BOND_WEI, 0),
             keccak(b"salt" + state.collecting.to_bytes(8, "big")),
             self._signer.sign,
         )
         if commit is not None:
-            council.commits.append(commit)
+            committee.commits.append(commit)
 
     async def _gas(self) -> tuple[api.Gas, ...]:
-        price = self.council.snapshot.book.prices.get(self._coin)
+        price = self.committee.snapshot.book.prices.get(self._coin)
         if price is None:
             return ()
-        copies = self.council.copies.by_chain.values()
+        copies = self.committee.copies.by_chain.values()
         return tuple([await gas_of(copy.chain, price.price_e8) for copy in copies])
 
     async def _execute(self, state: AwardState) -> None:
         """Carry out the awards of this view, each on its chain, in its window."""
-        leaves = {decision.leaf: decision for decision in self.council.snapshot.decisions}
-        for chain, copy in self.council.copies.by_chain.items():
+        leaves = {decision.leaf: decision for decision in self.committee.snapshot.decisions}
+        for chain, copy in self.committee.copies.by_chain.items():
             due = [
                 award
                 for award in state.awards
@@ -217,9 +227,9 @@ class DrillSession:
                 self.executor.poke(copy.spec.id)
 
     async def _carry_out(self, copy: ChainFork, award: OpenAward, decision: Decision) -> None:
-        seal, proof = self.council.certified(decision)
-        purse = self.network.account(self._signer.address)
-        call = execute(decision, seal, proof, award.task.size, purse)
+        seal, proof = self.committee.certified(decision)
+        margin_account = self.network.account(self._signer.address)
+        call = execute(decision, seal, proof, award.task.size, margin_account)
         intent = Intent(
             key=award.task.id,
             chain=call.chain,
@@ -242,7 +252,7 @@ class DrillSession:
             return
         tally.closes += 1
         tally.why = act.why
-        price = self.council.snapshot.book.prices.get(self._coin)
+        price = self.committee.snapshot.book.prices.get(self._coin)
         tally.predicted += act.profit - award.price
         tally.realised += earned(award, 0, receipt, 0 if price is None else price.price_e8)
 
@@ -315,7 +325,7 @@ async def drill(
     )
     async with copies_of(network, endpoints, cache) as copies, trio.open_nursery() as nursery:
         await copies.hire(secret)
-        council = SoloCommittee(copies, setting, _begin(setting, parent))
+        committee = SoloCommittee(copies, setting, _begin(setting, parent))
         store, host = Store(":memory:"), PolicyHost(spec)
         chains = {chain: copy.chain for chain, copy in copies.by_chain.items()}
         keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
@@ -323,7 +333,7 @@ async def drill(
         executor = Executor(ledger, chains, Mode.LIVE, keys, poll_s=PAUSE_S)
         nursery.start_soon(executor.run)
         await nursery.start(host.run)
-        session = DrillSession(council, host, executor, ledger, signer, progress)
+        session = DrillSession(committee, host, executor, ledger, signer, progress)
         await _both_ways(session)
         nursery.cancel_scope.cancel()
     store.close()
@@ -359,11 +369,11 @@ def _begin(setting: Setting, parent: Snapshot | None) -> Snapshot:
 
 async def _both_ways(session: DrillSession) -> None:
     """Move all markets down and then up, a step at a time, until everybody was closed."""
-    council = session.council
-    start = {price.market: price.price_e8 for price in await council.copies.prices()}
-    moving = {market.symbol for market in council.setting.parameters.margin.markets} & set(start)
-    await council.copies.publish(start)
-    await council.view()
+    committee = session.committee
+    start = {price.market: price.price_e8 for price in await committee.copies.prices()}
+    moving = {market.symbol for market in committee.setting.parameters.margin.markets} & set(start)
+    await committee.copies.publish(start)
+    await committee.view()
     await session.learn()
     session.find_people()
     if not session.tallies:
@@ -379,5 +389,5 @@ async def _both_ways(session: DrillSession) -> None:
                 return
             price_ppm = price_ppm * factor // PPM
             moved = {market: start[market] * price_ppm // PPM for market in moving}
-            await council.copies.publish({**start, **moved})
+            await committee.copies.publish({**start, **moved})
             await session.at_price(price_ppm)

@@ -32,7 +32,7 @@ from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
 from keeper.devnet.launch import PASSWORD
-from keeper.devnet.reaper import run_warden
+from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import (
     COIN_WEI,
     ETHER,
@@ -41,7 +41,7 @@ from keeper.devnet.scenarios.guard import (
     USD,
     GuardStage,
     command,
-    town_of,
+    deploy_stage,
 )
 from keeper.settings import home as home_folder
 from keeper.transactions.key_derivation import lane_address
@@ -62,7 +62,7 @@ STEP_S, STEP_LIMIT_S, FORWARD_S = 5.5, 60.0, 2.0
 class BasisStage:
     """The venues. `lock` is held while the stand-in is read or changed."""
 
-    town: GuardStage
+    lending: GuardStage
     usdc: Contract
     messenger: Contract
     exchange: StandInExchange = field(default_factory=StandInExchange)
@@ -72,22 +72,24 @@ class BasisStage:
 
     def address(self, person: int) -> str:
         """Return a trader's address."""
-        return self.town.shop.people[person].lower()
+        return self.lending.shop.people[person].lower()
 
     async def open_pairs(self) -> None:
         """Give both traders their positions."""
-        town = self.town
+        stage = self.lending
         for person, extra in ((GUARDED, 0), (TWIN, RESERVE // 2)):
-            owner = town.shop.people[person]
-            await town.aave.borrow(owner, town.weth, SIZE * ETHER, town.usdc, (DEBT - extra) * USD)
+            owner = stage.shop.people[person]
+            await stage.aave.borrow(
+                owner, stage.weth, SIZE * ETHER, stage.usdc, (DEBT - extra) * USD
+            )
             self.exchange.deposit(owner.lower(), MARGIN + extra)
             self.exchange.open(owner.lower(), "ETH", -SIZE)
 
     async def sizes(self) -> tuple[float, float]:
         """Return the guarded trader's ether on Aave, and the size of the short."""
-        town = self.town
-        held = await town.aave.data.call(
-            "getUserReserveData", town.weth.address, town.shop.people[GUARDED]
+        stage = self.lending
+        held = await stage.aave.data.call(
+            "getUserReserveData", stage.weth.address, stage.shop.people[GUARDED]
         )
         with self.lock:
             short = self.exchange.traders[self.address(GUARDED)].positions.get("ETH")
@@ -114,7 +116,7 @@ class BasisStage:
 
     def sections(self, url: str, circle: str) -> str:
         """Return the venues' sections of `keeper.toml`."""
-        return f"""{self.town.sections()}liquidate = false
+        return f"""{self.lending.sections()}liquidate = false
 
 [exchanges.hyperliquid]
 url = "{url}"
@@ -133,14 +135,14 @@ async def open_stage(
 ) -> tuple[BasisStage, KeeperProcess]:
     """Start the venues, and make a funded home in shadow mode that guards nothing yet."""
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
-    reaper = await stack.enter_async_context(run_warden())
+    reaper = await stack.enter_async_context(run_reaper())
     anvils = [
         await stack.enter_async_context(
             run_anvil(binary, AnvilSpec(ChainId(FIRST + at), block_time_s=1), reaper)
         )
         for at in range(2)
     ]
-    town, far = await town_of(anvils[0], 0, cache / "npm"), ContractHarness(anvils[1])
+    guard_stage, far = await deploy_stage(anvils[0], 0, cache / "npm"), ContractHarness(anvils[1])
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
@@ -152,7 +154,7 @@ async def open_stage(
     funds = to_checksum_address(lane_address(keys.operator, SenderRole.SETTLEMENT))
     async with mining_at_once(anvils[0]), mining_at_once(anvils[1]):
         usdc = await far.token("USDC", 6)
-        stage = BasisStage(town, usdc, await far.own("DevHookMessenger", usdc.address))
+        stage = BasisStage(guard_stage, usdc, await far.own("DevHookMessenger", usdc.address))
         await stage.open_pairs()
         await usdc.tx("mint", funds, RESERVE * USD)
     for anvil in anvils:
@@ -168,7 +170,8 @@ def signed(stage: BasisStage, typed: Any) -> str:
     """Return the guarded trader's signature of typed data."""
     message = encode_typed_data(full_message=typed)
     return (
-        "0x" + bytes(Account.sign_message(message, stage.town.anvil.key(GUARDED)).signature).hex()
+        "0x"
+        + bytes(Account.sign_message(message, stage.lending.anvil.key(GUARDED)).signature).hex()
     )
 
 
@@ -220,11 +223,11 @@ async def play(
             if not await keeper.status():
                 raise LocalError("the keeper did not start", where=str(keeper.home))
             for dollars in PRICES:
-                await stage.town.price(dollars)
+                await stage.lending.price(dollars)
                 with stage.lock:
                     stage.exchange.set_mark("ETH", Decimal(dollars))
                 for person in (GUARDED, TWIN):
-                    health = await stage.town.aave.health(stage.town.shop.people[person])
+                    health = await stage.lending.aave.health(stage.lending.shop.people[person])
                     if health < ETHER or stage.exchange.traders[stage.address(person)].liquidations:
                         lost.add(person)
                 for _ in range(10):

@@ -92,7 +92,7 @@ class _Play:
         made = make_trader(cluster, 0, worth, LEVERAGE_PPM, feeds.prices[MARKET])
         self.trader: Trader = replace(made, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
-        self.house = house_account(cluster.spec, venue_chain(cluster).id)
+        self.pool = house_account(cluster.spec, venue_chain(cluster).id)
         self.members, self.begin = list(cluster.keepers), 0
 
     async def play(self) -> dict[str, Any]:
@@ -100,25 +100,25 @@ class _Play:
         cluster, say = self.cluster, self.say
         await cluster.wait("a sealed view", all_sealed, 90)
         self.begin = await self.daemon.ask("getblockcount")
-        desk = TraderActions(cluster, [self.trader])
-        await desk.fund()
+        actions = TraderActions(cluster, [self.trader])
+        await actions.fund()
         await self._ask(EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner)
         say("the owner's key is named on the hub; waiting for the address")
         address = await self._address()
         await self.daemon.pay(address, DEPOSIT)
         say(f"{DEPOSIT // COIN} LTC are on their way to {address}")
-        await desk.deposit_and_ask()
-        await until("credit for coins", lambda: _credited(desk), 120)
-        last = await desk.open()
-        await cluster.wait("a cut with the position", cut_passed(desk.venue.id, last), 60)
+        await actions.deposit_and_ask()
+        await until("credit for coins", lambda: _credited(actions), 120)
+        last = await actions.open()
+        await cluster.wait("a cut with the position", cut_passed(actions.venue.id, last), 60)
         say("credit is certified, a position is open; one more keeper joins")
         await self._one_more()
         await self.feeds.move(MARKET, SHOCK_PPM)
         say(f"{MARKET} moves by {SHOCK_PPM * 100 / PPM:+.1f} %")
-        await until("a loss paid in coins", lambda: self._coins(self.house), 240)
+        await until("a loss paid in coins", lambda: self._coins(self.pool), 240)
         await self._quiet()
         say("keepers liquidated, and the loss is paid in coins; the trader closes what is left")
-        await self._close(desk)
+        await self._close(actions)
         await self._quiet()
         first = await self._leave(2)
         say(f"{first / COIN:g} LTC are paid out; waiting for the next committee's key")
@@ -141,15 +141,15 @@ class _Play:
 
         await self.cluster.wait("everything cleared", idle, 240, self.members)
 
-    async def _close(self, desk: TraderActions) -> None:
+    async def _close(self, actions: TraderActions) -> None:
         """Close what keepers left of the position."""
-        table = (await self._state()).tables[desk.venue.id]
-        perps, market = desk.venue.contract("Perps") or b"", symbol(MARKET)
+        table = (await self._state()).tables[actions.venue.id]
+        perps, market = actions.venue.contract("Perps") or b"", symbol(MARKET)
         data = table.get(perps, POSITION, self.trader.account, market) or bytes(32)
         size = signed(data, 0)
         if size:
-            closed = await desk.close([replace(self.trader, size=size)])
-            passed = cut_passed(desk.venue.id, closed)
+            closed = await actions.close([replace(self.trader, size=size)])
+            passed = cut_passed(actions.venue.id, closed)
             await self.cluster.wait("a cut with the close", passed, 60, self.members)
 
     async def _ask(self, token: bytes, amount: int, to: bytes) -> None:
@@ -251,7 +251,7 @@ class _Play:
         stores = [await read_store(keeper) for keeper in self.cluster.keepers]
         best = max(stores, key=lambda store: len(store.views))
         moved = await self._moved(state)
-        loss = sum(coin.value for coin in await self._coins(self.house))
+        loss = sum(coin.value for coin in await self._coins(self.pool))
         report: dict[str, Any] = {
             "ok": False,
             "keepers": len(self.cluster.keepers),
@@ -323,5 +323,5 @@ class _Play:
         return VaultMovements(paid_in, paid_out, fees, sum(ours.values()))
 
 
-async def _credited(desk: TraderActions) -> bool:
-    return await desk.credited() == len(desk.traders)
+async def _credited(actions: TraderActions) -> bool:
+    return await actions.credited() == len(actions.traders)

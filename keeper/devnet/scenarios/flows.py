@@ -148,9 +148,9 @@ class _Stage:
 
     async def _open_positions(self) -> None:
         self.say("positions are opened, one pair of them hedged; makers hold funds on three chains")
-        desk = TraderActions(self.cluster, [self.owner, self.twin])
-        await desk.fund()
-        await desk.deposit_and_ask()
+        actions = TraderActions(self.cluster, [self.owner, self.twin])
+        await actions.fund()
+        await actions.deposit_and_ask()
         await self.hedge.ask()
         holdings = {
             (chain, maker.address): INVENTORY
@@ -165,11 +165,11 @@ class _Stage:
         await self._put_reserve()
 
         async def credited() -> bool:
-            return await desk.credited() == 2 and await self.hedge.credited()
+            return await actions.credited() == 2 and await self.hedge.credited()
 
         await until("four certified credits", credited, 60)
         opened = await self.hedge.open()
-        opened[self.venue] = max(opened[self.venue], await desk.open())
+        opened[self.venue] = max(opened[self.venue], await actions.open())
         for chain, last in opened.items():
             await self.cluster.wait("a cut with all", cut_passed(chain, last), 60)
 

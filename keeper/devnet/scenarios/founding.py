@@ -26,7 +26,7 @@ from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import telling
 from keeper.devnet.launch import FIRST_CHAIN
 from keeper.devnet.operators import Machine, Operator
-from keeper.devnet.reaper import run_warden
+from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
     Options,
@@ -159,7 +159,7 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
     """Run two empty chains, and yield operators that have typed nothing yet."""
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_warden())
+        guard = await stack.enter_async_context(run_reaper())
         extra = () if hosts.chains == "127.0.0.1" else ("--host", hosts.chains)
         specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
         chains = [await stack.enter_async_context(run_anvil(binary, one, guard)) for one in specs]

@@ -32,7 +32,7 @@ from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import provided
 from keeper.devnet.launch import PASSWORD
-from keeper.devnet.reaper import run_warden
+from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard_replay import steps_of
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from keeper.settings import home as home_folder
@@ -133,7 +133,7 @@ sales = "all"
 """
 
 
-async def town_of(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
+async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
     """Set up a chain with a lending market and borrowers at the starting price."""
     shop = ContractHarness(anvil)
     async with mining_at_once(anvil):
@@ -156,23 +156,23 @@ async def town_of(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> G
 
 async def _join(towns: Sequence[GuardStage]) -> None:
     """Register the CCTP contracts with each other."""
-    for town in towns:
+    for stage in towns:
         for other in towns:
-            if other is not town:
+            if other is not stage:
                 there = other.cctp.raw.rjust(32, b"\0")
-                await town.cctp.tx("addRemoteTokenMessenger", other.domain, there)
+                await stage.cctp.tx("addRemoteTokenMessenger", other.domain, there)
 
 
 def _bridge(towns: Sequence[GuardStage], port: int) -> str:
     ends = "".join(
         f"""
-[bridges.usdc.chains.{town.anvil.chain}]
-domain = {town.domain}
-messenger = "{town.cctp.address}"
-transmitter = "{town.cctp.address}"
-token = "{town.usdc.address}"
+[bridges.usdc.chains.{stage.anvil.chain}]
+domain = {stage.domain}
+messenger = "{stage.cctp.address}"
+transmitter = "{stage.cctp.address}"
+token = "{stage.usdc.address}"
 """
-        for town in towns
+        for stage in towns
     )
     return f"""
 [bridges.usdc]
@@ -200,15 +200,15 @@ async def command(home: Path, *words: str) -> str:
     return (done.stdout or b"").decode()
 
 
-async def _order(home: Path, town: GuardStage) -> None:
+async def _order(home: Path, stage: GuardStage) -> None:
     """Sign the owner's order that allows unwinding the guarded account as a last resort."""
-    owner = town.shop.people[GUARDED]
+    owner = stage.shop.people[GUARDED]
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
     words = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
     typed = json.loads(await command(home, *words))
     seals = [
         Account.sign_message(
-            encode_typed_data(full_message=typed[name]), town.anvil.key(GUARDED)
+            encode_typed_data(full_message=typed[name]), stage.anvil.key(GUARDED)
         ).signature.hex()
         for name in ("order", "permit")
     ]
@@ -233,21 +233,21 @@ async def _keeper(
     one = KeeperProcess(0, home, free_port(), 0, guard=guard)
     made = home_folder.make(
         home, None,
-        {town.anvil.chain: (url,) for town, url in zip(towns, urls, strict=True)}, PASSWORD,
+        {stage.anvil.chain: (url,) for stage, url in zip(towns, urls, strict=True)}, PASSWORD,
         mode="live", p2p_port=None, http_port=one.http_port, password_file=password, work=QUICK,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
-        file.write("".join(town.sections() for town in towns) + _bridge(towns, port))
-    account, purse = (
+        file.write("".join(stage.sections() for stage in towns) + _bridge(towns, port))
+    account, keeper_account = (
         to_checksum_address(lane_address(made.operator, lane))
         for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
     )
-    for town in towns:
-        for who in (account, purse):
-            await town.anvil.rpc.call("anvil_setBalance", [who, hex(COIN_WEI)])
-    await there.usdc.tx("mint", purse, script.funds * USD)
-    for town in towns:
-        await command(home, "venue", "deploy-helper", "--chain", str(town.anvil.chain))
+    for stage in towns:
+        for who in (account, keeper_account):
+            await stage.anvil.rpc.call("anvil_setBalance", [who, hex(COIN_WEI)])
+    await there.usdc.tx("mint", keeper_account, script.funds * USD)
+    for stage in towns:
+        await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
     add = "guard", "add", here.shop.people[GUARDED], "--venue", "aave0"
     if script.is_replay:
         await command(home, *add)
@@ -286,7 +286,7 @@ async def run(
     say("starting two chains")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_warden())
+        guard = await stack.enter_async_context(run_reaper())
         anvils = [
             await stack.enter_async_context(
                 run_anvil(binary, AnvilSpec(ChainId(FIRST + at), block_time_s=block_s), guard)
@@ -295,13 +295,16 @@ async def run(
         ]
         say("deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)")
         towns = [
-            await town_of(anvil, at, cache / "npm", script.debt) for at, anvil in enumerate(anvils)
+            await deploy_stage(anvil, at, cache / "npm", script.debt)
+            for at, anvil in enumerate(anvils)
         ]
         await _join(towns)
         urls = [anvil.url for anvil in anvils]
         for at, sky in enumerate(weather):
             urls[at] = await stack.enter_async_context(provided(sky, anvils[at].rpc))
-        issuer = CctpAttester(anvils[0].key(ATTESTER), {town.domain: town.cctp for town in towns})
+        issuer = CctpAttester(
+            anvils[0].key(ATTESTER), {stage.domain: stage.cctp for stage in towns}
+        )
         async with trio.open_nursery() as nursery:
             port = free_port()
             nursery.start_soon(issuer.run, port)
@@ -326,8 +329,8 @@ async def _play(
     for dollars in script.steps:
         say(f"ether is at {dollars} dollars")
         async with trio.open_nursery() as nursery:
-            for town in towns:
-                nursery.start_soon(town.price, dollars)
+            for stage in towns:
+                nursery.start_soon(stage.price, dollars)
             if script.is_replay:
                 await trio.sleep(patient(REPLAY_PAUSE_S))
         health = await towns[0].aave.health(towns[0].shop.people[GUARDED])
@@ -348,7 +351,7 @@ async def _withdraw(
     """Withdraw the guard's USDC on both chains, and return the report's entries for that."""
 
     async def held(account: str) -> int:
-        return sum([await town.usdc.call("balanceOf", account) for town in towns])
+        return sum([await stage.usdc.call("balanceOf", account) for stage in towns])
 
     guard = to_checksum_address(lane_address(keys.operator, SenderRole.SETTLEMENT))
     left = await held(guard)
@@ -377,8 +380,8 @@ async def _logs(contract: Contract, topic: bytes) -> list[dict[str, Any]]:
     return found
 
 
-async def _time(town: GuardStage, log: dict[str, Any]) -> int:
-    block = await town.anvil.rpc.call("eth_getBlockByNumber", [log["blockNumber"], False])
+async def _time(stage: GuardStage, log: dict[str, Any]) -> int:
+    block = await stage.anvil.rpc.call("eth_getBlockByNumber", [log["blockNumber"], False])
     return int(block["timestamp"], 16)
 
 
@@ -389,13 +392,13 @@ async def _report(
     here = towns[0]
     guarded = here.shop.people[GUARDED].lower()
     closed, earned = list[tuple[int, str]](), 0
-    for town in towns:
-        logs = await _logs(town.aave.pool, LIQUIDATION_CALL)
-        closed += [(town.domain, "0x" + log["topics"][3][-40:]) for log in logs]
-        earned += await _earned(town, to_checksum_address(keys.address), script.steps[-1])
+    for stage in towns:
+        logs = await _logs(stage.aave.pool, LIQUIDATION_CALL)
+        closed += [(stage.domain, "0x" + log["topics"][3][-40:]) for log in logs]
+        earned += await _earned(stage, to_checksum_address(keys.address), script.steps[-1])
     lost = {who for who in closed if who == (0, guarded)}
-    left = [await _time(town, log) for town in towns for log in await _logs(town.cctp, SENT)]
-    came = [await _time(town, log) for town in towns for log in await _logs(town.cctp, RECEIVED)]
+    left = [await _time(stage, log) for stage in towns for log in await _logs(stage.cctp, SENT)]
+    came = [await _time(stage, log) for stage in towns for log in await _logs(stage.cctp, RECEIVED)]
     took = [after - before for before, after in zip(sorted(left), sorted(came), strict=False)]
     health = await here.aave.health(here.shop.people[GUARDED])
     value = {
@@ -427,17 +430,17 @@ async def _report(
     return value | {"ok": not failed, "failed": failed}
 
 
-async def _unwound(town: GuardStage) -> list[dict[str, Any]]:
+async def _unwound(stage: GuardStage) -> list[dict[str, Any]]:
     from keeper.contracts import topic
     from keeper.guard.unwind_order import helper_of
 
-    helper = Contract(town.shop, to_checksum_address(helper_of(town.aave.pool.raw)), ())
+    helper = Contract(stage.shop, to_checksum_address(helper_of(stage.aave.pool.raw)), ())
     return await _logs(helper, topic("Unwind", "Unwound"))
 
 
-async def _earned(town: GuardStage, account: str, price: int) -> int:
+async def _earned(stage: GuardStage, account: str, price: int) -> int:
     """Return the µUSD earned by liquidations on a chain: current holdings less initial ones."""
-    held = await town.usdc.call("balanceOf", account)
-    coin = int(await town.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
-    ether = await town.weth.call("balanceOf", account) + coin
+    held = await stage.usdc.call("balanceOf", account)
+    coin = int(await stage.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
+    ether = await stage.weth.call("balanceOf", account) + coin
     return int(held) + int(ether) * price * USD // ETHER

@@ -44,25 +44,26 @@ class HedgedOwner:
         self.owner, self.account = long.owner, long.account
         self.party = Party("hedger", long.secret)
         chains = [cluster.spec.chain(chain) for chain in venues]
-        self._desks = [
+        self._trader_actions = [
             TraderActions(cluster, [one], chain)
             for one, chain in zip((long, short), chains, strict=True)
         ]
 
     async def ask(self) -> None:
         """Deposit, and ask for credit at both venues."""
-        for desk in self._desks:
-            await desk.fund()
-            await desk.deposit_and_ask()
+        for actions in self._trader_actions:
+            await actions.fund()
+            await actions.deposit_and_ask()
 
     async def credited(self) -> bool:
         """Return whether both credits are there."""
-        return all([await desk.credited() for desk in self._desks])
+        return all([await actions.credited() for actions in self._trader_actions])
 
     async def open(self) -> dict[ChainId, int]:
         """Open both sides; return a block of each venue in which they are there."""
         return {
-            chain: await desk.open() for chain, desk in zip(self.venues, self._desks, strict=True)
+            chain: await actions.open()
+            for chain, actions in zip(self.venues, self._trader_actions, strict=True)
         }
 
     def positions(self, facts: Mapping[ChainId, ChainFacts]) -> list[Leg]:

@@ -64,18 +64,18 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     await cluster.wait("a sealed view", all_sealed, 60)
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
-    desk = TraderActions(cluster, traders)
-    await take_positions(cluster, desk, desk, options, say)
-    return await fall_and_clear(cluster, desk, feeds, options, say)
+    actions = TraderActions(cluster, traders)
+    await take_positions(cluster, actions, actions, options, say)
+    return await fall_and_clear(cluster, actions, feeds, options, say)
 
 
 async def take_positions(
-    cluster: Cluster, desk: TraderActions, everybody: TraderActions, options: Options, say: Say
+    cluster: Cluster, actions: TraderActions, everybody: TraderActions, options: Options, say: Say
 ) -> None:
     """Let everybody deposit, and the traders of a desk open their positions with credit."""
-    if len(desk.traders) > AT_ONCE:
-        for at in range(0, len(desk.traders), AT_ONCE):
-            part = TraderActions(cluster, desk.traders[at : at + AT_ONCE], desk.venue)
+    if len(actions.traders) > AT_ONCE:
+        for at in range(0, len(actions.traders), AT_ONCE):
+            part = TraderActions(cluster, actions.traders[at : at + AT_ONCE], actions.venue)
             await take_positions(
                 cluster, part, part, replace(options, traders=len(part.traders)), say
             )
@@ -84,24 +84,26 @@ async def take_positions(
     await everybody.fund()
     await everybody.deposit_and_ask()
     await until(
-        f"{len(desk.traders)} certified credits", lambda: _credited(desk), options.patience(60)
+        f"{len(actions.traders)} certified credits",
+        lambda: _credited(actions),
+        options.patience(60),
     )
     say("credit is certified and applied; positions are opened")
-    last = await desk.open()
+    last = await actions.open()
     await cluster.wait(
-        "a cut with all positions", cut_passed(desk.venue.id, last), options.patience(60)
+        "a cut with all positions", cut_passed(actions.venue.id, last), options.patience(60)
     )
 
 
 async def fall_and_clear(
-    cluster: Cluster, desk: TraderActions, feeds: Feeds, options: Options, say: Say
+    cluster: Cluster, actions: TraderActions, feeds: Feeds, options: Options, say: Say
 ) -> dict[str, Any]:
     """Move the price, wait for the liquidations, let some traders withdraw, and report."""
     story = await _shock(cluster, feeds, options, say)
     story = await _settle_down(cluster, options, story, say)
-    leaving = _leaving(desk.traders, story, options)
+    leaving = _leaving(actions.traders, story, options)
     say(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
-    story = await _leave(cluster, desk, leaving, story, options, say)
+    story = await _leave(cluster, actions, leaving, story, options, say)
     await quiet(cluster, "everything cleared", options.patience(60))
     say("reading chains and stores")
     facts = await read_chains(cluster)
@@ -121,8 +123,8 @@ def cut_passed(chain: int, block: int) -> Callable[[Seen], bool]:
     )
 
 
-async def _credited(desk: TraderActions) -> bool:
-    return await desk.credited() == len(desk.traders)
+async def _credited(actions: TraderActions) -> bool:
+    return await actions.credited() == len(actions.traders)
 
 
 async def _polls() -> AsyncIterator[None]:
@@ -211,26 +213,26 @@ def _leaving(traders: Sequence[Trader], story: RunStory, options: Options) -> li
 
 async def _leave(
     cluster: Cluster,
-    desk: TraderActions,
+    actions: TraderActions,
     leaving: list[Trader],
     story: RunStory,
     options: Options,
     say: Say,
 ) -> RunStory:
     """Close positions, wait for settlement, then withdraw part of each deposit."""
-    before = await desk.tokens_of(leaving)
+    before = await actions.tokens_of(leaving)
     if options.close:
-        last = await desk.close(leaving)
+        last = await actions.close(leaving)
         say("the positions are closed; their results are cleared")
-        await cluster.wait("a cut with the closes", cut_passed(desk.venue.id, last), 60)
+        await cluster.wait("a cut with the closes", cut_passed(actions.venue.id, last), 60)
         await quiet(cluster, "their results cleared", 60)
     say("withdrawals are requested and certified")
-    await desk.ask_back(leaving, WITHDRAW_PPM)
+    await actions.ask_back(leaving, WITHDRAW_PPM)
     asked = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
 
     async def paid() -> bool:
-        return sum(await desk.tokens_of(leaving)) - sum(before) >= asked
+        return sum(await actions.tokens_of(leaving)) - sum(before) >= asked
 
     await until("certified withdrawals", paid, 120)
-    got = sum(await desk.tokens_of(leaving)) - sum(before)
+    got = sum(await actions.tokens_of(leaving)) - sum(before)
     return replace(story, withdrawn=(asked, got))

@@ -103,11 +103,11 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say, nursery: trio.Nursery)
     people, (first, second) = _people(cluster), cluster.contracts[1:3]
     unit = 10**16 // feeds.prices[MARKET]
 
-    def desk(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TraderActions:
+    def actions(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TraderActions:
         sized = [replace(one, size=dollars * unit, on_hub=on_hub) for one in people]
         return TraderActions(cluster, sized, venue)
 
-    long, short = desk(first, BASIS, COLLATERAL), desk(second, -BASIS)
+    long, short = actions(first, BASIS, COLLATERAL), actions(second, -BASIS)
     say("a keeper and its twin deposit, and ask for credit at two venues")
     for one in (long, short):
         await one.fund()
@@ -128,7 +128,7 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say, nursery: trio.Nursery)
         if step == STEPS // 3:
             nursery.start_soon(_disturb, cluster, second.id, watch, say)
         await _ask_again(cluster, people[1], (first, second))
-        await _open(desk(first, STEP), feeds)
+        await _open(actions(first, STEP), feeds)
         await feeds.move(MARKET, 1_000 if step % 2 else -1_000)
         await trio.sleep(3)
     held = [await watch.sizes(one.account) for one in people]
@@ -172,7 +172,7 @@ async def _view(cluster: Cluster) -> int:
     return int((await cluster.keepers[0].status() or {}).get("final_view", 0))
 
 
-async def _open(desk: TraderActions, feeds: Feeds) -> None:
+async def _open(actions: TraderActions, feeds: Feeds) -> None:
     """Open the traders' positions while the feed publishes every two seconds."""
     async with trio.open_nursery() as nursery:
 
@@ -182,7 +182,7 @@ async def _open(desk: TraderActions, feeds: Feeds) -> None:
                 await feeds.publish()
 
         nursery.start_soon(tell)
-        await desk.open()
+        await actions.open()
         nursery.cancel_scope.cancel()
 
 

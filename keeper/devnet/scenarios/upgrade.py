@@ -71,8 +71,8 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
-    desk, everybody = TraderActions(cluster, traders), TraderActions(cluster, [*traders, saver])
-    await liquidation.take_positions(cluster, desk, everybody, options, say)
+    actions, everybody = TraderActions(cluster, traders), TraderActions(cluster, [*traders, saver])
+    await liquidation.take_positions(cluster, actions, everybody, options, say)
     say("a big withdrawal begins to wait, and one that positions need is refused")
     await everybody.ask_back([saver], ASKED_PPM)
     await everybody.ask_back(traders[:1], PPM)
@@ -91,8 +91,8 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     say("the old vaults are empty; the market falls")
     chains = [spec.with_vault(new.get(spec.id, b"")) for spec in cluster.spec.chains]
     later = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
-    desk, options = TraderActions(later, traders), replace(options, kill=False, close=False)
-    report = await liquidation.fall_and_clear(later, desk, feeds, options, say)
+    actions, options = TraderActions(later, traders), replace(options, kill=False, close=False)
+    report = await liquidation.fall_and_clear(later, actions, feeds, options, say)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
     equities = {
         view.header.totals.equity

@@ -127,18 +127,18 @@ class ExchangeVenue(base.MarginVenue):
             pool = by_name.get(
                 f"{currency}:cross", by_name["cross"] if currency == "USDT" else None
             )
-            verb, where = "margin", f"the free {currency} margin"
+            operation, where = "margin", f"the free {currency} margin"
             held = MarginState(pool).spare() if pool else 0
             problem = (
                 "" if self._kind.adds_isolated_margin else "ccxt cannot add isolated margin here"
             )
         else:
-            verb, where = "transfer", f"{currency} in the {self._kind.funding} wallet"
+            operation, where = "transfer", f"{currency} in the {self._kind.funding} wallet"
             held, problem = self._wallet.get(currency, 0), self._wallet_error
-        reserve = f"{self.name}:{verb}:{currency}"
+        reserve = f"{self.name}:{operation}:{currency}"
         reserves[reserve] = Reserve(f"{where} at {self.name}", held)
         source = FundingSource(
-            RescueMethod.REPAY, f"{verb} {currency}", where, NO_DEBT, ACTION_S, reserve,
+            RescueMethod.REPAY, f"{operation} {currency}", where, NO_DEBT, ACTION_S, reserve,
             unusable=blocked or problem, wording=ADD_MARGIN,
         )  # fmt: skip
         not_usdc = "" if currency == "USDC" else "only USDC is withdrawn"
@@ -149,7 +149,7 @@ class ExchangeVenue(base.MarginVenue):
 
     async def sign(self, draft: Rescue) -> Rescue:
         """Return a draft with its calls of ccxt."""
-        state, (verb, _, rest) = self.state_of(draft.account), draft.source.partition(" ")
+        state, (operation, _, rest) = self.state_of(draft.account), draft.source.partition(" ")
         amount, kind = f"{Decimal(draft.amount // 10_000).scaleb(-2):f}", self._kind
         facts: dict[str, Any] = {}
         if draft.outgoing:
@@ -160,9 +160,9 @@ class ExchangeVenue(base.MarginVenue):
                 ["transfer", "USDC", amount, kind.trading, kind.funding],
                 ["withdraw", "USDC", amount, to, {"network": NETWORK, **wallet}],
             ]
-        elif verb == "transfer":
+        elif operation == "transfer":
             calls = [["transfer", rest, amount, kind.funding, kind.trading]]
-        elif verb == "margin":
+        elif operation == "margin":
             calls = [["add_margin", state.account.holdings[0].symbol, amount]]
         else:
             holding, client_id = state.position(rest), draft.id[:16].hex()
@@ -183,7 +183,7 @@ class ExchangeVenue(base.MarginVenue):
                 "client_id": client_id,
                 "value": str(unit * holding.price),
             }
-        paid_from = f"{self.name}:{verb}:{rest}" if draft.method is RescueMethod.REPAY else ""
+        paid_from = f"{self.name}:{operation}:{rest}" if draft.method is RescueMethod.REPAY else ""
         return base.with_action(draft, facts | {"calls": calls}, paid_from=paid_from)
 
     async def send(self, action: SignedAction) -> str:

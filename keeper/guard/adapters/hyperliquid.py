@@ -346,7 +346,7 @@ class HyperliquidVenue(base.MarginVenue):
     async def sign(self, draft: Rescue) -> Rescue:
         """Return a draft with its signed request, or with the transactions of a deposit."""
         account, state = self.latest[draft.account][0], self.state_of(draft.account)
-        user, (verb, _, rest) = _user(account), draft.source.partition(" ")
+        user, (operation, _, rest) = _user(account), draft.source.partition(" ")
         standard = self._users.users[user].state.mode in STANDARD
         dex = dex_of(state.account.name) if standard else SPOT
         facts: dict[str, Any] = {
@@ -354,10 +354,10 @@ class HyperliquidVenue(base.MarginVenue):
             "since_ms": self._users.time_ms,
             "standard": standard,
         }
-        if verb == "deposit":
+        if operation == "deposit":
             rescue = self._deposits.prepare(draft, account.owner, state.at_stake)
             return base.with_action(rescue, facts, repays_on_arrival=not state.account.isolated)
-        if verb == "send":
+        if operation == "send":
             request = self._keeper_key().sign(
                 await self._transfer(draft.amount, rest, user, dex), [user]
             )

@@ -30,7 +30,7 @@ class NetworkStatus:
         p2p: the libp2p host.
         epochs: provides the active epoch and this keeper's role in it.
         light_clients: the light client of each chain that has one.
-        desks: returns the status of the venue liquidators.
+        venue_statuses: returns the status of the venue liquidators.
         equivocations: returns the number of equivocations that this node has proven.
         reachability: returns the result of the latest dial-back.
     """
@@ -41,13 +41,17 @@ class NetworkStatus:
         p2p: Libp2pNetwork,
         epochs: EpochManager,
         light_clients: Mapping[ChainId, LightClientService],
-        desks: Callable[[], Any],
+        venue_statuses: Callable[[], Any],
         equivocations: Callable[[], int],
         reachability: Callable[[], Reachability] = lambda: UNCHECKED,
     ) -> None:
         self.reachability = reachability
         self._parts, self._p2p, self._epochs = parts, p2p, epochs
-        self._light_clients, self.desks, self._proven = light_clients, desks, equivocations
+        self._light_clients, self.venue_statuses, self._proven = (
+            light_clients,
+            venue_statuses,
+            equivocations,
+        )
 
     def health(self) -> status.Health:
         """Return whether this node is ready, with the reasons if it is not."""
@@ -112,7 +116,7 @@ class NetworkStatus:
             "seals": seals,
             "lanes": {lane.value: account_of(parts.keys, lane) for lane in SenderRole},
             "chains": {str(chain): self._chain(chain) for chain in parts.watchers},
-            "desks": self.desks(),
+            "desks": self.venue_statuses(),
             "evidence": self._proven(),
             "peers": [peer(row) for row in self._p2p.peers()],
         }

@@ -185,7 +185,7 @@ class NetworkDashboard:
             "say": say,
             "members": rows,
             "chains": [self._chain(c) for c in self._parts.watchers],
-            "venues": venue_rows(self._status.desks()),
+            "venues": venue_rows(self._status.venue_statuses()),
             "hedged": _hedged(work),
         }
 

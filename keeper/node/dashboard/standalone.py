@@ -34,7 +34,7 @@ class StandaloneDashboard:
         chains: the chains that the keeper follows.
         status: returns a chain follower's status: `head`, `final`, `trouble`.
         senders: the sending addresses, by role.
-        desks: returns each venue's `venue` and `trouble`, and `acts` and `notes` once it is open.
+        venue_statuses: returns `venue` and `trouble` of each, and `acts` and `notes` once open.
         event_log, ledger: the recorded earnings and gas payments.
         unsigned: returns the accounts that cannot sign now, with the reasons.
         coin_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
@@ -47,14 +47,14 @@ class StandaloneDashboard:
         chains: Mapping[ChainId, Chain],
         status: Callable[[ChainId], Mapping[str, Any]],
         senders: Mapping[str, bytes],
-        desks: Callable[[], Sequence[Mapping[str, Any]]],
+        venue_statuses: Callable[[], Sequence[Mapping[str, Any]]],
         event_log: EventLog,
         ledger: TransactionLedger,
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
         coin_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self._config, self._address = config, address
-        self._chains, self._status, self._desks = tuple(chains), status, desks
+        self._chains, self._status, self._venue_statuses = tuple(chains), status, venue_statuses
         self._began = math.inf
         paying = senders if config.node.mode == "live" else {}
         # The guard reads its own gas with its other balances, so only liquidators are polled here.
@@ -91,22 +91,32 @@ class StandaloneDashboard:
 
     def say(self) -> str:
         """Return the status sentence for when there is no alert."""
-        desks = self._desks()
-        on = f" and works on {count(len(desks), 'venue')}" if desks else ""
+        venue_statuses = self._venue_statuses()
+        on = f" and works on {count(len(venue_statuses), 'venue')}" if venue_statuses else ""
         sentences = [f"It follows {count(len(self._chains), 'chain')}{on}."]
-        acts = sum(desk.get("acts", {}).get(ended, 0) for desk in desks for ended in NOT_SENT)
+        acts = sum(
+            venue_status.get("acts", {}).get(ended, 0)
+            for venue_status in venue_statuses
+            for ended in NOT_SENT
+        )
         if acts:
             mode = self._config.mode_of("liquidation")
-            worth = dollars(sum(desk.get("predicted_uusd", 0) for desk in desks))
+            worth = dollars(
+                sum(venue_status.get("predicted_uusd", 0) for venue_status in venue_statuses)
+            )
             sentences.append(
                 f"In {mode} mode it sends nothing:"
                 f" {count(acts, 'liquidation')} would have brought {worth}."
             )
         sentences += [
-            sentence(f"{desk['venue']}: {desk['notes']}") for desk in desks if desk.get("notes")
+            sentence(f"{venue_status['venue']}: {venue_status['notes']}")
+            for venue_status in venue_statuses
+            if venue_status.get("notes")
         ]
         sentences += [
-            sentence(f"{desk['venue']}: {bids}") for desk in desks if (bids := bids_say(desk))
+            sentence(f"{venue_status['venue']}: {bids}")
+            for venue_status in venue_statuses
+            if (bids := bids_say(venue_status))
         ]
         return " ".join(sentences)
 
@@ -129,7 +139,7 @@ class StandaloneDashboard:
                 step = Remedy("Check the endpoints:", "keeper doctor")
                 yield Alert("endpoint", str(chain), "; ".join(reported["warnings"])[:300], (step,))
         yield from self._gas_balances.troubles()
-        yield from unworked(self._desks())
+        yield from unworked(self._venue_statuses())
 
     def parts(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the dashboard sections."""
@@ -148,5 +158,5 @@ class StandaloneDashboard:
             )
         say = "This keeper works without a network. To join one, run: keeper join"
         network = {"title": "Chains", "say": say, "members": [], "chains": rows}
-        network |= {"venues": venue_rows(self._desks())}
+        network |= {"venues": venue_rows(self._venue_statuses())}
         return {"network": network, "money": self._money.part()}

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence
 from keeper.node.dashboard.venues import venue_says
-from keeper.settings.config import rungs_text
+from keeper.settings.config import policy_modes_text
 
 PRICE = 100
 """10**-8 USD in a µUSD."""
@@ -19,7 +19,7 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "desks":
                 yield from ((f"venue {one['venue']}", sentence(venue_says(one))) for one in item)
             case "policies":
-                yield "policies", rungs_text(item)
+                yield "policies", policy_modes_text(item)
             case "guards":
                 yield from ((f"guards {one['account']}", guarded(one)) for one in item)
             case "chains":

@@ -26,48 +26,51 @@ SHOWN_SKIPS = 3
 """Skipped markets and sales that are named in the text; `keeper status --json` has the rest."""
 
 
-def venue_says(desk: Mapping[str, Any]) -> str:
+def venue_says(venue: Mapping[str, Any]) -> str:
     """Summarize one liquidator's borrowers, actions, earnings and problems."""
-    if "people" not in desk:
-        return f"not opened yet: {desk['trouble']}"
-    return "; ".join(filter(None, _parts(desk)))
+    if "people" not in venue:
+        return f"not opened yet: {venue['trouble']}"
+    return "; ".join(filter(None, _parts(venue)))
 
 
-def venue_rows(desks: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def venue_rows(venue_statuses: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the rows of the page's table of venues."""
     return [
         {
-            "id": desk["venue"],
-            "name": desk["venue"],
-            "state": Urgency.SOON if desk["trouble"] else Urgency.FINE,
-            "standing": "not read" if desk["trouble"] else "read",
-            "says": sentence(venue_says(desk)),
+            "id": venue["venue"],
+            "name": venue["venue"],
+            "state": Urgency.SOON if venue["trouble"] else Urgency.FINE,
+            "standing": "not read" if venue["trouble"] else "read",
+            "says": sentence(venue_says(venue)),
         }
-        for desk in desks
+        for venue in venue_statuses
     ]
 
 
-def _parts(desk: Mapping[str, Any]) -> Iterator[str]:
-    yield f"{count(desk['people'], 'borrower')} known, {desk['near']} near liquidation"
-    if desk.get("scan_ppm", 10**6) < 10**6:
-        yield f"the scan for borrowers is at {desk['scan_ppm'] // 10**4} %"
-    if desk.get("unread"):
-        yield f"{count(desk['unread'], 'position')} still to be read"
-    yield ", ".join(f"{number} {how}" for how, number in desk["acts"].items())
-    if desk["predicted_uusd"] or desk["realised_uusd"]:
-        earned, expected = dollars(desk["realised_uusd"]), dollars(desk["predicted_uusd"])
+def _parts(venue: Mapping[str, Any]) -> Iterator[str]:
+    yield f"{count(venue['people'], 'borrower')} known, {venue['near']} near liquidation"
+    if venue.get("scan_ppm", 10**6) < 10**6:
+        yield f"the scan for borrowers is at {venue['scan_ppm'] // 10**4} %"
+    if venue.get("unread"):
+        yield f"{count(venue['unread'], 'position')} still to be read"
+    yield ", ".join(f"{number} {how}" for how, number in venue["acts"].items())
+    if venue["predicted_uusd"] or venue["realised_uusd"]:
+        earned, expected = (
+            dollars(venue["realised_uusd"]),
+            dollars(venue["predicted_uusd"]),
+        )
         yield f"{earned} earned of {expected} expected"
-    if desk["kept_uusd"]:
-        yield f"{dollars(desk['kept_uusd'])} kept unsold"
-    yield bids_say(desk)
-    if "scoreboard" in desk:
-        yield scoreboard_text(desk["scoreboard"])
-    if skipped := desk.get("skipped"):
+    if venue["kept_uusd"]:
+        yield f"{dollars(venue['kept_uusd'])} kept unsold"
+    yield bids_say(venue)
+    if "scoreboard" in venue:
+        yield scoreboard_text(venue["scoreboard"])
+    if skipped := venue.get("skipped"):
         named = [f"{what} ({why})" for what, why in list(skipped.items())[:SHOWN_SKIPS]]
-        more = desk["skipped_count"] - len(named)
+        more = venue["skipped_count"] - len(named)
         yield f"skipped: {', '.join(named)}" + (f" and {more} more" if more else "")
-    yield str(desk["notes"])
-    yield str(desk["trouble"])
+    yield str(venue["notes"])
+    yield str(venue["trouble"])
 
 
 def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_CALLS) -> str:
@@ -88,9 +91,9 @@ def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_C
     return "; ".join(parts)
 
 
-def bids_say(desk: Mapping[str, Any]) -> str:
+def bids_say(venue: Mapping[str, Any]) -> str:
     """Summarize the outcomes of bids for price updates; empty if no auction is configured."""
-    auction = desk.get("auction")
+    auction = venue.get("auction")
     if auction is None:
         return ""
     ended = [

@@ -89,7 +89,9 @@ def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
     return found
 
 
-def agreement(chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sample]) -> Finding:
+def compare_endpoints(
+    chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sample]
+) -> Finding:
     """Compare the endpoints of one chain with each other.
 
     Args:
@@ -247,7 +249,7 @@ async def _chain(
         return await ask(best, method, params)
 
     try:
-        seen.found.append(agreement(chain.id, await _hashes(works, ask), works))
+        seen.found.append(compare_endpoints(chain.id, await _hashes(works, ask), works))
         max_age_s = _max_state_age(spec)
         client = settings.light_client.get(chain.id)
         before_gloas = client is not None and client.gloas_epoch < 0

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
-from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.bitcoin.ledger import COINS, decode_coins
-from keeper.chain.bitcoin.payments import CoinPayment, Spend, spends
+from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
 from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -69,7 +69,7 @@ class _Open:
     """
 
     chain: ChainId
-    payment: CoinPayment
+    payment: BitcoinPayment
     spends: Mapping[bytes, Spend]
     looks: float = 0.0
     done: dict[bytes, bytes] = field(default_factory=dict)
@@ -91,7 +91,7 @@ class Payer:
     def __init__(
         self,
         network: NetworkSpec,
-        chains: Mapping[ChainId, CoinChain],
+        chains: Mapping[ChainId, BitcoinChain],
         lock: BitcoinLock,
         p2p: Network,
         seats: Sequence[Seat],
@@ -110,7 +110,7 @@ class Payer:
         ]
         self._sends = sends
         self._open: dict[bytes, _Open] = {}
-        self._refused: dict[CoinPayment, float] = {}
+        self._refused: dict[BitcoinPayment, float] = {}
         """Payments that the lock refused, with the time of the next attempt."""
         self._put, self._take = trio.open_memory_channel[tuple[bytes, bytes] | None](INBOX)
 
@@ -165,7 +165,7 @@ class Payer:
             self._put.send_nowait(None)
 
     def _allow(
-        self, chain: ChainId, payments: Sequence[CoinPayment], unspent: frozenset[bytes]
+        self, chain: ChainId, payments: Sequence[BitcoinPayment], unspent: frozenset[bytes]
     ) -> Iterator[_Open]:
         """Lock the inputs of payments, and yield the payments that may be signed."""
         claims = [
@@ -187,7 +187,7 @@ class Payer:
                 log.warning("payment_not_signed", chain=chain, leaf=payment.leaf.hex())
                 self._refused[payment] = now + AGAIN_S
 
-    def _want(self, payment: CoinPayment, made: Sequence[Spend]) -> None:
+    def _want(self, payment: BitcoinPayment, made: Sequence[Spend]) -> None:
         """Allow signing these transactions, and send nonce commitments to the first leader."""
         for spend in made:
             ring = self._ring(spend)
@@ -298,7 +298,7 @@ class Payer:
         return _now() >= ring.turns.at(name, turn)
 
 
-def _first(payment: CoinPayment) -> int:
+def _first(payment: BitcoinPayment) -> int:
     """Return the number that selects the first leader."""
     return int.from_bytes(payment.leaf[:4], "big")
 

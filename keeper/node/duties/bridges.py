@@ -70,7 +70,7 @@ class BridgeRelayers:
             skipped = f"this keeper signs for {len(bridges) - len(others)} of {len(bridges)}"
             log.warning("bridge", skipped=skipped, where=where)
         self.traffic = LaneTraffic()
-        self._courier = BridgeRelayer(
+        self._relayer = BridgeRelayer(
             origins_of(bridges, parts.keys.operator),
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
             lambda frame: parts.p2p.publish(Topic.MESSAGES, frame),
@@ -81,7 +81,7 @@ class BridgeRelayers:
     def take(self, peer: bytes, frame: bytes) -> Verdict:
         """Handle a frame of the messages topic."""
         del peer
-        reason = self._courier.take(frame)
+        reason = self._relayer.take(frame)
         if (
             reason is Reason.BAD_SIGNATURE
         ):  # possibly a signer that only other keepers have configured
@@ -90,7 +90,7 @@ class BridgeRelayers:
 
     async def run(self) -> None:
         """Serve until cancelled, or return at once if there is nothing to serve."""
-        await self._courier.run()
+        await self._relayer.run()
 
 
 def _known(chains: Sequence[ChainId], parts: NodeComponents, where: str) -> None:

@@ -19,7 +19,7 @@ from p2p.port import Network, StreamProtocol
 from p2p.types import Committee, History, Sync
 from p2p.wire import decode, encode
 
-CHASE_S = 3.0
+POLL_S = 3.0
 """The poll interval. A normal handover finishes sooner."""
 ANSWER_S = 3.0
 """The timeout for one peer's response."""
@@ -56,7 +56,7 @@ class EpochCatchUp:
         """Return once a later epoch is proven active and no peer helps to finish this one."""
         idle_rounds = 0
         while idle_rounds < VAIN_ROUNDS:
-            await trio.sleep(CHASE_S)
+            await trio.sleep(POLL_S)
             later = self._newest()
             if later is not None and later.epoch > self._committee.epoch:
                 before = self._view()

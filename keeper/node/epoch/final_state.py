@@ -30,7 +30,7 @@ from p2p.port import Network, StreamProtocol
 
 log = structlog.get_logger(__name__)
 
-PATIENCE_S = 2.0
+TIMEOUT_S = 2.0
 """The timeout for fetching a state from one peer, and the wait before a missing one is fetched."""
 MAX_BACKOFF = 8
 """Largest factor on these timeouts. It doubles after every round without a book: with a fixed
@@ -216,7 +216,7 @@ class FinalState:
         """
         waited: frozenset[bytes] = frozenset()
         while True:
-            await rest(PATIENCE_S / 2)
+            await rest(TIMEOUT_S / 2)
             self.retry()
             missing = self.application.missing
             views = {digest: missing[digest].header.view for digest in waited & missing.keys()}
@@ -256,7 +256,7 @@ class FinalState:
     async def _book(self, peer: bytes, digest: bytes, view: int) -> bytes:
         """Fetch the state after a block from a peer, in parts if it exceeds one response."""
         try:
-            with trio.fail_after(self._backoff * PATIENCE_S):
+            with trio.fail_after(self._backoff * TIMEOUT_S):
                 return await self._network.request(
                     peer, StreamProtocol.STATE, view.to_bytes(8, "big")
                 )

@@ -74,7 +74,7 @@ class FollowerWork:
         )
         self._gauges = ViewGauges(parts.metrics)
         self._log = StoreLog(parts.store)
-        self._chase = EpochCatchUp(
+        self._catch_up = EpochCatchUp(
             committee, parts.p2p, registry.newest_committee, lambda: self.state.view, self._follow
         )
         name = config.policies.get("liquidation", "liquidation")
@@ -137,7 +137,7 @@ class FollowerWork:
                 nursery.start_soon(self._retry_indexed, watcher)
             nursery.start_soon(follower.run)
             nursery.start_soon(self._compete)
-            nursery.start_soon(self._chase.end, nursery.cancel_scope)
+            nursery.start_soon(self._catch_up.end, nursery.cancel_scope)
             await self.state.closed.wait()
             nursery.cancel_scope.cancel()
         return self.state.last is not None

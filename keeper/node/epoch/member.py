@@ -69,9 +69,9 @@ def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
     """
     if network is None or not network.has_coins:
         return _RULES
-    from keeper.snapshot.settlement.bitcoin import CoinRule  # loaded only for UTXO chains
+    from keeper.snapshot.settlement.bitcoin import BitcoinRule  # loaded only for UTXO chains
 
-    return (*_RULES, CoinRule())
+    return (*_RULES, BitcoinRule())
 
 
 _RULES: tuple[DecisionRule, ...] = (
@@ -128,13 +128,13 @@ class MemberWork:
             share,
             rules(parts.network),
             Listeners(
-                lambda most: self.trader.hearing.seen(most),
+                lambda most: self.trader.bid_pool.seen(most),
                 self._on_final,
                 self._on_seal,
                 calling.named,
                 {
                     Topic.BIDS: lambda peer, frame: self.trader.take(peer, frame),
-                    Topic.MESSAGES: lambda peer, frame: self.couriers.take(peer, frame),
+                    Topic.MESSAGES: lambda peer, frame: self.bridge_relayers.take(peer, frame),
                     Channel.CEREMONY: calling.take,
                     **({} if self.payer is None else {Channel.COINS: self.payer.take}),
                 },
@@ -143,7 +143,7 @@ class MemberWork:
         )
         self.state = self.session.state
         self.heads = HeadWatch(parts.network, parts.executor, parts.watchers, self.session.me)
-        self._chase = EpochCatchUp(
+        self._catch_up = EpochCatchUp(
             committee,
             parts.p2p,
             registry.newest_committee,
@@ -164,15 +164,15 @@ class MemberWork:
         self.filler = filler_of(parts, config, setting, self.trader, self.session.me)
         self.own = own_work(parts, config, self.session.setting, self.trader.costs)
         self.hedger = hedger_of(parts, config, setting, self.trader.costs)
-        self.couriers = BridgeRelayers(parts, config)
+        self.bridge_relayers = BridgeRelayers(parts, config)
         promised = dict if self.filler is None else self.filler.promised
-        traffic = self.couriers.traffic
+        traffic = self.bridge_relayers.traffic
         self.routing = routing_of(parts, config, setting, self.trader.costs, promised, traffic)
         share_funds(self.filler, self.routing)
         authorizations = Authorizations(
             parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
         )
-        self.carrier = DecisionRelayer(
+        self.decision_relayer = DecisionRelayer(
             parts.network,
             authorizations,
             parts.executor,
@@ -225,8 +225,8 @@ class MemberWork:
                 nursery.start_soon(self.own.run)
             if self.hedger is not None:
                 nursery.start_soon(self.hedger.run)
-            nursery.start_soon(self.carrier.run)
-            nursery.start_soon(self.couriers.run)
+            nursery.start_soon(self.decision_relayer.run)
+            nursery.start_soon(self.bridge_relayers.run)
             nursery.start_soon(self.heads.run)
             nursery.start_soon(self.activator.run)
             nursery.start_soon(self.trades.run)
@@ -238,7 +238,7 @@ class MemberWork:
                 nursery.start_soon(self.routing.run)
             nursery.start_soon(self.runner.run)
             nursery.start_soon(self.risk.run)
-            nursery.start_soon(self._chase.end, nursery.cancel_scope)
+            nursery.start_soon(self._catch_up.end, nursery.cancel_scope)
             await self.session.run()
             nursery.cancel_scope.cancel()
         return self.state.last is not None
@@ -255,7 +255,7 @@ class MemberWork:
         self.fees.on_final(snapshot)
         self.shown.on_final(snapshot)
         self.parts.recorder.on_final(snapshot)
-        self.carrier.on_final(snapshot)
+        self.decision_relayer.on_final(snapshot)
         if self.payer is not None:
             self.payer.on_final(snapshot)
         self.trader.on_final(snapshot)
@@ -269,7 +269,7 @@ class MemberWork:
     def _on_seal(self, view: int) -> None:
         self.shown.on_seal(view)
         self.parts.recorder.on_seal(view)
-        self.carrier.on_seal(view)
+        self.decision_relayer.on_seal(view)
         self.runner.poke()
 
     def _on_awards(self, state: AwardState) -> None:

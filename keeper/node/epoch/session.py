@@ -185,7 +185,7 @@ class Session:
             )
             self.core = RecordedConsensus(*inner, begins, recorder)
         self._seals = self._seal_service(share)
-        self.agreement = ConsensusService(
+        self.consensus = ConsensusService(
             self.core,
             parts.p2p,
             self._log,
@@ -260,7 +260,7 @@ class Session:
             self._tell(block)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._seals.run)
-            await nursery.start(self.agreement.run)
+            await nursery.start(self.consensus.run)
             nursery.start_soon(self._observer.run)
             nursery.start_soon(self._publish_own)
             nursery.start_soon(self._flush_journal)
@@ -279,7 +279,7 @@ class Session:
         last = self.state.last
         assert last is not None
         view = last.header.view
-        await self.agreement.call(lambda: self.core.close(view, time.time()))
+        await self.consensus.call(lambda: self.core.close(view, time.time()))
         log.info("epoch_closed", epoch=self.committee.epoch, view=view)
         with trio.move_on_after(LINGER_S):
             while self.state.sealed_view < view:
@@ -287,7 +287,7 @@ class Session:
 
     async def follow(self, history: History) -> None:
         """Apply a peer's history of this epoch, however far behind this node is."""
-        await self.agreement.call(lambda: self.core.jump(history, time.time()))
+        await self.consensus.call(lambda: self.core.jump(history, time.time()))
 
     def _never_voted(self) -> bool:
         """Return whether no earlier run of this home can have voted in this epoch.
@@ -320,12 +320,12 @@ class Session:
         self.state.retry()
         if self.application.waits:
             self.application.waits = False
-            await self.agreement.retry()
+            await self.consensus.retry()
 
     async def _retry_restored(self) -> None:
         while True:
             await self.state.restored.wait()
-            await self.agreement.retry()
+            await self.consensus.retry()
 
     async def _flush_journal(self) -> None:
         """Record missing states and flush the journal periodically."""
@@ -352,7 +352,7 @@ class Session:
                 for chain, watcher in sorted(self.parts.watchers.items())
                 if watcher.index.newest is not None
             )
-            await self.agreement.call(partial(self._show, heads))
+            await self.consensus.call(partial(self._show, heads))
             await rest(HEADS_S)
 
     def _show(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
@@ -368,7 +368,7 @@ class Session:
 
     async def _publish_own(self) -> None:
         while True:
-            await self.agreement.observe(await self._own_take.receive())
+            await self.consensus.observe(await self._own_take.receive())
 
     # consensus effects
 

@@ -55,11 +55,9 @@ class AlertTracker:
     def __init__(self, told: Iterable[Alert] = (), now: float = 0.0) -> None:
         self._held = {trouble.key: _TrackedAlert(trouble, now, now, told=True) for trouble in told}
 
-    def step(
-        self, now: float, troubles: Iterable[Alert]
-    ) -> tuple[AlertRaised | AlertResolved, ...]:
+    def step(self, now: float, alerts: Iterable[Alert]) -> tuple[AlertRaised | AlertResolved, ...]:
         """Take the current alerts, and return those that were raised or resolved."""
-        seen = {trouble.key: trouble for trouble in troubles}
+        seen = {trouble.key: trouble for trouble in alerts}
         changes: list[AlertRaised | AlertResolved] = []
         for key, trouble in seen.items():
             held = self._held.get(key)

@@ -71,7 +71,7 @@ class NetworkFaults:
             trouble = self._status.trouble(chain)
             if trouble:
                 yield unread(chain, trouble)
-        yield from unworked(self._status.desks())
+        yield from unworked(self._status.venue_statuses())
         yield from self._bond()
         network = self._parts.network
         lacking = outdated(network, self._epochs) or ending(network, self._epochs)
@@ -226,13 +226,13 @@ def machine(home: Path) -> Iterator[Alert]:
         yield Alert("disk" if free < MIN_FREE else "little_disk", "", why, (step,))
 
 
-def unworked(desks: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
+def unworked(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
     """Yield an alert for each venue with an error."""
-    for desk in desks:
-        if trouble := desk["trouble"]:
+    for venue_status in venue_statuses:
+        if trouble := venue_status["trouble"]:
             step = Remedy("See the venue's status:", "keeper status")
-            why = f"{desk['venue']}: {trouble}"[:200]
-            yield Alert("venue", str(desk["venue"]), why, (step,))
+            why = f"{venue_status['venue']}: {trouble}"[:200]
+            yield Alert("venue", str(venue_status["venue"]), why, (step,))
 
 
 def unread(chain: ChainId, trouble: str) -> Alert:

@@ -128,7 +128,7 @@ class Bidder:
     def commit(
         self,
         view: int,
-        wishes: Iterable[DesiredBid],
+        desired_bids: Iterable[DesiredBid],
         available: Reservation,
         salt: bytes,
         sign: Callable[[bytes], bytes],
@@ -137,7 +137,7 @@ class Bidder:
 
         Args:
             view: the round that is collecting commitments.
-            wishes: the bids that the policy wants.
+            desired_bids: the bids that the policy wants.
             available: bond units and µUSD, before this bidder's reservations.
             salt: 32 fresh random bytes.
             sign: returns the bidder's 64-byte signature of a digest.
@@ -154,7 +154,7 @@ class Bidder:
             again = desired.subject in asked_before
             return desired.standing, bool(desired.payee), again, -desired.profit, desired.subject
 
-        for desired in sorted(wishes, key=rank):
+        for desired in sorted(desired_bids, key=rank):
             row = Bid(PAYEE + desired.payee, 0)
             rows = [row] if desired.payee and row not in bids else []
             if len(bids) + len(rows) >= MAX_BIDS:

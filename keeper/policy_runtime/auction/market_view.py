@@ -154,7 +154,7 @@ def market_view(
     gas: tuple[api.Gas, ...],
     bonuses: Mapping[Place, int],
     bond_free: int,
-    purse: bytes,
+    margin_account: bytes,
     watched: Collection[bytes] = (),
     execution_gas: ExecutionGas | None = None,
 ) -> api.MarketView:
@@ -167,7 +167,7 @@ def market_view(
         gas: the known gas prices per chain.
         bonuses: the known liquidation bonuses, ppm.
         bond_free: this keeper's free bond, in its smallest unit.
-        purse: this keeper's margin account, whose collateral is its inventory.
+        margin_account: this keeper's margin account, whose collateral is its inventory.
         watched: accounts to include regardless of their health.
         execution_gas: the measured gas of executions, for the tasks' cost.
     """
@@ -179,7 +179,7 @@ def market_view(
     coins = {market.symbol: market.underlying for market in margin.markets}
     coins |= {asset.symbol: asset.underlying for asset in margin.assets}
     accounts = {task.target.account for task in tasks}
-    accounts |= {purse, *watched, *near_limit(parameters, snapshot.margins)}
+    accounts |= {margin_account, *watched, *near_limit(parameters, snapshot.margins)}
     return api.MarketView(
         view=snapshot.header.view,
         now_ms=setting.network.genesis_time_ms + snapshot.header.tick * setting.network.tick_ms,
@@ -197,7 +197,7 @@ def market_view(
         gas=gas,
         inventory=tuple(
             api.Holding(leg.chain, leg.market, api.Wide(leg.size))
-            for leg in snapshot.legs.get(purse, ())
+            for leg in snapshot.legs.get(margin_account, ())
             if leg.kind is LegKind.COLLATERAL and leg.size > 0
         ),
         tasks=tuple(
@@ -209,7 +209,7 @@ def market_view(
     )
 
 
-def wishes_of(
+def desired_bids_of(
     decisions: Iterable[api.Decision],
     tasks: Mapping[bytes, LiquidationTask],
     standing: Collection[bytes] = (),

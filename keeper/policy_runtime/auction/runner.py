@@ -18,7 +18,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
 from keeper.policy_runtime.auction.bidder import UNFUNDED, Bidder, DesiredBid, Reservation
-from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view, wishes_of
+from keeper.policy_runtime.auction.market_view import ExecutionCosts, desired_bids_of, market_view
 from keeper.policy_runtime.auction.store import BidStorage
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.filling.runner import Filler
@@ -72,7 +72,7 @@ class AuctionRunner:
         self._book = BidStorage(parts.store)
         for vector in self._book.load(setting.epoch):
             self.bidder.recall(vector)
-        self.hearing = BidPool(parts.network.id, setting.epoch, setting.config, self._stake)
+        self.bid_pool = BidPool(parts.network.id, setting.epoch, setting.config, self._stake)
         self.seat = PolicyInstance(
             "liquidation", "", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
         )
@@ -127,7 +127,7 @@ class AuctionRunner:
 
     def take(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a frame of the bids topic."""
-        reason = self.hearing.take(frame)
+        reason = self.bid_pool.take(frame)
         if reason is not None:
             return verdict_of(reason)
         if frame[:1] == REVEAL:
@@ -140,7 +140,7 @@ class AuctionRunner:
 
     def _publish(self, kind: bytes, body: bytes) -> None:
         frame = kind + body
-        self.hearing.take(frame)
+        self.bid_pool.take(frame)
         if kind == REVEAL:
             self._reveal(body)
         self._parts.p2p.publish(Topic.BIDS, frame)
@@ -162,7 +162,7 @@ class AuctionRunner:
             # An earlier run may have committed in the open round and then lost its disk.
             newest = max(self.bidder.last_view, state.collecting)
             self.bidder.last_view, self._followed = newest, True
-        self.hearing.advance(view, state)
+        self.bid_pool.advance(view, state)
         reveals, _ = self.bidder.follow(view, state)
         for body in reveals:
             self._publish(REVEAL, body)
@@ -274,7 +274,7 @@ class AuctionRunner:
         bond = self._bonds.get(self._parts.keys.address)
         if bond is None or not self._collecting:
             return
-        desired_bids = wishes_of(decisions, self._tasks, self._standing)
+        desired_bids = desired_bids_of(decisions, self._tasks, self._standing)
         if self._mode is Mode.OFF or (orders and not self._bids_aloud):
             desired_bids = []
         commit = self.bidder.commit(

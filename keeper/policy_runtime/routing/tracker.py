@@ -28,9 +28,9 @@ from keeper.bridges.shipments import (
     ShipmentFacts,
     ShipmentState,
     advance,
+    delay_reason,
     effects,
     transfer_of,
-    trouble,
 )
 from keeper.chain.port import BlockRef, Call, Chain, Level, Receipt
 from keeper.common.abi import balance_of
@@ -350,7 +350,7 @@ class ShipmentFollower:
         errors = dict[bytes, str]()
         for shipment in open_shipments:
             after = advance(shipment, facts[shipment.id], transfers[shipment.id], now_ms)
-            text = self._trouble(after, facts[shipment.id], now_ms)
+            text = self._delay_reason(after, facts[shipment.id], now_ms)
             if text:
                 errors[shipment.id] = text
             if text and not after.told:
@@ -369,10 +369,10 @@ class ShipmentFollower:
         self._open.set(sum(shipment.open for shipment in self._kept.values()))
         self._late.set(len(errors))
 
-    def _trouble(self, one: Shipment, facts: ShipmentFacts, now_ms: int) -> str:
+    def _delay_reason(self, one: Shipment, facts: ShipmentFacts, now_ms: int) -> str:
         if one.open and self._bridge(one) is None:
             return "its bridge is no longer configured, so it is not tracked"
-        text = trouble(one, facts, now_ms, self._limits.late_after)
+        text = delay_reason(one, facts, now_ms, self._limits.late_after)
         delay = self._attested.delays.get(one.id)
         return f"{text}; {delay}" if text and delay else text
 

@@ -30,21 +30,21 @@ class BorrowerSet:
         )
         self._store, self._venue, self.first_block = store, venue, first_block
         found = store.read("SELECT user FROM desk_people WHERE venue = ? ORDER BY user", (venue,))
-        self._people: list[bytes] = [user for (user,) in found]
-        self._known = set(self._people)
+        self._borrowers: list[bytes] = [user for (user,) in found]
+        self._known = set(self._borrowers)
         held = store.read("SELECT block FROM desk_scanned WHERE venue = ?", (venue,))
         self.scanned: int = held[0][0] if held else first_block - 1
         self._near: dict[bytes, int] = {}
         self._turn = self._seen = self._shown = 0
 
     def __len__(self) -> int:
-        return len(self._people)
+        return len(self._borrowers)
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._known
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._people)
+        return iter(self._borrowers)
 
     def add(self, users: Iterable[bytes], block: int | None) -> list[bytes]:
         """Store users and return the new ones. With `block`, all users up to it are now known."""
@@ -58,7 +58,7 @@ class BorrowerSet:
                 [(self._venue, user) for user in new],
             )
             rows.execute("INSERT OR REPLACE INTO desk_scanned VALUES (?, ?)", (self._venue, block))
-        self._people += new
+        self._borrowers += new
         self._known.update(new)
         self.scanned = block
         return new
@@ -73,15 +73,15 @@ class BorrowerSet:
                 [(self._venue, key) for key in keys],
             )
         self._known.difference_update(keys)
-        self._people = [user for user in self._people if user in self._known]
+        self._borrowers = [user for user in self._borrowers if user in self._known]
 
     def look(self) -> list[bytes]:
         """Return the users to read in this block, sorted."""
-        first, self._shown = self._seen, min(self._seen + FRESH, len(self._people))
+        first, self._shown = self._seen, min(self._seen + FRESH, len(self._borrowers))
         size = min(SLICE, first)
-        chosen = {self._people[(self._turn + at) % first] for at in range(size)}
+        chosen = {self._borrowers[(self._turn + at) % first] for at in range(size)}
         self._turn = (self._turn + size) % first if first else 0
-        return sorted(chosen.union(self._people[first : self._shown], self._near))
+        return sorted(chosen.union(self._borrowers[first : self._shown], self._near))
 
     def note(self, looked: Iterable[bytes], near: Iterable[Near]) -> None:
         """Record which of the users that were read are near liquidation."""

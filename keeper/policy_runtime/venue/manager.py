@@ -72,7 +72,7 @@ class VenueManager:
                     where=where,
                     remedy=f"one of {known}",
                 )
-        self._chains, self._trouble = chains, dict[str, str]()
+        self._chains, self._errors = chains, dict[str, str]()
         mode = Mode(config.mode_of(KIND))
         self._specs = tuple(spec for spec in self._specs if spec.liquidate and mode is not Mode.OFF)
         self._policy = None
@@ -97,7 +97,7 @@ class VenueManager:
             for spec in self._specs
             if (auction := auction_of(spec)) is not None
         }
-        self.desks: list[VenueRunner] = []
+        self.venue_statuses: list[VenueRunner] = []
 
     def _signer(self, config: Config, spec: VenueSpec, auction: Auction) -> Signer | None:
         """Return the account that bids for a venue; its key is read in live mode only."""
@@ -126,12 +126,12 @@ class VenueManager:
             try:
                 await self._open_and_run(spec)
             except (RemoteFault, ValueError) as fault:
-                if self._trouble.get(spec.name) != str(fault):
+                if self._errors.get(spec.name) != str(fault):
                     log.warning("venue_waits", venue=spec.name, error=str(fault))
-                self._trouble[spec.name] = str(fault)
+                self._errors[spec.name] = str(fault)
             except Exception as error:
                 log.exception("venue_failed", venue=spec.name)
-                self._trouble[spec.name] = f"the liquidator failed and restarts: {_cause(error)}"
+                self._errors[spec.name] = f"the liquidator failed and restarts: {_cause(error)}"
             if trio.current_time() - began > MAX_RETRY_S:
                 pause = RETRY_S
             await trio.sleep(pause)
@@ -144,12 +144,12 @@ class VenueManager:
         runner = VenueRunner(
             spec.name, venue, spec.first_block, self._policy, self._tools, bidder, spec.poll_s
         )
-        self._trouble.pop(spec.name, None)
-        self.desks.append(runner)
+        self._errors.pop(spec.name, None)
+        self.venue_statuses.append(runner)
         try:
             await runner.run()
         finally:
-            self.desks.remove(runner)
+            self.venue_statuses.remove(runner)
 
     def _ahead(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
         """Return the bidder for the venue's oracle auction, if one is configured."""
@@ -166,8 +166,8 @@ class VenueManager:
 
     def status(self) -> list[dict[str, Any]]:
         """Return the /status rows of running venues and of those that are not open."""
-        waiting = [{"venue": name, "trouble": why} for name, why in self._trouble.items()]
-        return [desk.status() for desk in self.desks] + waiting
+        waiting = [{"venue": name, "trouble": why} for name, why in self._errors.items()]
+        return [desk.status() for desk in self.venue_statuses] + waiting
 
 
 def _cause(error: BaseException) -> str:

@@ -20,7 +20,7 @@ from functools import cached_property
 from keeper.common.legs import LegKind
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import PoolRequest, PoolShares, wishes
+from keeper.contracts.records.house import PoolRequest, PoolShares, pool_requests
 from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import withdraw_requests
@@ -112,7 +112,7 @@ class Lenders:
         found = sorted(
             (
                 request
-                for request in wishes(spec, records)
+                for request in pool_requests(spec, records)
                 if answered <= request.at < self._final_time
             ),
             key=lambda one: (one.at, one.account, one.place),
@@ -134,9 +134,9 @@ class Lenders:
         amount = request.lend + self._lent[account]
         owed = -min(0, sum(leg.quote for leg in results if not leg.size))
         held = sum(
-            paying_value(purse)
-            for purse in self.balances.of(account, self.context.network.hub)
-            if purse.rank < len(clearing.settlement_assets)
+            paying_value(source)
+            for source in self.balances.of(account, self.context.network.hub)
+            if source.rank < len(clearing.settlement_assets)
         )
         if self.context.rule_set >= 2 and (request.lend < DUST or not legs):
             return False  # the debt of a dust account would count as unsecured, and be written off
@@ -175,11 +175,11 @@ class Lenders:
 
     def _book(self, spec: ChainSpec, ledger: LossLedger, booked: Counter[bytes]) -> LossLedger:
         """Book what each account now owes the pool; a negative amount is owed to the account."""
-        venue, house = spec.contract("Perps"), house_account(self.context.network, spec.id)
+        venue, pool = spec.contract("Perps"), house_account(self.context.network, spec.id)
         assert venue is not None, f"chain {spec.id} has no venue"
         entries: list[tuple[Key, int]] = []
         for account, amount in booked.items():
-            entries += [((spec.id, venue, account), amount), ((spec.id, venue, house), -amount)]
+            entries += [((spec.id, venue, account), amount), ((spec.id, venue, pool), -amount)]
         return ledger.book(tuple(entries)) if entries else ledger
 
 

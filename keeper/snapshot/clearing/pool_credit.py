@@ -102,16 +102,14 @@ def _in_doubt(context: Context, values: Mapping[bytes, int]) -> int:
 
 def _credits(context: Context, spec: ChainSpec, records: Records) -> list[CreditLimit]:
     """Return a pool's current credit and newer ones in flight."""
-    house = house_account(context.network, spec.id)
-    given = perps.credit_limit(spec, records, house)
+    pool = house_account(context.network, spec.id)
+    given = perps.credit_limit(spec, records, pool)
     in_flight = (
         CreditLimit(
-            spec.id, decision.contract, house, *(field_int(decision, at) for at in (1, 2, 3))
+            spec.id, decision.contract, pool, *(field_int(decision, at) for at in (1, 2, 3))
         )
         for decision in context.outstanding
-        if decision.kind == CREDIT.name
-        and decision.chain == spec.id
-        and decision.fields[0] == house
+        if decision.kind == CREDIT.name and decision.chain == spec.id and decision.fields[0] == pool
     )
     return [given, *(limit for limit in in_flight if limit.nonce > given.nonce)]
 

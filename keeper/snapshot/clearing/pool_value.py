@@ -127,9 +127,9 @@ def _open(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
     )
 
 
-def worth(holdings: PoolHoldings, ledger: LossLedger, house: bytes) -> PoolValue:
+def worth(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolValue:
     """Return a pool's value at the prices of its holdings."""
     own = holdings.own - holdings.won - ledger.houses.get(holdings.chain, PoolShares()).joining()
     for transfer in () if ledger.credits_queued else ledger.queued:  # else its legs include them
-        own += sum(max(0, amount) for (_, _, who), amount in transfer.entries if who == house)
+        own += sum(max(0, amount) for (_, _, who), amount in transfer.entries if who == pool)
     return PoolValue(own - holdings.missing, own)

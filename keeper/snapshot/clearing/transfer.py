@@ -127,7 +127,7 @@ class Clearing:
         self.context, self.spec, self.ledger, self.balances = context, spec, ledger, balances
         self.capacity, self.worth = capacity, worth
         self.limits = active_limits(context, context.outstanding)
-        self.house = house_account(context.network, spec.id)
+        self.pool = house_account(context.network, spec.id)
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
 
     def clear(self) -> tuple[list[Decision], LossLedger]:
@@ -135,7 +135,7 @@ class Clearing:
         venue = self.spec.contract("Perps")
         if venue is None:
             return [], self.ledger
-        system = {self.house, pot_account(self.context.network, venue)}
+        system = {self.pool, pot_account(self.context.network, venue)}
         minimum = self.context.parameters.clearing.transfer_minimum
         due = {
             account: amount
@@ -154,7 +154,7 @@ class Clearing:
         """Return the entries that settle `value` of the account against the pool."""
         return (
             ((self.spec.id, venue, account), value),
-            ((self.spec.id, venue, self.house), -value),
+            ((self.spec.id, venue, self.pool), -value),
         )
 
     def _collect(self, venue: bytes, account: bytes, owed: int) -> Iterator[Movement]:
@@ -195,7 +195,7 @@ class Clearing:
             claim = min(left, due_at(self.context, spec, self.ledger).get(account, 0))
             if claim > 0:
                 left -= claim
-                there = (((spec.id, at, account), claim), ((spec.id, at, self.house), -claim))
+                there = (((spec.id, at, account), claim), ((spec.id, at, self.pool), -claim))
                 self.ledger = self.ledger.book((*there, *self._entries(venue, account, -claim)))
         return owed - left
 
@@ -208,7 +208,7 @@ class Clearing:
             if value == 0:
                 continue
             owed -= value
-            yield Movement(source, self.house, amount, value, self._entries(venue, account, -value))
+            yield Movement(source, self.pool, amount, value, self._entries(venue, account, -value))
 
     def _is_open(self, account: bytes) -> bool:
         """Return whether an account has a position, or credit for one: it may still win."""
@@ -269,7 +269,7 @@ class Clearing:
 
     def _shares(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
-        held = sum(paying_value(source) for source in self.balances.of(self.house, self.spec.id))
+        held = sum(paying_value(source) for source in self.balances.of(self.pool, self.spec.id))
         profits = {account: amount for account, amount in due.items() if amount > 0}
         if self.context.rule_set >= 2:  # anyone can name it for a fee, and the vault rejects it
             profits.pop(bytes(32), None)
@@ -277,7 +277,7 @@ class Clearing:
 
     def _pay(self, venue: bytes, account: bytes, left: int) -> Iterator[Movement]:
         """Yield payments of a profit."""
-        for source in self.balances.of(self.house, self.spec.id, account):
+        for source in self.balances.of(self.pool, self.spec.id, account):
             if left == 0:
                 break
             amount, value = paying_amount(source, left, to_owner=True)

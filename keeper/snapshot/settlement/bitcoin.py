@@ -21,17 +21,17 @@ from keeper.chain.bitcoin.ledger import (
     Coin,
     decode_coins,
 )
-from keeper.chain.bitcoin.networks import NETWORKS, CoinNetwork
+from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork
 from keeper.chain.bitcoin.payments import (
     MAX_COINS,
     MAX_RAISES,
-    CoinPayment,
+    BitcoinPayment,
     choose,
     decided,
     name_of_move,
     spends,
 )
-from keeper.chain.bitcoin.transactions import CoinOutput, Outpoint
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
 from keeper.chain.bitcoin.vault import NOBODY, home
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
@@ -49,14 +49,14 @@ _SPARE_BLOCKS = 2
 """Extra blocks, in addition to twice the finality depth, before a payment counts as stuck."""
 
 
-Payments = Mapping[ChainId, tuple[CoinPayment, ...]]
+Payments = Mapping[ChainId, tuple[BitcoinPayment, ...]]
 """Ledger → its payments in flight."""
 _CODEC = Codec[Payments](Payments, blank={})
 payments_of = _CODEC.decode
 
 
 @dataclass(frozen=True, slots=True)
-class CoinRule(DecisionRule):
+class BitcoinRule(DecisionRule):
     """Selects the coins for payments that other rules have decided."""
 
     name: str = NAME
@@ -75,7 +75,7 @@ class _Ledger:
     """The payments of one ledger at one view."""
 
     def __init__(
-        self, context: Context, spec: ChainSpec, table: Table, network: CoinNetwork
+        self, context: Context, spec: ChainSpec, table: Table, network: BitcoinNetwork
     ) -> None:
         vault = spec.contract("Vault")
         assert vault is not None, f"chain {spec.id} has no vault"
@@ -87,7 +87,7 @@ class _Ledger:
         self.key = (table.get(vault, VAULT_KEY) or b"")[:32]
         self.rate = int.from_bytes(table.get(vault, FEE_RATE) or b"", "big")
 
-    def next(self, known: tuple[CoinPayment, ...]) -> tuple[CoinPayment, ...]:
+    def next(self, known: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
         if not self.key:
             return known
@@ -103,14 +103,14 @@ class _Ledger:
                 kept.append(payment)
         return tuple(sorted(kept, key=lambda one: one.leaf))
 
-    def _raised(self, payment: CoinPayment) -> CoinPayment:
+    def _raised(self, payment: BitcoinPayment) -> BitcoinPayment:
         """Return the payment, with a higher fee if it should have been mined by now."""
         life = 2 * self.spec.finality_depth + _SPARE_BLOCKS
         if self.height < payment.since + life or payment.raised >= MAX_RAISES:
             return payment
         return replace(payment, raised=payment.raised + 1, since=self.height)
 
-    def _wanted(self, served: set[bytes]) -> Iterator[CoinPayment]:
+    def _wanted(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""
         for decision in sorted(self.context.outstanding, key=lambda one: one.order):
             if decision.chain == self.spec.id and decision.leaf not in served:
@@ -124,7 +124,7 @@ class _Ledger:
                     if chosen:
                         yield self._payment(name_of_move(chosen), account, chosen, None, b"")
 
-    def _for(self, decision: Decision) -> Iterator[CoinPayment]:
+    def _for(self, decision: Decision) -> Iterator[BitcoinPayment]:
         """Yield a payment for each committee's coins: the first that suffices is taken."""
         account = field_bytes(decision, 0)
         if decision.kind == "Release":
@@ -139,18 +139,18 @@ class _Ledger:
         for group in _by_key(self.coins.get(account, ())):
             chosen = choose(group, self.rate)
             if chosen:
-                yield self._payment(decision.leaf, account, chosen, CoinOutput(amount, to), memo)
+                yield self._payment(decision.leaf, account, chosen, BitcoinOutput(amount, to), memo)
 
     def _payment(
         self,
         leaf: bytes,
         account: bytes,
         coins: tuple[Coin, ...],
-        payout: CoinOutput | None,
+        payout: BitcoinOutput | None,
         memo: bytes,
-    ) -> CoinPayment:
+    ) -> BitcoinPayment:
         owner, rate, rules = self._owner(account), self.rate, self.context.rule_set
-        return CoinPayment(
+        return BitcoinPayment(
             leaf, account, coins, payout, memo, self.key, owner, rate, 0, self.height, rules
         )
 
@@ -158,7 +158,7 @@ class _Ledger:
         return self.table.get(self.vault, EXIT_KEY, account) or NOBODY
 
 
-def _stands(payment: CoinPayment, unspent: set[Outpoint]) -> bool:
+def _stands(payment: BitcoinPayment, unspent: set[Outpoint]) -> bool:
     """Return whether a payment can still be mined, because all its coins are unspent."""
     return all(coin.outpoint in unspent for coin in payment.coins)
 

@@ -102,7 +102,7 @@ class AaveVenue(IndexedVenue):
         return TaskBuilder(state, self._deferred, atomic, self.gas_units, self.separate_gas_units)
 
     @property
-    def _coin_price(self) -> int:
+    def _native_price(self) -> int:
         """With a forecast, gas counts at the higher price, so a false one cannot hide a cost."""
         return max(self._state.prices.get(self._coin, 0), self._state.present.get(self._coin, 0))
 
@@ -313,7 +313,7 @@ class AaveVenue(IndexedVenue):
             for token in (reserve.token, reserve.share)
             if (price := state.prices.get(reserve.asset))
         }
-        found[chain, NATIVE] = Price(self._coin_price, 18)
+        found[chain, NATIVE] = Price(self._native_price, 18)
         return found
 
     # Calls.

@@ -92,7 +92,7 @@ class MorphoVenue(IndexedVenue):
         self._head: Header | None = None
 
     @property
-    def _coin_price(self) -> int:
+    def _native_price(self) -> int:
         return self._table.dollars.get(self._contracts.coin, 0)
 
     @property
@@ -104,7 +104,7 @@ class MorphoVenue(IndexedVenue):
         for token, price in self._table.dollars.items():
             if price and token in self._names:
                 found[chain, token] = Price(price, self._names.decimals(token))
-        found[chain, NATIVE] = Price(self._coin_price, 18)
+        found[chain, NATIVE] = Price(self._native_price, 18)
         return found
 
     # Events.

@@ -106,8 +106,8 @@ class PerpVenue:
             if not trader.is_liquidatable:
                 self._tasks.close(user)
             if trader.size and health < WATCH_PPM:
-                ill = trader.is_liquidatable
-                near.append((not ill, -trader.requirement, user, trader, health))
+                liquidatable = trader.is_liquidatable
+                near.append((not liquidatable, -trader.requirement, user, trader, health))
         self.near = tuple(
             Near(health, user, trader.requirement) for _, _, user, trader, health in near
         )

@@ -38,34 +38,34 @@ class DeleverageSimulator:
     """Accounts of this keeper's own, among liquidators."""
 
     def __init__(self, name: str, start: MarketView, delay: int) -> None:
-        self.world = MarketSimulator(start)
+        self.simulator = MarketSimulator(start)
         self._delay = delay
         mine = set(own_accounts(start))
-        self._own = {holder.id: holder for holder in self.world.holders if holder.id in mine}
+        self._own = {holder.id: holder for holder in self.simulator.holders if holder.id in mine}
         self._due: dict[bytes, tuple[int, Task]] = {}
         self._place = MarketScore()
         self.score = Score(name, places={"own accounts": self._place})
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
         """Liquidate accounts that were unhealthy for `delay` ticks, and return the view."""
-        view = self.world.tick(at_ms, prices)
+        view = self.simulator.tick(at_ms, prices)
         self.score.ticks += 1
         due = [task for at, task in self._due.values() if at <= self.score.ticks]
         for task in due:
             del self._due[task.task]
             self._liquidated(task)
         if due:
-            view = self.world.again()
+            view = self.simulator.again()
         for task in view.tasks:
             if task.account in self._own and task.task not in self._due:
                 self._due[task.task] = (self.score.ticks + self._delay, task)
                 self.score.tasks += 1
                 self._place.tasks += 1
-        self.score.worst_bad_debt = max(self.score.worst_bad_debt, self.world.bad_debt)
+        self.score.worst_bad_debt = max(self.score.worst_bad_debt, self.simulator.bad_debt)
         return view
 
     def _liquidated(self, task: Task) -> None:
-        settled = self.world.settle(task, int(task.max_size))
+        settled = self.simulator.settle(task, int(task.max_size))
         if settled is not None:
             self.score.lost += 1
             self._place.lost += 1
@@ -80,7 +80,7 @@ class DeleverageSimulator:
                 account, market = names.get("account", b""), names.get("market", b"")
                 if step.kind != "reduce" or account not in self._own or size <= 0:
                     continue
-                closed = self.world.reduce(account, step.venue, market, size, COST_PPM)
+                closed = self.simulator.reduce(account, step.venue, market, size, COST_PPM)
                 if closed:
                     assert isinstance(act, Act)
                     self.score.executed += 1
@@ -99,7 +99,7 @@ class DeleverageSimulator:
         self._place.net -= cost
         score.closes.append(
             AwardResult(
-                self.world.now_ms, result, "perp", symbol_text(market), name_of(account),
+                self.simulator.now_ms, result, "perp", symbol_text(market), name_of(account),
                 act.task.hex() if act else "", score.policy if act else "liquidator",
                 volume, 0, cost, 0, -cost, 0, "" if act is None else act.why,
             )
@@ -107,15 +107,17 @@ class DeleverageSimulator:
 
     def sample(self) -> None:
         """Add a point to the curves; `equity` is that of the own accounts."""
-        world, score = self.world, self.score
-        price = next((world.prices[market] for market in world.markets if market != USDC), 0)
-        own = sum(world.margin(holder).worth for holder in self._own.values())
-        now = (world.now_ms, price, score.net, world.bad_debt, -score.net, own)
+        simulator, score = self.simulator, self.score
+        price = next(
+            (simulator.prices[market] for market in simulator.markets if market != USDC), 0
+        )
+        own = sum(simulator.margin(holder).worth for holder in self._own.values())
+        now = (simulator.now_ms, price, score.net, simulator.bad_debt, -score.net, own)
         for curve, value in zip(score.curves.values(), now, strict=True):
             curve.append(value)
 
     def finish(self) -> Score:
         """Return the score."""
-        self.score.bad_debt, self.score.regret = self.world.bad_debt, -self.score.net
+        self.score.bad_debt, self.score.regret = self.simulator.bad_debt, -self.score.net
         self.score.conclude()
         return self.score

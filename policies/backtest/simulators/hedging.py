@@ -42,11 +42,11 @@ OWN = b"own".ljust(32, b"\0")
 """The margin account that hedges are in."""
 BAND = 10_000 * USD
 """The band that the score uses, which equals the built-in policy's default."""
-ROOM = 200_000 * USD
+VENUE_CAPACITY = 200_000 * USD
 """Positions that the credit at each venue allows."""
 WAVE_MS, PIECE_MS = 2 * HOUR_MS, 20_000
 """The typical duration of a wave of inflow or outflow, and the interval of its transfers."""
-MOST_PACE = 60_000 * USD
+MAX_FLOW = 60_000 * USD
 """The maximum value that a wave moves in an hour: six times the band."""
 GAS_UNITS, GAS_WEI, COIN_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
 ORDER_FEE = 20_000
@@ -85,13 +85,13 @@ class HedgingSimulator:
     """
 
     def __init__(self, name: str, start: MarketView, seed: int) -> None:
-        self._start, self._chance = start, random.Random(seed)
+        self._start, self._rng = start, random.Random(seed)
         self._prices = {price.market: price for price in start.prices}
         self._coins = tuple(sorted(price for price in self._prices if price != USDC))
         self._held = dict.fromkeys(self._coins, 0)
-        self._paces = dict.fromkeys(self._coins, MOST_PACE // 2)
+        self._flow_rates = dict.fromkeys(self._coins, MAX_FLOW // 2)
         self._now, self._number = start.now_ms, start.view
-        at = [start.now_ms + HOUR_MS * self._chance.randrange(2, 20) for _ in range(6)]
+        at = [start.now_ms + HOUR_MS * self._rng.randrange(2, 20) for _ in range(6)]
         self.places = [
             _Place(CHAIN, b"\x11" * 20, 500, 20_000, at[0], at[1]),
             _Place(10, b"\x12" * 20, 400, 45_000, at[2], at[3]),
@@ -140,11 +140,11 @@ class HedgingSimulator:
 
     def _trade(self, coin: bytes, span_ms: int) -> None:
         """Apply the next inflow or outflow of a wave. Holdings never become negative."""
-        if self._chance.randrange(WAVE_MS) < span_ms:
-            self._paces[coin] = self._chance.randrange(-MOST_PACE, MOST_PACE)
-        if self._chance.randrange(PIECE_MS) < span_ms:
-            worth = self._paces[coin] * max(span_ms, PIECE_MS) // HOUR_MS
-            worth = worth * self._chance.randrange(200) // 100
+        if self._rng.randrange(WAVE_MS) < span_ms:
+            self._flow_rates[coin] = self._rng.randrange(-MAX_FLOW, MAX_FLOW)
+        if self._rng.randrange(PIECE_MS) < span_ms:
+            worth = self._flow_rates[coin] * max(span_ms, PIECE_MS) // HOUR_MS
+            worth = worth * self._rng.randrange(200) // 100
             price = self._prices[coin]
             size = sizing.size_within(abs(worth), price.price, price.decimals)
             self._held[coin] += size if worth > 0 else -min(size, self._held[coin])
@@ -158,8 +158,8 @@ class HedgingSimulator:
         for order in [order for order in place.orders if order[0] <= self._now]:
             place.orders.remove(order)
             place.sizes[order[1]] = place.sizes.get(order[1], 0) + order[2]
-        if self._chance.randrange(HOUR_MS) < span_ms:
-            place.funding_ppm = place.funding_ppm * 9 // 10 + self._chance.randrange(-60, 61)
+        if self._rng.randrange(HOUR_MS) < span_ms:
+            place.funding_ppm = place.funding_ppm * 9 // 10 + self._rng.randrange(-60, 61)
 
     def _shown(self) -> MarketView:
         legs = [
@@ -194,14 +194,18 @@ class HedgingSimulator:
     def _row(self, place: _Place, coin: bytes) -> Venue:
         waiting = sum(size for _, market, size in place.orders if market == coin)
         return Venue(
-            OWN, place.chain, place.venue, coin, self._room(place), self._now + DAY_MS,
+            OWN, place.chain, place.venue, coin, self._capacity(place), self._now + DAY_MS,
             place.fee_ppm, ORDER_FEE, place.funding_ppm,
             place.latency_ms * place.times(self._now), Wide(waiting),
         )  # fmt: skip
 
-    def _room(self, place: _Place) -> int:
+    def _capacity(self, place: _Place) -> int:
         used = sum(abs(self._worth(coin, size)) for coin, size in place.sizes.items())
-        return ROOM - used - sum(abs(self._worth(coin, size)) for _, coin, size in place.orders)
+        return (
+            VENUE_CAPACITY
+            - used
+            - sum(abs(self._worth(coin, size)) for _, coin, size in place.orders)
+        )
 
     def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
         """Take the orders that a policy asks for, as far as venues do."""
@@ -221,7 +225,7 @@ class HedgingSimulator:
         if step.kind == "reduce":
             size = min(size, abs(held)) * (-1 if held > 0 else 1)
         worth = abs(self._worth(coin, size))
-        beyond = step.kind == "open" and worth > self._room(place)
+        beyond = step.kind == "open" and worth > self._capacity(place)
         if not size or beyond or step.kind not in ("open", "reduce") or place.is_stopped(self._now):
             self.score.void += 1
             return

@@ -56,7 +56,7 @@ class InventorySimulator:
         self._start, self._kind = start, kind
         self._conditions = None if costs is None else Conditions(start, costs)
         self._gas = start.gas
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         own = sum(int(holding.available) for holding in start.inventory if holding.asset == USDC)
         self._held = {CHAIN: own // 4, OTHER: own - own // 4}
         self._coming: list[tuple[int, int, int, bool]] = []
@@ -144,16 +144,16 @@ class InventorySimulator:
                 self.score.lost += one.taken_ms <= self._now
                 self._place.lost += one.taken_ms <= self._now
                 del self._orders[name]
-        if self._chance.randrange(ORDER_EVERY_MS) >= span_ms:
+        if self._rng.randrange(ORDER_EVERY_MS) >= span_ms:
             return
-        asked = self._chance.randrange(1_000, 20_000) * USD
-        more = asked * self._chance.randrange(6_000) // PPM
+        asked = self._rng.randrange(1_000, 20_000) * USD
+        more = asked * self._rng.randrange(6_000) // PPM
         name = hashlib.blake2b(self._number.to_bytes(8, "big"), digest_size=32).digest()
         order = Order(
             name, OTHER, CHAIN, b"\x0c" * 20, USDC, Wide(asked + more), USDC, Wide(asked),
             self._now + 600_000,
         )  # fmt: skip
-        self._orders[name] = _Offered(order, self._now + self._chance.randrange(5_000, 300_000))
+        self._orders[name] = _Offered(order, self._now + self._rng.randrange(5_000, 300_000))
         self.score.tasks += 1
         self._place.tasks += 1
         self._place.possible += more
@@ -179,7 +179,7 @@ class InventorySimulator:
         if not fee < amount <= min(self._held[lane.origin], int(lane.capacity)):
             self.score.void += 1
             return
-        late = self._chance.randrange(lane.p50_ms, lane.p95_ms)
+        late = self._rng.randrange(lane.p50_ms, lane.p95_ms)
         self._held[lane.origin] -= amount
         self._own[lane.origin] -= amount
         self._coming.append((self._now + late, lane.destination, amount - fee, True))

@@ -195,7 +195,7 @@ async def test_a_courier_says_what_is_on_its_way_and_brings_it_in_its_turn() -> 
     tokens = [token(first_block=2), token(first_block=1), other]
     courier = BridgeRelayer(
         origins_of(tokens, KEYS[0]), chains, said.append, bring, lambda *one: heard.append(one),
-        patience_s=0.0,
+        turn_s=0.0,
     )  # fmt: skip
     followed, _ = courier._followed  # the third token's committee is others'
     away.down = True

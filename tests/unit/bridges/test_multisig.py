@@ -352,9 +352,7 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         AWAY: Dead([], b""),
         third: Liar([], MessageTree().root),
     }
-    courier = BridgeRelayer(
-        origins_of([bridge], KEYS[0]), chains, said.append, bring, patience_s=0.0
-    )
+    courier = BridgeRelayer(origins_of([bridge], KEYS[0]), chains, said.append, bring, turn_s=0.0)
     followed = courier._followed[0]
     await courier._follow(followed)
     assert [frame[8:40] for frame in said] == [further.id]

@@ -16,11 +16,11 @@ from keeper.bridges.shipments import (
     ShipmentFacts,
     ShipmentState,
     advance,
+    delay_reason,
     effects,
     resting_until,
     stocks,
     transfer_of,
-    trouble,
 )
 from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
 from keeper.chain.port import BlockRef, Log, Receipt
@@ -189,13 +189,15 @@ def test_only_a_transfer_to_the_own_account_counts() -> None:
 
 
 def test_what_is_late_or_wrong_is_told() -> None:
-    assert trouble(WANTED, ShipmentFacts(), NOW + 240_000, 4) == ""
-    assert "it takes 240 s" in trouble(WANTED, ShipmentFacts(), NOW + 240_001, 4)
-    assert trouble(FLYING, ShipmentFacts(), NOW + 240_001, 4) == "", "since it left"
-    assert "paid" in trouble(FLYING, ShipmentFacts(final=Stage.ARRIVED, paid=False), NOW, 4)
+    assert delay_reason(WANTED, ShipmentFacts(), NOW + 240_000, 4) == ""
+    assert "it takes 240 s" in delay_reason(WANTED, ShipmentFacts(), NOW + 240_001, 4)
+    assert delay_reason(FLYING, ShipmentFacts(), NOW + 240_001, 4) == "", "since it left"
+    assert "paid" in delay_reason(FLYING, ShipmentFacts(final=Stage.ARRIVED, paid=False), NOW, 4)
     odd = ShipmentFacts(closed=True, receipt=_receipt())
-    assert "no log shows a transfer" in trouble(WANTED, odd, NOW, 4)
-    assert trouble(replace(FLYING, state=ShipmentState.ARRIVED), ShipmentFacts(), 10**12, 4) == ""
+    assert "no log shows a transfer" in delay_reason(WANTED, odd, NOW, 4)
+    assert (
+        delay_reason(replace(FLYING, state=ShipmentState.ARRIVED), ShipmentFacts(), 10**12, 4) == ""
+    )
 
 
 def test_a_lane_rests_after_what_came_to_nothing() -> None:

@@ -65,7 +65,7 @@ def test_a_policy_is_promoted_separately(tmp_path: Path) -> None:
     def moved(kind: str, policy: str, to: str) -> tuple[str, str, dict[str, str]]:
         done = promote_home(tmp_path, kind, policy, to, lambda: "")
         found = config.load(tmp_path)
-        return done["was"], found.node.mode, {k: v["mode"] for k, v in found.rungs.items()}
+        return done["was"], found.node.mode, {k: v["mode"] for k, v in found.policy_modes.items()}
 
     (tmp_path / "keeper.toml").write_text(FILE.replace("off", "live"))
     assert moved("liquidation", "closer", "shadow") == ("live", "live", {"liquidation": "shadow"})

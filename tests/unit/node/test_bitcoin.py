@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.contracts.records.committee import committee_of
 from keeper.devnet.litecoind import CHAIN, ledger_spec, with_coins
 from keeper.node.epoch.member import MemberWork
@@ -44,7 +44,7 @@ async def test_a_member_pays_coins_where_there_are_some(
     )
     settings = config.load(tmp_path / "home")
     node = Node(settings, network.load(settings.network_file), keys, QUICK)
-    assert isinstance(node.chains.get(CHAIN), CoinChain) is pays
+    assert isinstance(node.chains.get(CHAIN), BitcoinChain) is pays
     me = Member(keys.address, keys.peer_id)
     others = [Member(bytes([at]) * 20, b"peer %d" % at) for at in range(3)]
     members = tuple(sorted((me, *others), key=lambda member: member.address))

@@ -40,7 +40,7 @@ INTENT = Intent(
     b"task", CHAIN, SenderRole.URGENT, b"\x70" * 20, b"x", BlockNumber(100), Wei(10**17)
 )
 MARKET = Fees(Wei(10 * GWEI), Wei(GWEI))
-RULES = Schedule(patience=3)
+RULES = Schedule(replace_after=3)
 FIRST = Attempt(b"\xa1" * 32, b"raw", FeeOffer(Wei(GWEI), Wei(21 * GWEI)), 50_000, 10)
 
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from keeper.chain.bitcoin import daemons
-from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from tests.support.bitcoin_daemon import FakeDaemon, mined
@@ -43,14 +43,14 @@ async def test_a_year_of_headers_is_fetched_once(monkeypatch, tmp_path, autojump
     monkeypatch.setattr(trio.to_thread, "run_sync", inline)
     monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
     spec, store = replace(COINS, ledger="bitcoin-regtest"), Store(tmp_path / "node.db")
-    first = CoinChain(spec, ["daemon"], store, Hub(), HUB)
+    first = BitcoinChain(spec, ["daemon"], store, Hub(), HUB)
     daemon.hangs_at = 25_000
     with pytest.raises(RemoteFault, match="no answer within 20 s"):
         await first.head()
     assert first.progress == "catching up: validated header 25,000 of 52,560"
 
     daemon.hangs_at = None
-    restarted = CoinChain(spec, ["daemon"], store, Hub(), HUB)
+    restarted = BitcoinChain(spec, ["daemon"], store, Hub(), HUB)
     head = await restarted.head()
     assert (head.ref.number, head.ref.hash) == (YEAR, daemon.blocks[-1][0].id[::-1])
     assert daemon.served == YEAR

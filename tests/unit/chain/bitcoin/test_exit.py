@@ -5,7 +5,7 @@ from coincurve import PrivateKey, PublicKeyXOnly
 
 from keeper.chain.bitcoin.exit import MAX_COINS, leave, read_line
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.transactions import CoinOutput, Outpoint
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
 from keeper.chain.bitcoin.vault import home, leaf_hash
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS
 
@@ -45,7 +45,7 @@ def test_the_exit_is_signed_by_the_owner_on_the_script_path() -> None:
     made = leave(read_line(HOME.descriptor), coins, SECRET, TO, 10)
     (paid,) = made.outputs
     assert 3 * COIN - paid.value == 10 * made.vsize
-    spent = [CoinOutput(COIN, HOME.locking)] * 3
+    spent = [BitcoinOutput(COIN, HOME.locking)] * 3
     digests = made.sighashes(spent, leaf_hash(HOME.exit))
     for (signature, script, control), digest in zip(made.witnesses, digests, strict=True):
         assert (script, control) == (HOME.exit, HOME.control)

@@ -10,7 +10,7 @@ from keeper.chain.bitcoin.daemons import Daemons
 from keeper.chain.bitcoin.encoding import compact
 from keeper.chain.bitcoin.headers import PERIOD, BitcoinHeader, Branch, bits_of, retarget, target_of
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
-from keeper.chain.bitcoin.transactions import CoinOutput, Input, Outpoint, Transaction
+from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from tests.support.frost import seeded
 
 EASY = NETWORKS["bitcoin-regtest"]
@@ -117,11 +117,11 @@ def test_the_difficulty_retargets_by_block_timestamps() -> None:
 def payment(seed: int, size: int = 34) -> Transaction:
     draw = seeded(("payment", seed))
     spends = (Input(Outpoint(draw(32), 0)),)
-    return Transaction(spends, (CoinOutput(1000 + seed, b"\x51\x20" + draw(size - 2)),))
+    return Transaction(spends, (BitcoinOutput(1000 + seed, b"\x51\x20" + draw(size - 2)),))
 
 
 COINBASE = Transaction(
-    (Input(Outpoint(bytes(32), 0xFFFFFFFF), 0xFFFFFFFF, b"\x03abc"),), (CoinOutput(50, b"\x51"),)
+    (Input(Outpoint(bytes(32), 0xFFFFFFFF), 0xFFFFFFFF, b"\x03abc"),), (BitcoinOutput(50, b"\x51"),)
 )
 
 
@@ -174,7 +174,7 @@ def test_padding_in_the_daemons_encoding_does_not_change_the_size() -> None:
 
 
 def test_the_size_includes_the_flag_of_litecoins_extension_transaction() -> None:
-    hogex = replace(payment(1), outputs=(CoinOutput(5, b"\x58\x20" + bytes(32)),))
+    hogex = replace(payment(1), outputs=(BitcoinOutput(5, b"\x58\x20" + bytes(32)),))
     header, raw = block_of([COINBASE, hogex])
     plain = hogex.encode()
     flagged = raw[: -len(plain)] + plain[:4] + b"\0\x08" + plain[4:-4] + b"\0" + plain[-4:]

@@ -9,7 +9,7 @@ from embit.transaction import Transaction as EmbitTransaction
 from keeper.chain.bitcoin.encoding import Reader, address, locking_script, remark, remarked
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import (
-    CoinOutput,
+    BitcoinOutput,
     Input,
     Outpoint,
     Transaction,
@@ -99,10 +99,10 @@ def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
 def test_transactions_and_sighashes_match_embit() -> None:
     group, _ = deal(2, 3)
     own = home(BITCOIN, group.x_only, bytes(32), OWNER_KEY)
-    spent = [CoinOutput(70_000, own.locking), CoinOutput(5_000, own.locking)]
+    spent = [BitcoinOutput(70_000, own.locking), BitcoinOutput(5_000, own.locking)]
     inputs = tuple(Input(Outpoint(bytes([at]) * 32, at), EXIT_AFTER) for at in (1, 2))
     made = Transaction(
-        inputs, (CoinOutput(60_000, b"\x00\x14" + bytes(20)), CoinOutput(0, remark(b"x")))
+        inputs, (BitcoinOutput(60_000, b"\x00\x14" + bytes(20)), BitcoinOutput(0, remark(b"x")))
     )
     theirs = EmbitTransaction.parse(made.encode())
     assert theirs.txid() == made.txid[::-1]

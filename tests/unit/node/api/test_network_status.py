@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.chain.bitcoin import daemons
-from keeper.chain.bitcoin.client import CoinChain
+from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.errors import RemoteFault
@@ -48,21 +48,21 @@ async def test_a_catch_up_is_shown_until_it_ends(monkeypatch, autojump_clock):
     monkeypatch.setattr(network_status, "peer_id_text", str)
     monkeypatch.setattr(network_status, "account_of", lambda *_: b"")
     spec, store = replace(COINS, ledger="bitcoin-regtest"), Store(":memory:")
-    bitcoin = CoinChain(spec, ["daemon"], store, Hub(), HUB)
+    bitcoin = BitcoinChain(spec, ["daemon"], store, Hub(), HUB)
     watchers = {spec.id: Watcher(spec, bitcoin), A: Watcher(NETWORK.chain(A), SimulatedChain(A))}
     parts = MagicMock(watchers=watchers, **{"archive.counts.return_value": (0, 0)})
     status = network_status.NetworkStatus(parts, MagicMock(), MagicMock(work=None), {}, list, int)
 
-    def troubles():
+    def alerts():
         chains = status.status()["chains"]
         return [chains[str(chain)]["trouble"] for chain in watchers]
 
     unread = "no final block is read yet"
     with pytest.raises(RemoteFault):
         await bitcoin.head()
-    assert troubles() == ["catching up: validated header 1,000 of 2,500; " + unread, unread]
+    assert alerts() == ["catching up: validated header 1,000 of 2,500; " + unread, unread]
     daemon.stalls = False
     await trio.sleep(600)  # the daemon's backoff
     await bitcoin.head()
-    assert troubles() == [unread, unread]
+    assert alerts() == [unread, unread]
     store.close()

@@ -42,7 +42,7 @@ def sample(**changes: Any) -> Sample:
 
 def together(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding:
     samples = [sample(url=f"http://{i}", number=number) for i, number in enumerate(numbers)]
-    return chains.agreement(A, {f"http://{i}": h for i, h in enumerate(hashes)}, samples)
+    return chains.compare_endpoints(A, {f"http://{i}": h for i, h in enumerate(hashes)}, samples)
 
 
 def gas(balance: int, live: bool = True) -> Finding:
@@ -302,8 +302,8 @@ def test_a_running_nodes_status_is_checked() -> None:
 
 def test_a_pending_restart_is_reported(folder: Path) -> None:
     settings = config.load(folder)
-    (kind, now), *_ = settings.rungs.items()
-    assert not list(cli.waiting({"policies": settings.rungs}, settings))
+    (kind, now), *_ = settings.policy_modes.items()
+    assert not list(cli.waiting({"policies": settings.policy_modes}, settings))
     assert not list(cli.waiting({"health": {}}, settings)), "a node of 0.1.0 names none"
     (found,) = cli.waiting({"policies": {kind: now | {"policy": "mine"}}}, settings)
     assert (found.grade, found.remedy) == (ODD, "restart the node")

@@ -46,9 +46,9 @@ async def test_long_steps_are_counted_by_cause_and_reported(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(takes, loop_lag.EVERY_S, 1.0)
     assert [(one["event"], one["task"]) for one in logs] == [("loop_held", "takes (machine)")]
-    (trouble,) = loop.troubles(0.0)
-    assert trouble.kind == "slow"
-    assert "other programs" in trouble.why
+    (alert,) = loop.troubles(0.0)
+    assert alert.kind == "slow"
+    assert "other programs" in alert.why
     clock.now += loop_lag.EVERY_S
     loop.look(0.0)
     assert not list(loop.troubles(0.0)), "a quiet minute ends it"

@@ -15,7 +15,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
-from keeper.policy_runtime.auction.market_view import wishes_of
+from keeper.policy_runtime.auction.market_view import desired_bids_of
 from keeper.policy_runtime.reload import fixed_changes
 from keeper.policy_runtime.venue import dispatcher
 from keeper.policy_runtime.venue.borrowers import FRESH, MAX_NEAR, SLICE, BorrowerSet
@@ -152,7 +152,7 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
         Skip(b"t" * 32, ""),
         bid(4, b"s" * 32),
     ]
-    wishes = wishes_of(asked, tasks, {b"s" * 32})
+    wishes = desired_bids_of(asked, tasks, {b"s" * 32})
     assert [(one.price, one.standing) for one in wishes] == [
         (20, False),
         (50, False),

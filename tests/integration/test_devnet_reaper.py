@@ -16,10 +16,10 @@ from keeper.devnet.reaper import watch
 ROOT = Path(__file__).resolve().parents[2]
 PARENT = """
 import subprocess, sys, trio
-from keeper.devnet.reaper import run_warden
+from keeper.devnet.reaper import run_reaper
 
 async def main():
-    async with run_warden() as guard:
+    async with run_reaper() as guard:
         children = [subprocess.Popen(command) for command in COMMANDS]
         for child in children[1:]:
             await guard(child.pid)
@@ -72,7 +72,7 @@ def test_who_does_not_listen_is_killed() -> None:
     with subprocess.Popen(DEAF, stdin=-1, stdout=-1) as deaf:
         assert deaf.stdout is not None
         assert deaf.stdout.readline() == b"deaf\n"
-        watch([f"{deaf.pid}\n"], patience_s=0.2)
+        watch([f"{deaf.pid}\n"], timeout_s=0.2)
         assert deaf.wait(timeout=30) == -signal.SIGKILL
 
 
