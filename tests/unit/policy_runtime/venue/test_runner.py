@@ -329,7 +329,7 @@ async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
             await desk.examine(cast(Any, SimpleNamespace(ref=ref, timestamp=1)), nursery)
 
     monkeypatch.setattr(dispatcher, "execute", execute)
-    monkeypatch.setattr(dispatcher, "coin_price_of", lambda _: 1)
+    monkeypatch.setattr(dispatcher, "native_price_of", lambda _: 1)
     venue = SimpleNamespace(
         chain=SimpleNamespace(id=chain), view=view, near=(), refused="", lacks=""
     )
