@@ -31,9 +31,9 @@ from p2p.port import Inbound, Limits, PeerView, Role
 from p2p.scoring import (
     Accept,
     Ignore,
+    PeerRateLimiter,
     PeerScore,
     PeerStanding,
-    RateLimiter,
     Reject,
     Scores,
     Verdict,
@@ -80,10 +80,10 @@ class ScoreStore(Protocol):
 class PeerTraffic:
     """Rate limiters and traffic statistics of one peer."""
 
-    frames: RateLimiter
-    bytes: RateLimiter
-    requests: RateLimiter
-    connects: RateLimiter
+    frames: PeerRateLimiter
+    bytes: PeerRateLimiter
+    requests: PeerRateLimiter
+    connects: PeerRateLimiter
     connected: bool = False
     round_trip_s: float | None = None
     min_round_trip_s: float | None = None
@@ -378,10 +378,10 @@ class Gate:
             self._evict_followers()
             limits = self.limits
             found = self._traffic[peer] = PeerTraffic(
-                RateLimiter(limits.frames_per_s, limits.frames_burst),
-                RateLimiter(limits.bytes_per_s, limits.bytes_burst),
-                RateLimiter(limits.requests_per_s, limits.requests_burst),
-                RateLimiter(limits.connects_per_s, limits.connects_burst),
+                PeerRateLimiter(limits.frames_per_s, limits.frames_burst),
+                PeerRateLimiter(limits.bytes_per_s, limits.bytes_burst),
+                PeerRateLimiter(limits.requests_per_s, limits.requests_burst),
+                PeerRateLimiter(limits.connects_per_s, limits.connects_burst),
             )
         return found
 

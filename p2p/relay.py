@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from p2p.consensus.quorum import faults
 from p2p.identity import PEER_ID_BYTES, is_signed_by, sign
-from p2p.scoring import RateLimiter
+from p2p.scoring import PeerRateLimiter
 
 DOMAIN = b"flowkeeper-relay-1"
 _SIGNED_BYTES = 2 * PEER_ID_BYTES + 8
@@ -84,8 +84,8 @@ class Relay:
         self._stamp = 0
         self._connections: dict[bytes, frozenset[bytes]] = {}
         self._received: dict[bytes, _Received] = {}
-        self._pairs: dict[tuple[bytes, bytes], tuple[RateLimiter, RateLimiter]] = {}
-        self._targets: dict[bytes, RateLimiter] = {}
+        self._pairs: dict[tuple[bytes, bytes], tuple[PeerRateLimiter, PeerRateLimiter]] = {}
+        self._targets: dict[bytes, PeerRateLimiter] = {}
 
     def reported(self, peer: bytes, report: bytes) -> None:
         """Store a neighbour's report of its connections.
@@ -131,12 +131,12 @@ class Relay:
         pair = envelope.origin, envelope.target
         if pair not in self._pairs:
             self._pairs[pair] = (
-                RateLimiter(PAIR_FRAMES_PER_S, PAIR_FRAMES_PER_S),
-                RateLimiter(PAIR_BYTES_PER_S, 2 * PAIR_BYTES_PER_S),
+                PeerRateLimiter(PAIR_FRAMES_PER_S, PAIR_FRAMES_PER_S),
+                PeerRateLimiter(PAIR_BYTES_PER_S, 2 * PAIR_BYTES_PER_S),
             )
         frames, size = self._pairs[pair]
         total = self._targets.setdefault(
-            envelope.target, RateLimiter(TARGET_FRAMES_PER_S, TARGET_FRAMES_PER_S)
+            envelope.target, PeerRateLimiter(TARGET_FRAMES_PER_S, TARGET_FRAMES_PER_S)
         )
         return frames.take(now_s) and size.take(now_s, len(envelope.frame)) and total.take(now_s)
 

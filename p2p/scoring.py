@@ -95,7 +95,7 @@ class PeerStanding(StrEnum):
 
 
 @dataclass(slots=True)
-class RateLimiter:
+class PeerRateLimiter:
     """A token bucket that refills at `rate` tokens a second up to `burst`, and starts full."""
 
     rate: float

@@ -20,7 +20,7 @@ READ_GAS = 2_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadResults:
     """The results of one aggregated read.
 
     Args:
@@ -43,7 +43,7 @@ class AggregatingChain(Protocol):
 
     async def aggregate(
         self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
-    ) -> Reading:
+    ) -> ReadResults:
         """Return the reading; see `read`."""
         ...
 
@@ -55,7 +55,7 @@ async def read(
     *,
     balances: Sequence[bytes] = (),
     gas: int = READ_GAS,
-) -> Reading:
+) -> ReadResults:
     """Read views and native balances at one block.
 
     Args:
@@ -75,4 +75,4 @@ async def read(
         raise RemoteFault(f"chain {chain.id}", Reason.MISSING_BLOCK, str(at))
     results = await chain.calls(calls, header.ref) if calls else ()
     held = await chain.balances(balances) if balances else ()
-    return Reading(header.ref.number, header.timestamp, header.base_fee, results, held)
+    return ReadResults(header.ref.number, header.timestamp, header.base_fee, results, held)

@@ -16,7 +16,7 @@ from keeper.common.files import read_text
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.policy_runtime.venue import borrower_file
-from keeper.policy_runtime.venue.borrower_file import Origin
+from keeper.policy_runtime.venue.borrower_file import ListSource
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
 from keeper.policy_runtime.venue.indexer import BATCH
 from keeper.policy_runtime.venue.position_store import PositionStore
@@ -91,7 +91,7 @@ def export_borrowers(
         borrowers = BorrowerSet(store, spec.name, spec.first_block)
     try:
         with file.open("x", encoding="ascii") as out:
-            origin = Origin(spec.chain, contract, borrowers.scanned)
+            origin = ListSource(spec.chain, contract, borrowers.scanned)
             out.writelines(borrower_file.lines_of(borrowers, origin))
     except OSError as error:
         raise ConfigError(f"cannot write the list: {error.strerror}", where=str(file)) from error

@@ -14,7 +14,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.node.dashboard.formatting import dollars, sentence
 from keeper.node.dashboard.venues import scoreboard_text
-from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, ScoreStore, monthly
+from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, ScoreboardStore, monthly
 from keeper.settings import config
 
 REASONS = 5
@@ -43,7 +43,9 @@ def report(
                 "no liquidator has run on Aave v3 or Morpho Blue yet",
                 remedy="start it with `keeper run`",
             )
-        reports = [_report(ScoreStore(store, name), last, usd_per_million_calls) for name in names]
+        reports = [
+            _report(ScoreboardStore(store, name), last, usd_per_million_calls) for name in names
+        ]
     if as_json:
         print_json(dict(zip(names, reports, strict=True)))
         return
@@ -57,7 +59,7 @@ def report(
             print_table(("count", "why not"), [(n, why) for why, n in each["reasons"].items()])
 
 
-def _report(store: ScoreStore, last: int, price: float) -> dict[str, Any]:
+def _report(store: ScoreboardStore, last: int, price: float) -> dict[str, Any]:
     summary, scores = store.summary(), store.scores()
     reasons = Counter(score.reason for score in scores if score.reason)
     return {

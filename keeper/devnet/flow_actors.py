@@ -16,7 +16,7 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
 from keeper.devnet.cluster import Cluster
 from keeper.flows.lanes import MakerOffer
-from keeper.margin.breaker import Action, BreakerLevel
+from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.settings.keys import address_of
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
@@ -125,7 +125,7 @@ class FlowActors:
             await self.ask(
                 chain,
                 self.contract(chain, "Breaker"),
-                *("Breaker", "level", offer.scope, int(Action.WITHDRAW)),
+                *("Breaker", "level", offer.scope, int(RestrictedAction.WITHDRAW)),
             )
             for chain in (offer.origin, offer.destination)
         ]

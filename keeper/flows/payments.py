@@ -13,7 +13,7 @@ from keeper.contracts.records.escrow import (
     COMPENSATED,
     LOCKED,
     REFUNDED,
-    Prepared,
+    EscrowedLeg,
     outcome,
     prepared,
 )
@@ -45,18 +45,18 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
     return calls
 
 
-def _pay(one: Prepared) -> Call:
+def _pay(one: EscrowedLeg) -> Call:
     data = encode_call("Escrow", "pay", one.flow, one.leg.struct)
     return Call(one.leg.chain, one.leg.escrow, data)
 
 
-def _refunded(records: Records, one: Prepared) -> bool:
+def _refunded(records: Records, one: EscrowedLeg) -> bool:
     place = one.index.to_bytes(32, "big")
     return records.get(one.leg.escrow, REFUNDED, one.flow, place) is not None
 
 
 def _shares(
-    records: Records, one: Prepared, legs: dict[int, Prepared], late: int
+    records: Records, one: EscrowedLeg, legs: dict[int, EscrowedLeg], late: int
 ) -> Iterator[Call]:
     """Yield the unpaid shares of a forfeited deposit."""
     terms, ordered = one.terms.struct, [legs[at].leg.struct for at in sorted(legs)]

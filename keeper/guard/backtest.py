@@ -17,7 +17,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, route_record, usage_of
 from keeper.guard.planner import REACTION_S, Action, PlannedAccount, plan
-from keeper.guard.port import FundingSource, Phase, Progress
+from keeper.guard.port import FundingSource, Phase, RescueProgress
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.trigger import VOLATILE, TriggerRule
@@ -143,7 +143,7 @@ class _Loan:
             )
             return
         progress = {
-            one.id: Progress(one, Phase.IN_TRANSIT)
+            one.id: RescueProgress(one, Phase.IN_TRANSIT)
             for one in self._rescues
             if one.method is RescueMethod.BRING and one.id in self._due_s
         }

@@ -20,7 +20,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId, Wei
 from keeper.guard.balances import NEVER, Balances, ChainFunds
 from keeper.guard.history import due_s
-from keeper.guard.port import Phase, Progress
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.quotes import RouteQuotes, route_id
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.executor import Executor
@@ -223,7 +223,7 @@ class RescueTracker:
 
     def progress(
         self, rescue: Rescue, task: LedgerTask | None, funds: ChainFunds, arrival: Sequence[bytes]
-    ) -> Progress:
+    ) -> RescueProgress:
         """Return how far a rescue is.
 
         Args:
@@ -240,15 +240,17 @@ class RescueTracker:
             refusal = self._refusals.get(rescue.id)
             if refusal is None and origin.timestamp > rescue.deadline + LIFETIME_S:
                 refusal = "it was not sent before its deadline"
-            found = Progress(
+            found = RescueProgress(
                 rescue, Phase.FAILED if refusal else Phase.SENDING, detail=refusal or ""
             )
         elif had_no_effect(task):
             cause = task.outcome.detail or f"the transaction was {task.outcome.status.value}"
-            found = Progress(rescue, Phase.REVERTED if task.open else Phase.FAILED, detail=cause)
+            found = RescueProgress(
+                rescue, Phase.REVERTED if task.open else Phase.FAILED, detail=cause
+            )
         elif task.state not in MINED:
             cause = "its transaction is not signed yet" if task.nonce is None else ""
-            found = Progress(
+            found = RescueProgress(
                 rescue, Phase.SENDING, detail=cause or "its transaction is not mined yet"
             )
         elif rescue.crossing is not None:
@@ -259,10 +261,10 @@ class RescueTracker:
                 rescue = rescue.changed(departure=task.outcome.transaction)
             found = self._transfer_progress(rescue, funds, arrival, debited=debited)
         elif task.outcome.block > funds.number:
-            found = Progress(rescue, Phase.SENDING)
+            found = RescueProgress(rescue, Phase.SENDING)
         else:
             phase = Phase.DONE if task.state is TaskState.FINAL else Phase.APPLIED
-            found = Progress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
+            found = RescueProgress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
         if found.phase in (Phase.DONE, Phase.FAILED):
             self._flights.pop(rescue.id, None)
             self._refusals.pop(rescue.id, None)
@@ -270,7 +272,7 @@ class RescueTracker:
 
     def _transfer_progress(
         self, rescue: Rescue, funds: ChainFunds, arrival: Sequence[bytes], *, debited: bool
-    ) -> Progress:
+    ) -> RescueProgress:
         assert rescue.crossing is not None
         flight, bridge, crossing = self._flight(rescue), self._bridge(rescue), rescue.crossing
         if (
@@ -281,7 +283,7 @@ class RescueTracker:
         ):
             flight.checked = False
             phase = Phase.APPLIED if rescue.delivered else Phase.IN_TRANSIT
-            return Progress(rescue, phase, debited, flight.delay)
+            return RescueProgress(rescue, phase, debited, flight.delay)
         stage = bridge.stage(flight.transfer, arrival)
         if stage is not flight.stage:
             flight.stage, flight.since = stage, funds.number
@@ -298,12 +300,12 @@ class RescueTracker:
         final = self._final.get(crossing.destination, (0, NEVER))[0] >= flight.since
         if stage is Stage.ARRIVED:
             phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
-            return Progress(rescue, phase, debited, "0x" + rescue.departure.hex())
+            return RescueProgress(rescue, phase, debited, "0x" + rescue.departure.hex())
         if stage is Stage.RETURNED:
             cause = "no relayer filled it, and the bridge refunds it on its origin within hours"
             phase = Phase.FAILED if final else Phase.REVERTED
-            return Progress(rescue.changed(returned=True), phase, debited, cause)
-        return Progress(rescue, Phase.IN_TRANSIT, debited, flight.delay)
+            return RescueProgress(rescue.changed(returned=True), phase, debited, cause)
+        return RescueProgress(rescue, Phase.IN_TRANSIT, debited, flight.delay)
 
 
 def had_no_effect(task: LedgerTask) -> bool:

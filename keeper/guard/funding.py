@@ -16,7 +16,7 @@ from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.position import Position, TokenPosition
-from keeper.guard.quotes import Route, RouteQuotes
+from keeper.guard.quotes import BridgeRoute, RouteQuotes
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
 from keeper.guard.unwind_quote import GAS as UNWIND_GAS
 from keeper.guard.unwind_quote import UnwindQuote
@@ -124,7 +124,7 @@ class SourceFinder:
                 offers.append(_Offer(source, origin))
         return offers
 
-    def _transfer(self, route: Route, debt: TokenPosition) -> FundingSource:
+    def _transfer(self, route: BridgeRoute, debt: TokenPosition) -> FundingSource:
         balances, crossing, quote = self._balances, route.crossing, route.quote
         token, there = route.bridge.tokens(crossing)[0], balances.funds[crossing.origin]
         source = FundingSource(RescueMethod.BRING, route.id, route.name, 0, 0)
@@ -201,7 +201,7 @@ def approvals(call: BridgeCall, token: bytes, allowance: int, wanted: int) -> li
 
 def transfer(
     draft: Rescue,
-    route: Route,
+    route: BridgeRoute,
     market: LendingMarket,
     position: Position,
     free: Mapping[str, int],

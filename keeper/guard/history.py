@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from keeper.bridges.port import BACK_S
 from keeper.guard.formatting import duration
-from keeper.guard.port import Phase, Progress
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.route.congestion import WINDOW, quantile
 
@@ -51,7 +51,7 @@ def due_s(rescue: Rescue) -> int:
     return rescue.began_s + allowed
 
 
-def phase_of(rescue: Rescue, progress: Mapping[bytes, Progress]) -> Phase:
+def phase_of(rescue: Rescue, progress: Mapping[bytes, RescueProgress]) -> Phase:
     """Return the phase of any rescue, open or closed."""
     if rescue.state is not RescueState.OPEN:
         return Phase.DONE if rescue.state is RescueState.DONE else Phase.FAILED
@@ -59,7 +59,9 @@ def phase_of(rescue: Rescue, progress: Mapping[bytes, Progress]) -> Phase:
     return Phase.SENDING if known is None else known.phase
 
 
-def usage_of(rescues: Iterable[Rescue], progress: Mapping[bytes, Progress], now_s: int) -> Usage:
+def usage_of(
+    rescues: Iterable[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
+) -> Usage:
     """Sum up the rescues of one account."""
     acting, pending = False, None
     incoming = incoming_repayment = spent = repaid = arrived = 0
@@ -89,7 +91,7 @@ def usage_of(rescues: Iterable[Rescue], progress: Mapping[bytes, Progress], now_
 
 
 def backoff(
-    rescues: Sequence[Rescue], progress: Mapping[bytes, Progress], now_s: int
+    rescues: Sequence[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
 ) -> dict[str, str]:
     """Return the sources that failed recently for one account, by id, with the reason."""
     failures: dict[str, tuple[int, Rescue]] = {}
@@ -122,7 +124,7 @@ class RouteRecord:
 
 
 def route_record(
-    rescues: Iterable[Rescue], progress: Mapping[bytes, Progress], now_s: int
+    rescues: Iterable[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
 ) -> RouteRecord:
     """Find the routes that are overdue, refund transfers or lose them, and their observed times."""
     blocked: dict[str, str] = {}

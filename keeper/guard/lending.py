@@ -25,9 +25,9 @@ from keeper.guard.market import LendingMarket
 from keeper.guard.port import (
     AccountReading,
     FundingSource,
-    Liquidation,
+    LiquidationEvent,
     Phase,
-    Progress,
+    RescueProgress,
     VenueReading,
 )
 from keeper.guard.position import Position, TokenPosition
@@ -79,7 +79,7 @@ class LendingChain:
         self._suspects: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
             maxlen=MAX_SUSPECTS
         )
-        self._liquidations: list[Liquidation] = []
+        self._liquidations: list[LiquidationEvent] = []
 
     @property
     def has_accounts(self) -> bool:
@@ -239,7 +239,7 @@ class LendingChain:
 
     async def _progress(
         self, rescues: Sequence[Rescue], arrivals: Sequence[Sequence[bytes]]
-    ) -> dict[bytes, Progress]:
+    ) -> dict[bytes, RescueProgress]:
         tracker = self._services.tracker
         tasks = [await tracker.task(rescue) for rescue in rescues]
         found = {}
@@ -285,7 +285,7 @@ class LendingChain:
                 if there is market and before.owner in by_owner:
                     name = "0x" + by_owner[before.owner].hex()
                     detail = f"its debt was {dollars(before.debt)} before transaction {name}"
-                    self._liquidations.append(Liquidation(key, name, detail))
+                    self._liquidations.append(LiquidationEvent(key, name, detail))
         for _ in suspects:
             self._suspects.popleft()
 

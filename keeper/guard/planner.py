@@ -56,7 +56,7 @@ class Action:
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class AccountPlan:
     """The planner's result for one account.
 
     Args:
@@ -103,7 +103,7 @@ class _Draft:
         return max(self.account.settings.daily_limit - self.account.usage.spent - self.committed, 0)
 
 
-def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> list[Decision]:
+def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> list[AccountPlan]:
     """Return a decision for each account, in order.
 
     Args:
@@ -294,7 +294,7 @@ def _limit_text(draft: _Draft) -> str:
     return f"the daily limit of {dollars(draft.account.settings.daily_limit)} is used up"
 
 
-def _decision(draft: _Draft, reserves: Mapping[str, int]) -> Decision:
+def _decision(draft: _Draft, reserves: Mapping[str, int]) -> AccountPlan:
     account = draft.account
     state, usage = account.state, account.usage
     limit = max(account.settings.daily_limit - usage.spent, 0)
@@ -327,7 +327,7 @@ def _decision(draft: _Draft, reserves: Mapping[str, int]) -> Decision:
             reasons = [f"{dollars(usage.incoming)} is on its way"] if usage.incoming else []
             reasons += dict.fromkeys(text for _, text in obstacles)
         why += f", below {ratio(draft.trigger)}: " + ("; ".join(reasons) or "there are no funds")
-    return Decision(
+    return AccountPlan(
         draft.trigger, draft.target, tuple(draft.actions), why, available, draft.full_rescue,
         shortage, unusable,
     )  # fmt: skip

@@ -63,7 +63,7 @@ class FundingSource:
 
 
 @dataclass(frozen=True, slots=True)
-class Leg:
+class DisplayedLeg:
     """One holding of an account, for display. `value` is negative for a debt or a short."""
 
     place: str
@@ -106,7 +106,7 @@ class AccountState(Protocol):
         ...
 
     @property
-    def legs(self) -> Sequence[Leg]:
+    def legs(self) -> Sequence[DisplayedLeg]:
         """Its holdings."""
         ...
 
@@ -129,7 +129,7 @@ class AccountState(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Withdrawal:
+class ProfitRoute:
     """A way to move an account's profit to its partner, with the venue's daily limit in µUSD."""
 
     source: FundingSource
@@ -149,7 +149,7 @@ class AccountReading:
     state: AccountState
     sources: tuple[FundingSource, ...]
     reductions: tuple[FundingSource, ...] = ()
-    withdrawals: Mapping[str, Withdrawal] = field(default_factory=dict)
+    withdrawals: Mapping[str, ProfitRoute] = field(default_factory=dict)
 
 
 class Phase(StrEnum):
@@ -167,7 +167,7 @@ class Phase(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class RescueProgress:
     """The observed progress of an open rescue.
 
     Args:
@@ -192,7 +192,7 @@ class Reserve:
 
 
 @dataclass(frozen=True, slots=True)
-class Liquidation:
+class LiquidationEvent:
     """A guarded account was liquidated; `id` is unique for each event."""
 
     account: bytes
@@ -216,11 +216,11 @@ class VenueReading:
 
     accounts: Mapping[bytes, AccountReading | str]
     reserves: Mapping[str, Reserve] = field(default_factory=dict)
-    progress: Mapping[bytes, Progress] = field(default_factory=dict)
+    progress: Mapping[bytes, RescueProgress] = field(default_factory=dict)
     interval_s: float = 1.0
     age_s: float = 0.0
     stalled: str = ""
-    liquidations: Sequence[Liquidation] = ()
+    liquidations: Sequence[LiquidationEvent] = ()
     pause_s: float = 0.0
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from keeper.bridges.known import chain_name
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT
-from keeper.guard.port import FundingSource, Leg
+from keeper.guard.port import DisplayedLeg, FundingSource
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.trigger import CORRELATED, VOLATILE, TriggerRule
 
@@ -123,12 +123,12 @@ class Position:
         return f"{self.protocol} on {chain_name(self.chain)}"
 
     @property
-    def legs(self) -> list[Leg]:
+    def legs(self) -> list[DisplayedLeg]:
         """Its collateral and its debts."""
         parts = [(part, "collateral", part.value) for part in self.collaterals]
         parts += [(part, "debt", -part.value) for part in self.debts]
         return [
-            Leg(
+            DisplayedLeg(
                 chain_name(self.chain),
                 kind,
                 f"{part.amount / 10**part.decimals:,.4f} {part.symbol}",

@@ -11,8 +11,8 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, dollars, duration, percent, ratio
 from keeper.guard.history import due_s
 from keeper.guard.margin.state import MarginState
-from keeper.guard.planner import Decision, PlannedAccount, Shortage, covered_fall
-from keeper.guard.port import Progress
+from keeper.guard.planner import AccountPlan, PlannedAccount, Shortage, covered_fall
+from keeper.guard.port import RescueProgress
 from keeper.guard.rescue import RescueMethod
 
 STALE_S = 15
@@ -71,8 +71,8 @@ def while_stopped(protection: Protection) -> Protection:
 
 def assess(
     account: PlannedAccount,
-    decision: Decision,
-    progress: Mapping[bytes, Progress],
+    decision: AccountPlan,
+    progress: Mapping[bytes, RescueProgress],
     *,
     age_s: float,
     now_s: int,
@@ -125,7 +125,7 @@ def assess(
 
 
 def _at_rest(
-    account: PlannedAccount, decision: Decision, covered: int
+    account: PlannedAccount, decision: AccountPlan, covered: int
 ) -> tuple[ProtectionState, str]:
     """Judge an account above its trigger by whether a rescue would be possible."""
     unwinds = any(

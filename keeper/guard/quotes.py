@@ -28,7 +28,7 @@ HEDGE_MOVE_PPM = 50_000
 
 
 @dataclass(eq=False, slots=True)
-class Route:
+class BridgeRoute:
     """One direction of one bridge for one token, and its last check.
 
     `wanted` means that it delivers a token which a guarded account owes.
@@ -56,7 +56,7 @@ class RouteQuotes:
     ) -> None:
         self._balances, self._clock, self._fetch = balances, clock, fetch
         self.routes = [
-            Route(
+            BridgeRoute(
                 bridge, crossing, route_id(bridge.address(crossing), crossing),
                 f"{symbol_text(crossing.asset)} from {chain_name(crossing.origin)}"
                 f" over {bridge.name}",
@@ -67,7 +67,7 @@ class RouteQuotes:
         ]  # fmt: skip
         self.by_id = {route.id: route for route in self.routes}
 
-    def want(self, route: Route) -> bool:
+    def want(self, route: BridgeRoute) -> bool:
         """Keep a route checked from now on; return whether that is new."""
         new, route.wanted = not route.wanted, True
         self._balances.track(route.crossing.origin, route.bridge.tokens(route.crossing)[0])
@@ -81,7 +81,7 @@ class RouteQuotes:
         if any(map(self._is_due, ready)):
             await self.check([(route, 0) for route in ready])
 
-    def _is_due(self, route: Route) -> bool:
+    def _is_due(self, route: BridgeRoute) -> bool:
         age = self._clock() - route.checked_at
         if route.quote is None:
             return True
@@ -92,7 +92,7 @@ class RouteQuotes:
             return age >= (ROUTE_RETRY_S if faulty else ROUTE_URGENT_S)
         return age >= (ROUTE_FAULTY_S if faulty else ROUTE_IDLE_S)
 
-    def _inputs(self, route: Route) -> tuple[int, ...]:
+    def _inputs(self, route: BridgeRoute) -> tuple[int, ...]:
         ends = [
             self._balances.funds[c] for c in (route.crossing.origin, route.crossing.destination)
         ]
@@ -101,7 +101,7 @@ class RouteQuotes:
             *(value for end in ends for value in (end.native, bool(end.error))),
         )
 
-    async def check(self, amounts: Sequence[tuple[Route, int]]) -> None:
+    async def check(self, amounts: Sequence[tuple[BridgeRoute, int]]) -> None:
         """Check routes now, each for an amount in token units; 0 stands for the whole balance."""
         balances = self._balances
         gas = {

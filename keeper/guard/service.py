@@ -21,16 +21,16 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import dollars
 from keeper.guard.history import backoff, phase_of, route_record, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
-from keeper.guard.margin.hedging import Hedging
+from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.pairs import HedgeFacts
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.planner import Decision, PlannedAccount, plan
+from keeper.guard.planner import AccountPlan, PlannedAccount, plan
 from keeper.guard.port import (
     AccountReading,
     GuardedVenue,
-    Liquidation,
+    LiquidationEvent,
     Phase,
-    Progress,
+    RescueProgress,
     Reserve,
     VenueDirectory,
     VenueReading,
@@ -79,7 +79,7 @@ class _Known:
     reading: AccountReading | None = None
     read_at: float = 0.0
     planned: PlannedAccount | None = None
-    decision: Decision | None = None
+    decision: AccountPlan | None = None
     error: str = ""
     fault: RemoteFault | None = None
     recorded: set[RescueMethod] = field(default_factory=set)
@@ -110,9 +110,9 @@ class Guard:
         self._store, self.venues, self._clock = store, venues, clock
         self.mode, self.live = mode, mode is Mode.LIVE
         self.journal = RescueJournal(store, blocking)
-        self.hedging = Hedging(MarginStore(store.database), blocking)
-        self.progress: dict[bytes, Progress] = {}
-        self.liquidations: deque[Liquidation] = deque(maxlen=KEPT_LIQUIDATIONS)
+        self.hedging = HedgeMonitor(MarginStore(store.database), blocking)
+        self.progress: dict[bytes, RescueProgress] = {}
+        self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
         self._known: dict[bytes, _Known] = {}
         self._watches: dict[GuardedVenue, _Watch] = {}
         self._executing: dict[bytes, trio.CancelScope] = {}
@@ -349,7 +349,9 @@ class Guard:
         confirmed = await watch.venue.confirm(earlier) if earlier else set()
         undone = [rescue for rescue in earlier if rescue.id not in confirmed]
         for rescue in undone:
-            self.progress[rescue.id] = Progress(rescue, Phase.SENDING, detail="undone by a reorg")
+            self.progress[rescue.id] = RescueProgress(
+                rescue, Phase.SENDING, detail="undone by a reorg"
+            )
         return bool(undone)
 
     async def _start(
@@ -421,7 +423,7 @@ class Guard:
         await read_all()
         self._plan(None)
 
-    def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, Decision]:
+    def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, AccountPlan]:
         """Return the plan for one account if prices moved against all accounts at once."""
         read = {each: known.planned for each, known in self._known.items() if known.planned}
         inputs = [replace(one, state=one.state.shocked(fall_ppm)) for one in read.values()]

@@ -10,7 +10,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
 from keeper.guard.formatting import ratio
-from keeper.guard.planner import Action, Decision, PlannedAccount, describe
+from keeper.guard.planner import AccountPlan, Action, PlannedAccount, describe
 from keeper.guard.protection import Protection, ProtectionState
 from keeper.guard.rescue import GuardedAccount, Rescue
 
@@ -28,7 +28,7 @@ class AccountStatus:
     account: GuardedAccount
     protection: Protection
     planned: PlannedAccount | None = None
-    decision: Decision | None = None
+    decision: AccountPlan | None = None
     error: str = ""
     fault: RemoteFault | None = None
 

@@ -47,7 +47,7 @@ EVERYWHERE = bytes(32)
 NO_END = 0
 
 
-class Action(IntEnum):
+class RestrictedAction(IntEnum):
     """The actions that a breaker can restrict, numbered as in the `BreakerChange` leaf."""
 
     OPEN = 0
@@ -80,25 +80,28 @@ class TripRule(StrEnum):
     PAUSE = "pause"
 
 
-Grades = tuple[tuple[Action, BreakerLevel], ...]
-_ENTRY = ((Action.OPEN, BreakerLevel.STOP), (Action.INCREASE, BreakerLevel.STOP))
-REDUCE_ONLY: Grades = (*_ENTRY, (Action.WITHDRAW, BreakerLevel.STOP))
+Grades = tuple[tuple[RestrictedAction, BreakerLevel], ...]
+_ENTRY = (
+    (RestrictedAction.OPEN, BreakerLevel.STOP),
+    (RestrictedAction.INCREASE, BreakerLevel.STOP),
+)
+REDUCE_ONLY: Grades = (*_ENTRY, (RestrictedAction.WITHDRAW, BreakerLevel.STOP))
 GRADES: dict[TripRule, Grades] = {
-    TripRule.ORACLE: (*REDUCE_ONLY, (Action.LIQUIDATE, BreakerLevel.SLOW)),
+    TripRule.ORACLE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW)),
     TripRule.STATE_AGE: REDUCE_ONLY,
-    TripRule.CURSE: tuple((action, BreakerLevel.CURSED) for action in Action),
-    TripRule.NEGATIVE: ((Action.WITHDRAW, BreakerLevel.STOP),),
+    TripRule.CURSE: tuple((action, BreakerLevel.CURSED) for action in RestrictedAction),
+    TripRule.NEGATIVE: ((RestrictedAction.WITHDRAW, BreakerLevel.STOP),),
     TripRule.CASCADE: (
-        (Action.OPEN, BreakerLevel.SLOW),
-        (Action.INCREASE, BreakerLevel.SLOW),
-        (Action.LIQUIDATE, BreakerLevel.SLOW),
+        (RestrictedAction.OPEN, BreakerLevel.SLOW),
+        (RestrictedAction.INCREASE, BreakerLevel.SLOW),
+        (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW),
     ),
-    TripRule.OUTFLOW: ((Action.WITHDRAW, BreakerLevel.STOP),),
+    TripRule.OUTFLOW: ((RestrictedAction.WITHDRAW, BreakerLevel.STOP),),
     TripRule.EXPOSURE: _ENTRY,
-    TripRule.PAUSE: (*REDUCE_ONLY, (Action.LIQUIDATE, BreakerLevel.STOP)),
+    TripRule.PAUSE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP)),
 }
-NO_PRICE: Grades = (*REDUCE_ONLY, (Action.LIQUIDATE, BreakerLevel.STOP))
-GRACE: Grades = ((Action.LIQUIDATE, BreakerLevel.STOP),)
+NO_PRICE: Grades = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
+GRACE: Grades = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
 HELD = frozenset({TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE})
 """Rules with hysteresis: they reset only after `hold_s` of normal readings, to avoid flapping."""
 
@@ -349,7 +352,7 @@ def _exposure(
 
 
 def allowed(
-    board: Board, action: Action, scopes: Iterable[bytes]
+    board: Board, action: RestrictedAction, scopes: Iterable[bytes]
 ) -> tuple[BreakerLevel, tuple[str, ...]]:
     """Return the strictest level of an action over scopes (and everywhere), and why."""
     asked = {EVERYWHERE, *scopes}
@@ -362,9 +365,9 @@ def allowed(
     return level, tuple(reasons)
 
 
-def grades_of(board: Board) -> dict[tuple[bytes, Action], BreakerLevel]:
+def grades_of(board: Board) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
     """Return the strictest level per (scope, action) that is not closed."""
-    found: dict[tuple[bytes, Action], BreakerLevel] = {}
+    found: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
         for action, level in trip.grades:
             key = (trip.scope, action)
@@ -374,14 +377,14 @@ def grades_of(board: Board) -> dict[tuple[bytes, Action], BreakerLevel]:
 
 def grades_on(
     board: Board, chain: ChainId, bridge_class: int
-) -> dict[tuple[bytes, Action], BreakerLevel]:
+) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
     """Return the strictest level per (scope, action) that one chain's Breaker must enforce.
 
     A trip of this chain or of its bridge class applies to the whole chain. Trips of other chains
     and classes are ignored.
     """
     here = {EVERYWHERE, chain_scope(chain), class_scope(bridge_class)}
-    found: dict[tuple[bytes, Action], BreakerLevel] = {}
+    found: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
         if trip.scope not in here and trip.scope.startswith((b"chain:", b"class:")):
             continue
@@ -391,7 +394,7 @@ def grades_on(
     return found
 
 
-def changes(old: Board, new: Board) -> list[tuple[bytes, Action, BreakerLevel]]:
+def changes(old: Board, new: Board) -> list[tuple[bytes, RestrictedAction, BreakerLevel]]:
     """Return the updates for the contracts as (scope, action, new level), in sorted order."""
     before, after = grades_of(old), grades_of(new)
     keys = sorted(before.keys() | after.keys())

@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import any_figure, json_of, read_text
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.route.graph import Graph, Lane, Place, Swap, TickSwap
+from keeper.route.graph import Graph, Lane, Place, SwapPool, TickSwap
 from keeper.route.ticks import TickBook
 from keeper.settings.parameters import BridgeClass
 
@@ -79,7 +79,7 @@ def plain_lane(lane: Lane) -> dict[str, Any]:
     }
 
 
-def plain_swap(swap: Swap | TickSwap) -> dict[str, Any]:
+def plain_swap(swap: SwapPool | TickSwap) -> dict[str, Any]:
     """Return a pool as `graph_of` reads it."""
     first, second = (symbol_text(asset) for asset in swap.assets)
     row: dict[str, Any] = {
@@ -89,7 +89,7 @@ def plain_swap(swap: Swap | TickSwap) -> dict[str, Any]:
         "fee_ppm": swap.fee_ppm,
         "latency_ms": swap.latency_ms,
     }
-    if isinstance(swap, Swap):
+    if isinstance(swap, SwapPool):
         weights = [str(weight) for weight in swap.weights]
         return row | {"reserves": [str(reserve) for reserve in swap.reserves], "weights": weights}
     book = swap.book
@@ -134,7 +134,7 @@ def _pair(row: dict[str, Any], name: str) -> tuple[int, int]:
     return first, second
 
 
-def _swap(row: dict[str, Any]) -> Swap | TickSwap:
+def _swap(row: dict[str, Any]) -> SwapPool | TickSwap:
     first, second = row["assets"]
     place = (
         ChainId(_integer(row["chain"])),
@@ -143,7 +143,7 @@ def _swap(row: dict[str, Any]) -> Swap | TickSwap:
     )
     if "ticks" in row:
         return TickSwap(*place, _book(row), _integer(row.get("latency_ms", 0)))
-    return Swap(
+    return SwapPool(
         *place,
         _pair(row, "reserves"),
         _integer(row["fee_ppm"]),

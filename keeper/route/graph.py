@@ -30,7 +30,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Swap:
+class SwapPool:
     """A pool of two assets on one chain; equal weights are a constant product.
 
     Args:
@@ -104,7 +104,7 @@ class Lane:
         return max(self.capacity - self.queue, 0)
 
 
-Way = Swap | TickSwap | Lane
+Way = SwapPool | TickSwap | Lane
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +131,7 @@ class Edge:
 class Graph:
     """The pools and lanes available for routing."""
 
-    swaps: tuple[Swap | TickSwap, ...] = ()
+    swaps: tuple[SwapPool | TickSwap, ...] = ()
     lanes: tuple[Lane, ...] = ()
 
     def places(self) -> tuple[Place, ...]:

@@ -20,8 +20,8 @@ from keeper.margin.breaker import (
     EVERYWHERE,
     GRACE,
     GRADES,
-    Action,
     BreakerLevel,
+    RestrictedAction,
     TripRule,
     chain_scope,
 )
@@ -36,17 +36,19 @@ _LEVELS = frozenset(BreakerLevel)
 _PAUSED, _GRACE = dict(GRADES[TripRule.PAUSE]), dict(GRACE)
 
 
-def stopped(context: Context, action: Action, chain: ChainId, *scopes: bytes) -> bool:
+def stopped(context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes) -> bool:
     """Return whether an action is stopped on a chain in any of these scopes."""
     return level(context, action, chain, *scopes) >= BreakerLevel.STOP
 
 
-def slowed(context: Context, action: Action, chain: ChainId, *scopes: bytes) -> bool:
+def slowed(context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes) -> bool:
     """Return whether an action is allowed but slowed."""
     return level(context, action, chain, *scopes) == BreakerLevel.SLOW
 
 
-def level(context: Context, action: Action, chain: ChainId, *scopes: bytes) -> BreakerLevel:
+def level(
+    context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes
+) -> BreakerLevel:
     """Return the strictest level of an action on a chain."""
     asked = {EVERYWHERE, chain_scope(chain), *scopes}
     found = [
@@ -73,7 +75,7 @@ def countable(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Le
     gone = {
         chain
         for chain in context.cut
-        if age_s(context, chain) > hard or stopped(context, Action.SIGN, chain)
+        if age_s(context, chain) > hard or stopped(context, RestrictedAction.SIGN, chain)
     }
     kept = []
     for leg in legs:
@@ -97,7 +99,7 @@ def without_gain(engine: Engine, leg: Leg) -> Leg:
 
 
 def _in_force(
-    context: Context, action: Action, chain: ChainId, scopes: set[bytes]
+    context: Context, action: RestrictedAction, chain: ChainId, scopes: set[bytes]
 ) -> Iterator[BreakerLevel]:
     """Yield the levels that the chain's own breaker contract shows at the cut."""
     records, at = context.tables.get(chain), context.network.chain(chain).contract("Breaker")

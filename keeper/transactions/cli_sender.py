@@ -29,7 +29,7 @@ from keeper.common.units import ppm_ceil
 from keeper.transactions import fees
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.fees import Schedule
-from keeper.transactions.signer import Envelope, Sender, call_of, nonce_of
+from keeper.transactions.signer import Sender, UnsignedTransaction, call_of, nonce_of
 
 WAIT_S = 90.0
 """Seven blocks of the slowest chain."""
@@ -179,7 +179,9 @@ class CliSender:
         while True:
             nonce = await self.chain.pending_nonce(self.signer.address)
             nonce = max([nonce, *(nonce_of(raw) + 1 for raw in earlier)])
-            envelope = Envelope(self.chain.id, nonce, send.to, send.data, send.value, gas, offer)
+            envelope = UnsignedTransaction(
+                self.chain.id, nonce, send.to, send.data, send.value, gas, offer
+            )
             transaction, raw = await self.signer.signed(envelope)
             try:
                 await self._submit(raw, name)

@@ -59,7 +59,7 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
-class Wait:
+class NoAction:
     """Nothing to do."""
 
 
@@ -92,7 +92,7 @@ class Cancel:
     offer: FeeOffer
 
 
-Action = Wait | WriteDown | Resend | Replace | Cancel
+Action = NoAction | WriteDown | Resend | Replace | Cancel
 
 
 def decide(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
@@ -107,7 +107,7 @@ def decide(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
     if facts.nonce_final > task.nonce:
         return WriteDown(StateChange(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
     if facts.nonce > task.nonce:
-        return Wait()
+        return NoAction()
     if task.released:
         return _released(task, task.nonce, facts, schedule)
     if facts.would_revert:
@@ -121,7 +121,7 @@ def _released(task: LedgerTask, nonce: int, facts: Facts, schedule: Schedule) ->
     expired = passed(task.intent.deadline, facts.head, facts.time)
     if nonce not in facts.held and (blocks_others or expired):
         return Cancel(bump(schedule, facts.market, task.attempts[-1].offer))
-    return Wait()
+    return NoAction()
 
 
 def _mined(task: LedgerTask, receipt: Receipt, facts: Facts) -> Action:
@@ -136,7 +136,7 @@ def _mined(task: LedgerTask, receipt: Receipt, facts: Facts) -> Action:
         reason, end, said = Reason.PAST_DEADLINE, TaskState.SUPERSEDED, "cancelled"
     if task.state is not TaskState.MINED or task.outcome.block_hash != receipt.block.hash:
         return WriteDown(StateChange(key, TaskState.MINED, reason, said, receipt))
-    return WriteDown(StateChange(key, end, reason, said, receipt)) if final else Wait()
+    return WriteDown(StateChange(key, end, reason, said, receipt)) if final else NoAction()
 
 
 def _pending(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
@@ -153,7 +153,7 @@ def _pending(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
         action = higher(task, facts, schedule)
         if action is not None:
             return action
-    return Resend(last) if not facts.known else Wait()
+    return Resend(last) if not facts.known else NoAction()
 
 
 def _outbid(task: LedgerTask, facts: Facts, schedule: Schedule) -> Replace | None:

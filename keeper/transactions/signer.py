@@ -19,7 +19,7 @@ TYPE = b"\x02"
 
 
 @dataclass(frozen=True, slots=True)
-class Envelope:
+class UnsignedTransaction:
     """The fields of an unsigned type 2 transaction."""
 
     chain: ChainId
@@ -46,7 +46,7 @@ class Sender:
     async def run(self) -> None:
         """Run background checks until cancelled; a key in memory needs none."""
 
-    async def signed(self, envelope: Envelope) -> tuple[bytes, bytes]:
+    async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
 
         Raises:
@@ -62,11 +62,11 @@ class Signer(Sender):
         super().__init__(address_of(key))
         self._key = key
 
-    async def signed(self, envelope: Envelope) -> tuple[bytes, bytes]:
+    async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction)."""
         return self.sign(envelope)
 
-    def sign(self, envelope: Envelope) -> tuple[bytes, bytes]:
+    def sign(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction)."""
         return joined(envelope, ecdsa.sign(self._key, keccak(preimage(envelope))))
 
@@ -86,12 +86,12 @@ def text_preimage(text: str) -> bytes:
     return f"\x19Ethereum Signed Message:\n{len(plain)}".encode() + plain
 
 
-def preimage(envelope: Envelope) -> bytes:
+def preimage(envelope: UnsignedTransaction) -> bytes:
     """Return the signing preimage of a transaction."""
     return TYPE + rlp.encode(_fields(envelope))
 
 
-def joined(envelope: Envelope, seal: bytes) -> tuple[bytes, bytes]:
+def joined(envelope: UnsignedTransaction, seal: bytes) -> tuple[bytes, bytes]:
     """Return (hash, bytes) of a transaction with its signature r ‖ s ‖ v."""
     halves = (int.from_bytes(half, "big") for half in (seal[:32], seal[32:64]))
     signature = (rlp.integer(number) for number in (seal[64] - 27, *halves))
@@ -115,7 +115,7 @@ def call_of(raw: bytes) -> tuple[bytes, bytes]:
     return target, data
 
 
-def _fields(envelope: Envelope) -> list[rlp.Item]:
+def _fields(envelope: UnsignedTransaction) -> list[rlp.Item]:
     offer = envelope.offer
     numbers = (envelope.chain, envelope.nonce, offer.tip, offer.max_fee, envelope.gas)
     return [

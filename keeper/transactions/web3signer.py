@@ -20,7 +20,7 @@ from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
-from keeper.transactions.signer import Envelope, Sender, joined, preimage, text_preimage
+from keeper.transactions.signer import Sender, UnsignedTransaction, joined, preimage, text_preimage
 from keeper.web.client import request
 
 KEYS = "/api/v1/eth1/publicKeys"
@@ -86,7 +86,7 @@ class RemoteSigner(Sender):
         """
         await self._seal(text_preimage(TEXT))
 
-    async def signed(self, envelope: Envelope) -> tuple[bytes, bytes]:
+    async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
 
         Raises:

@@ -37,7 +37,7 @@ from keeper.transactions.ledger import (
 from keeper.transactions.observer import SenderObserver
 from keeper.transactions.preparation import Prepared, Preparer
 from keeper.transactions.request import Intent, SenderRole, Status, TaskState, passed
-from keeper.transactions.signer import Envelope, Sender
+from keeper.transactions.signer import Sender, UnsignedTransaction
 
 log = structlog.get_logger(__name__)
 
@@ -220,7 +220,7 @@ class SenderWorker:
 
     async def _act(self, task: LedgerTask, action: lifecycle.Action, head: Header) -> None:
         match action:
-            case lifecycle.Wait():
+            case lifecycle.NoAction():
                 pass
             case lifecycle.WriteDown(change):
                 await self._move(change)
@@ -393,7 +393,7 @@ class SenderWorker:
         to, data, value = (intent.to, intent.data, intent.value)
         if cancels:
             to, data, value = self.signer.address, b"", 0
-        envelope = Envelope(self.chain.id, nonce, to, data, value, gas, offer)
+        envelope = UnsignedTransaction(self.chain.id, nonce, to, data, value, gas, offer)
         transaction, raw = await self.signer.signed(envelope)
         attempt = Attempt(transaction, raw, offer, gas, head.ref.number, cancels)
         return SignedTransaction(intent.key, self.signer.address, nonce, attempt)

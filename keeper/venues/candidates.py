@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from keeper.venues.position_book import Floats, Rows, Scores, grown
+from keeper.venues.position_book import Floats, HealthScores, Rows, grown
 
 MAX_CANDIDATES = 64
 """Positions in one view: four times the transactions that an account can have pending."""
@@ -49,7 +49,7 @@ class CandidateSelector:
         self._liquidatable: Rows = np.zeros(0, np.intp)
         self._turn = self._review_s = 0
 
-    def select(self, scores: Scores, min_profit: float, now_s: int) -> Selection:
+    def select(self, scores: HealthScores, min_profit: float, now_s: int) -> Selection:
         """Return the rows to examine now. Rows whose profit is below `min_profit` are dust."""
         state = self._state = grown(self._state, len(scores.health))
         below = np.flatnonzero(scores.health < MARGIN)

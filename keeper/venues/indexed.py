@@ -25,7 +25,7 @@ from keeper.venues.candidates import MARGIN, CandidateSelector, top
 from keeper.venues.close_contract import Helper
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, gas_of, named
-from keeper.venues.position_book import PositionBook, Scores, UnitValue
+from keeper.venues.position_book import HealthScores, PositionBook, UnitValue
 from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Asset
 from policies import api
@@ -75,7 +75,7 @@ class IndexedVenue(ABC):
         self._maintained = 0, -1
         """When `maintain` last ran, and the size of the book then."""
         self._fees: tuple[Header, int] | None = None
-        self._scores = Scores(np.zeros(0), np.zeros(0))
+        self._scores = HealthScores(np.zeros(0), np.zeros(0))
         self._dust = 0
         self._excluded: tuple[frozenset[bytes], int, list[int]] = frozenset(), 0, []
         """The guarded addresses, how many rows were searched for them, and the rows found."""
@@ -207,7 +207,7 @@ class IndexedVenue(ABC):
             await self._read_prices(reader)
             self._priced = key
 
-    def _score(self, values: Mapping[int, UnitValue]) -> Scores:
+    def _score(self, values: Mapping[int, UnitValue]) -> HealthScores:
         guarded, (known, searched, rows) = frozenset(self.guarded), self._excluded
         if guarded != known:
             searched, rows = 0, []
@@ -216,7 +216,7 @@ class IndexedVenue(ABC):
         self._excluded = guarded, len(self.book), rows
         return self.book.scores(values, rows)
 
-    def _rescore(self) -> Scores:
+    def _rescore(self) -> HealthScores:
         self._scores = self._score(self._unit_values())
         health = self._scores.health
         self.near_count = int(np.count_nonzero(health < WATCH_PPM / PPM))

@@ -40,7 +40,7 @@ class UnitValue:
 
 
 @dataclass(frozen=True, slots=True)
-class Scores:
+class HealthScores:
     """By row: the health factor, and the dollars of bonus if the whole position were liquidated.
 
     The health factor is infinite without debt, and NaN if a leg has no value.
@@ -167,7 +167,7 @@ class PositionBook:
         )
         self._used, self._replaced = len(self._cell), 0
 
-    def scores(self, values: Mapping[int, UnitValue], excluded: Iterable[int] = ()) -> Scores:
+    def scores(self, values: Mapping[int, UnitValue], excluded: Iterable[int] = ()) -> HealthScores:
         """Return every row's health factor and profit.
 
         Args:
@@ -197,7 +197,7 @@ class PositionBook:
         for row, factor in self.corrections.items():
             health[row] *= factor
         health[list(excluded)] = np.nan
-        return Scores(health, profit)
+        return HealthScores(health, profit)
 
 
 def grown(array: npt.NDArray[np.generic], size: int) -> npt.NDArray[Any]:

@@ -21,14 +21,14 @@ from typing import Final
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
 from p2p.frost.aggregate import Signature, aggregate
-from p2p.frost.batch_messages import Ask, BatchMessage, Call, Offer, Points, Shares
+from p2p.frost.batch_messages import Ask, BatchMessage, Offer, Points, ShareRequest, Shares
 from p2p.frost.group import RandomBytes
 from p2p.frost.keys import GroupKey, KeyShare
 from p2p.frost.round1 import SigningCommitments, SigningNonces, generate_nonces
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.suite import Identifier
 from p2p.frost.tweak import tweaked_group, tweaked_share
-from p2p.scoring import RateLimiter
+from p2p.scoring import PeerRateLimiter
 
 MAX_DIGESTS: Final = 32
 """Digests of one job: the coins that one payment spends."""
@@ -118,7 +118,7 @@ class BatchSigner:
         self._early: dict[bytes, dict[Identifier, Points]] = {}
         self._offered: dict[tuple[int, bytes], tuple[int, list[SigningNonces]]] = {}
         self._asked = {
-            member: RateLimiter(ASKED_PER_S, ASKED_BURST)
+            member: PeerRateLimiter(ASKED_PER_S, ASKED_BURST)
             for member in range(self._group.max_signers)
         }
 
@@ -173,7 +173,7 @@ class BatchSigner:
                 return self._offer(member, message, now)
             case Offer():
                 return tuple(self._take_offer(now, Identifier(member + 1), message))
-            case Call():
+            case ShareRequest():
                 return self._answer(member, message)
             case Shares():
                 return tuple(self._take_shares(now, Identifier(member + 1), message))
@@ -212,7 +212,7 @@ class BatchSigner:
         points = self._nonces(member, ask.name, ask.attempt)
         return (Send(member, Offer(self.epoch, ask.name, ask.attempt, points)),)
 
-    def _answer(self, member: int, call: Call) -> tuple[Effect, ...]:
+    def _answer(self, member: int, call: ShareRequest) -> tuple[Effect, ...]:
         try:
             sessions = self._sessions(call.name, dict(call.entries))
         except ValueError as error:
@@ -315,7 +315,7 @@ class BatchSigner:
             led.excluded |= odd
             led.offers = {i: p for i, p in led.offers.items() if i not in odd}
             return [Refused(i - 1, Reason.MALFORMED, "nonces") for i in sorted(odd)]
-        call = Call(self.epoch, name, led.attempt, tuple(entries.items()))
+        call = ShareRequest(self.epoch, name, led.attempt, tuple(entries.items()))
         effects: list[Effect] = [Send(i - 1, call) for i in entries if i - 1 != self.me]
         if self._share.identifier in entries:
             made = self._sign(self.me, name, led.attempt, led.sessions)

@@ -47,7 +47,7 @@ class Offer:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ShareRequest:
     """Asks t signers for their shares; entries ascend by identifier."""
 
     epoch: int
@@ -66,8 +66,8 @@ class Shares:
     z: tuple[int, ...]
 
 
-BatchMessage = Ask | Offer | Call | Shares
-_TAGS: Final = {Ask: 1, Offer: 2, Call: 3, Shares: 4}
+BatchMessage = Ask | Offer | ShareRequest | Shares
+_TAGS: Final = {Ask: 1, Offer: 2, ShareRequest: 3, Shares: 4}
 
 
 def _pack_points(points: Points) -> bytes:
@@ -87,7 +87,7 @@ def encode(message: BatchMessage) -> bytes:
     match message:
         case Offer():
             rest = [_pack_points(message.points)]
-        case Call():
+        case ShareRequest():
             rest = [[[i, _pack_points(points)] for i, points in message.entries]]
         case Shares():
             rest = [b"".join([GROUP.encode_scalar(z) for z in message.z])]
@@ -130,7 +130,7 @@ def _message(tag: Any, about: tuple[int, bytes, int], rest: list[Any]) -> BatchM
             order = [i for i, _ in found]
             if any(type(i) is not int for i in order) or order != sorted(set(order)):
                 raise ValueError("entries out of order")
-            return Call(*about, found)
+            return ShareRequest(*about, found)
         case 4, [bytes() as scalars]:
             parts = [scalars[at : at + _SCALAR] for at in range(0, len(scalars), _SCALAR)]
             return Shares(*about, tuple([GROUP.decode_scalar(part) for part in parts]))

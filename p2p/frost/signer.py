@@ -51,7 +51,7 @@ from p2p.frost.roast import Coordinator, SigningAttempt
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
-from p2p.scoring import RateLimiter
+from p2p.scoring import PeerRateLimiter
 
 WINDOW = 64
 """Views kept below the newest: more than the backlog of seals that can await a repair."""
@@ -195,8 +195,8 @@ class SealSigner:
         self._views: dict[int, _View] = {}
         self._seals: dict[int, Seal] = {}
         self._held: dict[int, list[SignRequest]] = {}
-        self._asked = {member: RateLimiter(ASKED_PER_S, ASKED_BURST) for member in self.members}
-        self._retries = RateLimiter(RETRIES_PER_S, RETRIES_BURST)
+        self._asked = {member: PeerRateLimiter(ASKED_PER_S, ASKED_BURST) for member in self.members}
+        self._retries = PeerRateLimiter(RETRIES_PER_S, RETRIES_BURST)
         self._nonce_requests: dict[int, _NonceRequest] = {}
         self._now = Instant(0.0)
         self.deadline: Instant | None = None

@@ -30,7 +30,7 @@ from keeper.common.units import Instant
 from p2p.gater import Gate
 from p2p.identity import is_peer_id, is_signed_by, peer_id_text
 from p2p.port import Role
-from p2p.scoring import Ignore, RateLimiter, Reject
+from p2p.scoring import Ignore, PeerRateLimiter, Reject
 from p2p.transport.gossip_control import TOPICS, lean
 from p2p.transport.links import FLOOD_S
 
@@ -152,7 +152,7 @@ class GuardedPubsub(Pubsub):
         self.seen_messages.stop()  # its thread would outlive every host that crashes
         self.seen_messages = self._seen  # type: ignore[assignment]  # the router only calls `has`
         self.counter = time.time_ns()
-        self._origins: dict[bytes, tuple[RateLimiter, RateLimiter]] = {}
+        self._origins: dict[bytes, tuple[PeerRateLimiter, PeerRateLimiter]] = {}
 
     async def stream_handler(self, stream: INetStream) -> None:
         """Read one peer's gossip until the stream ends or the peer violates the protocol."""
@@ -249,8 +249,8 @@ class GuardedPubsub(Pubsub):
             if len(self._origins) >= ORIGINS_HELD:
                 del self._origins[next(iter(self._origins))]
             buckets = self._origins[origin] = (
-                RateLimiter(ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST),
-                RateLimiter(ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST),
+                PeerRateLimiter(ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST),
+                PeerRateLimiter(ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST),
             )
         return buckets[0].take(now) and buckets[1].take(now, size)
 

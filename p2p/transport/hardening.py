@@ -36,7 +36,7 @@ from libp2p.transport.exceptions import SecurityUpgradeFailure
 
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
-from p2p.scoring import RateLimiter
+from p2p.scoring import PeerRateLimiter
 from p2p.transport.noise_io import Packets, Socket
 from p2p.transport.yamux import Muxer
 
@@ -124,14 +124,16 @@ class HalfOpen:
     ) -> None:
         self._clock, self._known = clock, known
         self._open: dict[trio.CancelScope, str] = {}
-        self._rates: dict[str, RateLimiter] = {}
+        self._rates: dict[str, PeerRateLimiter] = {}
 
     def __len__(self) -> int:
         return len(self._open)
 
     def may_try(self, source: str) -> bool:
         """Return whether this address may handshake once more now."""
-        bucket = self._rates.pop(source, None) or RateLimiter(HANDSHAKES_PER_S, HANDSHAKES_BURST)
+        bucket = self._rates.pop(source, None) or PeerRateLimiter(
+            HANDSHAKES_PER_S, HANDSHAKES_BURST
+        )
         self._rates[source] = bucket
         if len(self._rates) > SOURCES_HELD:
             del self._rates[next(iter(self._rates))]

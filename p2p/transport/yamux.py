@@ -32,7 +32,7 @@ from libp2p.stream_muxer.exceptions import (
 )
 
 from keeper.common.reasons import Reason
-from p2p.scoring import RateLimiter
+from p2p.scoring import PeerRateLimiter
 
 DATA, WINDOW, PING, GO_AWAY = 0, 1, 2, 3
 SYN, ACK, FIN, RST = 1, 2, 4, 8
@@ -277,9 +277,9 @@ class Muxer(IMuxedConn):
         self._buffer = bytearray()
         self._scope = trio.CancelScope()
         self._last_received = trio.current_time()
-        self._opens = RateLimiter(STREAMS_PER_S, STREAMS_BURST)
-        self._frames = RateLimiter(FRAMES_PER_S, FRAMES_BURST)
-        self._pings = RateLimiter(PINGS_PER_S, PINGS_BURST)
+        self._opens = PeerRateLimiter(STREAMS_PER_S, STREAMS_BURST)
+        self._frames = PeerRateLimiter(FRAMES_PER_S, FRAMES_BURST)
+        self._pings = PeerRateLimiter(PINGS_PER_S, PINGS_BURST)
         self.event_started, self.event_closed = trio.Event(), trio.Event()
 
     # lifecycle

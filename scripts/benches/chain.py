@@ -33,7 +33,7 @@ from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, Wei, symbol
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, mnemonic_key, run_anvil
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 from scripts.benches._chain_pace import pace
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches.light_client import updates
@@ -211,7 +211,7 @@ async def account_root(url: str, ok: list[bool]) -> None:
     for nonce in range(16):
         offer = FeeOffer(Wei(10**9), Wei(10**10))
         gas = 20_000_000
-        raw = signer.sign(Envelope(CHAIN, nonce, LOUD, b"", 0, gas, offer))[1]
+        raw = signer.sign(UnsignedTransaction(CHAIN, nonce, LOUD, b"", 0, gas, offer))[1]
         await chain.endpoints.call("eth_sendRawTransactionSync", [codec.to_hex(raw)])
         header = await chain.head()
         started, busy = time.perf_counter(), time.process_time()

@@ -27,7 +27,7 @@ from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.house import Lender, PoolShares, pool_requests
 from keeper.contracts.records.ledger import LossLedger
 from keeper.flows import certified_state
-from keeper.flows.client.connection import Connection, Receipt
+from keeper.flows.client.connection import Connection, MinedTransaction
 from keeper.flows.terms import read_flow
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import AgreedPrice
@@ -145,7 +145,7 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
         def client_send(client, chain, calls, _):
             assert client.owner == made.net.worlds[0].actor("alice")
-            return Receipt(send(None, chain, World.key("alice"), calls)[-1], 0, ())
+            return MinedTransaction(send(None, chain, World.key("alice"), calls)[-1], 0, ())
 
         monkeypatch.setattr(Connection, "call", client_call)
         monkeypatch.setattr(Connection, "send", client_send)

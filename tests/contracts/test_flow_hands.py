@@ -21,7 +21,7 @@ from keeper.contracts.records.intents import orders
 from keeper.settings import config
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
@@ -206,7 +206,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     offer = FeeOffer(Wei(1), Wei(1))
     notes = notes_of(config.load(home.folder))
     for one in sends:
-        call = Envelope(ChainId(FIRST), 0, one.to or b"", one.data, 0, 1, offer)
+        call = UnsignedTransaction(ChainId(FIRST), 0, one.to or b"", one.data, 0, 1, offer)
         notes.put(one.data.hex(), Signer(secret).sign(call)[1])
     del home.sent[1:]
     home.net.worlds[0].mine(5)  # a new order would get a different deadline

@@ -10,7 +10,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves, topic
 from keeper.contracts.records.events import unsigned
-from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel, chain_scope
+from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction, chain_scope
 from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -39,7 +39,7 @@ def change(world: World, **fields: Any) -> Receipt:
     """Seal a change and submit it."""
     base = {
         "scope": HERE,
-        "action": Action.WITHDRAW,
+        "action": RestrictedAction.WITHDRAW,
         "level": BreakerLevel.STOP,
         "nonce": 1,
         "until": 0,
@@ -52,7 +52,7 @@ def change(world: World, **fields: Any) -> Receipt:
     return used
 
 
-def level(world: World, action: Action, scope: bytes = HERE) -> int:
+def level(world: World, action: RestrictedAction, scope: bytes = HERE) -> int:
     return int(world.call("Breaker", "level", scope, action).value)
 
 
@@ -62,32 +62,34 @@ def test_a_certified_change_holds_until_its_block_or_its_release(breaker: World)
     assert breaker.events(used, "Breaker", "Graded") == [
         {"scope": HERE, "action": 2, "level": 2, "nonce": 1, "until": last}
     ]
-    assert level(breaker, Action.WITHDRAW) == BreakerLevel.STOP
-    assert level(breaker, Action.OPEN) == BreakerLevel.CLOSED
-    assert level(breaker, Action.WITHDRAW, symbol("elsewhere")) == BreakerLevel.CLOSED
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.STOP
+    assert level(breaker, RestrictedAction.OPEN) == BreakerLevel.CLOSED
+    assert level(breaker, RestrictedAction.WITHDRAW, symbol("elsewhere")) == BreakerLevel.CLOSED
     with breaker.reverts("breaker: stopped"):
-        breaker.call("Breaker", "require_open", HERE, Action.WITHDRAW)
+        breaker.call("Breaker", "require_open", HERE, RestrictedAction.WITHDRAW)
     breaker.mine(5)
-    assert level(breaker, Action.WITHDRAW) == BreakerLevel.STOP
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.STOP
     breaker.mine(1)
-    assert level(breaker, Action.WITHDRAW) == BreakerLevel.CLOSED
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.CLOSED
     change(breaker, nonce=2)
     breaker.mine(10_000)
-    assert level(breaker, Action.WITHDRAW) == BreakerLevel.STOP
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.STOP
     change(breaker, nonce=3, level=BreakerLevel.SLOW)
-    assert level(breaker, Action.WITHDRAW) == BreakerLevel.SLOW
-    breaker.call("Breaker", "require_open", HERE, Action.WITHDRAW)
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.SLOW
+    breaker.call("Breaker", "require_open", HERE, RestrictedAction.WITHDRAW)
     change(breaker, nonce=4, level=BreakerLevel.CLOSED)
-    assert level(breaker, Action.WITHDRAW) == BreakerLevel.CLOSED
+    assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.CLOSED
 
 
 def test_the_strictest_of_scope_and_everywhere_holds(breaker: World) -> None:
-    change(breaker, scope=EVERYWHERE, action=Action.OPEN, level=BreakerLevel.SLOW)
-    assert level(breaker, Action.OPEN, symbol("any")) == BreakerLevel.SLOW
-    change(breaker, action=Action.OPEN, level=BreakerLevel.STOP)
-    assert level(breaker, Action.OPEN) == BreakerLevel.STOP
-    change(breaker, scope=EVERYWHERE, action=Action.OPEN, level=BreakerLevel.STOP, nonce=2)
-    assert level(breaker, Action.OPEN, EVERYWHERE) == BreakerLevel.STOP
+    change(breaker, scope=EVERYWHERE, action=RestrictedAction.OPEN, level=BreakerLevel.SLOW)
+    assert level(breaker, RestrictedAction.OPEN, symbol("any")) == BreakerLevel.SLOW
+    change(breaker, action=RestrictedAction.OPEN, level=BreakerLevel.STOP)
+    assert level(breaker, RestrictedAction.OPEN) == BreakerLevel.STOP
+    change(
+        breaker, scope=EVERYWHERE, action=RestrictedAction.OPEN, level=BreakerLevel.STOP, nonce=2
+    )
+    assert level(breaker, RestrictedAction.OPEN, EVERYWHERE) == BreakerLevel.STOP
 
 
 @pytest.mark.parametrize(
@@ -95,13 +97,13 @@ def test_the_strictest_of_scope_and_everywhere_holds(breaker: World) -> None:
     [
         ({"level": BreakerLevel.CLOSED}, "breaker: not in the root"),
         ({"scope": EVERYWHERE}, "breaker: not in the root"),
-        ({"action": Action.OPEN}, "breaker: not in the root"),
+        ({"action": RestrictedAction.OPEN}, "breaker: not in the root"),
         ({"until": 7}, "breaker: not in the root"),
         ({"nonce": 2}, "breaker: not in the root"),
         ({"nonce": 0}, "breaker: old nonce"),
         ({"action": 6}, "breaker: no such action"),
         ({"level": 4}, "breaker: no such level"),
-        ({"action": Action.REDUCE}, "breaker: reducing is never stopped"),
+        ({"action": RestrictedAction.REDUCE}, "breaker: reducing is never stopped"),
     ],
 )
 def test_other_fields_than_the_sealed_ones_are_refused(
@@ -138,20 +140,22 @@ def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: World)
 
 
 def test_a_curse_is_lifted_by_governance_only(breaker: World) -> None:
-    change(breaker, action=Action.REDUCE, level=BreakerLevel.CURSED, until=1)
+    change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED, until=1)
     breaker.mine(100)
-    assert level(breaker, Action.REDUCE) == BreakerLevel.CURSED  # a curse does not expire
+    assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CURSED  # a curse does not expire
     with breaker.reverts("breaker: cursed"):
-        change(breaker, action=Action.REDUCE, level=BreakerLevel.CLOSED, nonce=2)
+        change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CLOSED, nonce=2)
     with breaker.reverts("breaker: not the governor"):
-        breaker.call("Breaker", "lift", HERE, Action.REDUCE)
+        breaker.call("Breaker", "lift", HERE, RestrictedAction.REDUCE)
     with breaker.reverts("breaker: not cursed"):
-        breaker.call("Breaker", "lift", HERE, Action.OPEN, sender="governor")
-    breaker.call("Breaker", "lift", HERE, Action.REDUCE, sender="governor")
-    assert level(breaker, Action.REDUCE) == BreakerLevel.CLOSED
+        breaker.call("Breaker", "lift", HERE, RestrictedAction.OPEN, sender="governor")
+    breaker.call("Breaker", "lift", HERE, RestrictedAction.REDUCE, sender="governor")
+    assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CLOSED
     with breaker.reverts("breaker: old nonce"):
-        change(breaker, action=Action.REDUCE, level=BreakerLevel.CURSED)  # the old leaf is spent
-    change(breaker, action=Action.REDUCE, level=BreakerLevel.CURSED, nonce=2)
+        change(
+            breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED
+        )  # the old leaf is spent
+    change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED, nonce=2)
 
 
 def test_after_a_pause_liquidations_wait_for_the_grace(breaker: World) -> None:
@@ -160,18 +164,18 @@ def test_after_a_pause_liquidations_wait_for_the_grace(breaker: World) -> None:
     with breaker.reverts("breaker: not paused"):
         breaker.call("Breaker", "unpause", HERE, sender="governor")
     breaker.call("Breaker", "pause", HERE, sender="governor")
-    stopped = [level(breaker, action) for action in Action]
+    stopped = [level(breaker, action) for action in RestrictedAction]
     assert stopped == [2, 2, 2, 0, 2, 0]
     done = breaker.call("Breaker", "unpause", HERE, sender="governor")
     at = breaker.now + GRACE
     assert breaker.events(done, "Breaker", "PauseChanged") == [
         {"scope": HERE, "paused": False, "liquidate_at": at}
     ]
-    assert [level(breaker, action) for action in Action] == [0, 0, 0, 0, 2, 0]
+    assert [level(breaker, action) for action in RestrictedAction] == [0, 0, 0, 0, 2, 0]
     breaker.mine(1, GRACE - 1)
-    assert level(breaker, Action.LIQUIDATE) == BreakerLevel.STOP
+    assert level(breaker, RestrictedAction.LIQUIDATE) == BreakerLevel.STOP
     breaker.mine(1, 1)
-    assert level(breaker, Action.LIQUIDATE) == BreakerLevel.CLOSED
+    assert level(breaker, RestrictedAction.LIQUIDATE) == BreakerLevel.CLOSED
 
 
 def test_a_lane_is_the_token_bucket_of_the_model(breaker: World) -> None:

@@ -14,7 +14,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 from tests.support.chains import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
 from tests.support.waiting import fail_after
 
@@ -40,7 +40,7 @@ def knobs(request: pytest.FixtureRequest) -> Open:
 
 def signed(nonce: int, data: bytes, *, price: int = 10 * GWEI, to: bytes = ECHO) -> bytes:
     offer = FeeOffer(Wei(price // 5), Wei(price))
-    envelope = Envelope(CHAIN, nonce, to, data, 0, 100_000, offer)
+    envelope = UnsignedTransaction(CHAIN, nonce, to, data, 0, 100_000, offer)
     return Signer(mnemonic_key(0)).sign(envelope)[1]
 
 

@@ -7,7 +7,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.common.store import Store
 from keeper.devnet.contract_harness import MOST
 from keeper.devnet.flaky_rpc.provider import serve
-from keeper.policy_runtime.venue.scoreboard import ScoreStore
+from keeper.policy_runtime.venue.scoreboard import ScoreboardStore
 from keeper.transactions.request import Mode
 from policies.liquidation import Liquidation
 from tests.support.anvil import anvil_binary
@@ -84,10 +84,10 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
                     "gas": hex(10**6),
                 }
                 await anvil.rpc.call("eth_sendTransaction", [sent])
-            await keeper.mine_until(lambda: len(ScoreStore(store, "one").scores()) == 3)
+            await keeper.mine_until(lambda: len(ScoreboardStore(store, "one").scores()) == 3)
             summary = desk.status()["scoreboard"]
             assert desk.ended == {"recorded": 1}, "the guarded account is never a task"
-        late, declined, early = ScoreStore(store, "one").scores()
+        late, declined, early = ScoreboardStore(store, "one").scores()
         assert (early.verdict, declined.verdict, late.verdict) == ("earlier", "declined", "later")
         assert early.lead >= 2
         assert (early.repaid, summary["ahead_uusd"]) == (7_000 * USD, desk.predicted)

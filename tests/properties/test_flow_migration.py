@@ -13,7 +13,7 @@ from keeper.contracts.records.escrow import NOWHERE
 from keeper.flows.lanes import Condition, MakerOffer, graph_of, lane_of, plain_offers, read_offers
 from keeper.flows.migration import delivering, legs_of, need, units_of
 from keeper.route.congestion import SeenDelivery
-from keeper.route.graph import Graph, Lane, Place, Swap
+from keeper.route.graph import Graph, Lane, Place, SwapPool
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.parameters import BridgeClass, Parameters
@@ -161,7 +161,7 @@ def test_observed_deliveries_change_a_lanes_latency_but_never_lower_its_fee() ->
 
 def test_a_route_with_a_swap_cannot_become_a_flow() -> None:
     lanes = (lane_of(NETWORK, offers([1])[0], Condition(10**9, 0, 10**9)),)
-    pool = Swap(CHAINS[2], b"\x01" * 20, (USDC, WETH), (10**12, 10**21), 3_000)
+    pool = SwapPool(CHAINS[2], b"\x01" * 20, (USDC, WETH), (10**12, 10**21), 3_000)
     found = quote(Graph((pool,), lanes), RouteRequest(HERE, Place(CHAINS[2], WETH), 10**6))
     with pytest.raises(ValueError, match="does not swap"):
         legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
 from keeper.route.amounts import DUST_RATIO, amounts, stranded
-from keeper.route.graph import Graph, Lane, Place, Swap, edges_of, gives
+from keeper.route.graph import Graph, Lane, Place, SwapPool, edges_of, gives
 from keeper.route.quote import Quote, RouteRequest, check_quote, quote
 from keeper.route.rebalance import Rebalancing, rebalance
 from tests.support.route_markets import AWAY, END, HOME, START, USDC, WETH, lane
@@ -145,7 +145,7 @@ def test_the_check_rejects_a_plan_that_strands_funds() -> None:
 
 def test_the_output_of_one_input_unit_may_be_left_over() -> None:
     """One µUSD buys 5·10¹¹ wei, so no plan can fill a narrow lane exactly."""
-    pool = Swap(HOME, b"\x31" * 20, (USDC, WETH), (10**12, 5 * 10**23), 3000)
+    pool = SwapPool(HOME, b"\x31" * 20, (USDC, WETH), (10**12, 5 * 10**23), 3000)
     narrow = replace(lane(1, fee_ppm=0, capacity=3 * 10**17 + 12_345), asset=WETH)
     graph, end = Graph((pool,), (narrow,)), Place(AWAY, WETH)
     request = RouteRequest(START, end, 10**9)

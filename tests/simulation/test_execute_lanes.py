@@ -23,7 +23,7 @@ from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Effect, Intent, Mode, SenderRole, Status, TaskState
-from keeper.transactions.signer import Envelope, Signer, call_of
+from keeper.transactions.signer import Signer, UnsignedTransaction, call_of
 from tests.support.chains import ECHO, ETH, echo
 
 CHAIN = ChainId(7)
@@ -345,7 +345,9 @@ async def test_a_planned_task_past_its_deadline_costs_nothing() -> None:
 async def stranger_takes_the_nonce(at: Rig) -> None:
     """Mine a transaction that another process signed with our key and our nonce."""
     at.chain.forget()
-    thief = Envelope(CHAIN, 0, bytes(20), b"", 0, 21_000, FeeOffer(Wei(2 * 10**9), Wei(9 * 10**9)))
+    thief = UnsignedTransaction(
+        CHAIN, 0, bytes(20), b"", 0, 21_000, FeeOffer(Wei(2 * 10**9), Wei(9 * 10**9))
+    )
     await at.chain.submit(SIGNERS[SenderRole.URGENT].sign(thief)[1])
     await at.block()
 

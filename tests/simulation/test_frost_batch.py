@@ -20,7 +20,7 @@ from p2p.frost.batch import (
     Signed,
     SigningJob,
 )
-from p2p.frost.batch_messages import BatchMessage, Call, Offer, Shares, decode, encode
+from p2p.frost.batch_messages import BatchMessage, Offer, ShareRequest, Shares, decode, encode
 from p2p.frost.tweak import tweaked_group
 from tests.support.frost import deal, seeded
 
@@ -164,7 +164,7 @@ def test_a_nonce_is_used_for_only_one_share() -> None:
     for one in members.all:
         one.want(job)
     assert members.play(0, members.all[0].lead(Instant(0.0), job.name), Instant(0.0))
-    call = next(message for message in members.sent if isinstance(message, Call))
+    call = next(message for message in members.sent if isinstance(message, ShareRequest))
     for signer in (1, 2):
         (again,) = members.all[signer].receive(0, call, Instant(0.0))
         assert again == Refused(0, Reason.SPENT_NONCE, "attempt 1")

@@ -12,7 +12,7 @@ from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import MAX_READS
 from keeper.guard.formatting import USD
 from keeper.guard.margin.venue import with_action
-from keeper.guard.port import Phase, Progress
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.portfolio import portfolio_part
 from keeper.transactions.request import Mode
@@ -287,9 +287,9 @@ async def test_a_deposit_counts_only_when_the_margin_account_shows_it(
     if dex is not None:
         world.exchange.deposit(SHORT, 999, dex)
     outcomes = HyperliquidOutcomes(world.wire.client(), None, now)
-    progress = await outcomes.of_deposit(Progress(rescue, Phase.APPLIED, True))
+    progress = await outcomes.of_deposit(RescueProgress(rescue, Phase.APPLIED, True))
     assert (progress.phase, progress.rescue.missing) == (phase, phase is Phase.FAILED)
-    other = await outcomes.of_deposit(Progress(rescue.changed(id=b"2"), Phase.APPLIED, True))
+    other = await outcomes.of_deposit(RescueProgress(rescue.changed(id=b"2"), Phase.APPLIED, True))
     assert other.phase is Phase.IN_TRANSIT
 
 

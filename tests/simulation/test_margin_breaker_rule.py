@@ -11,8 +11,8 @@ from keeper.chain.index.observation import SeenHead
 from keeper.margin.breaker import (
     EVERYWHERE,
     GRADES,
-    Action,
     BreakerLevel,
+    RestrictedAction,
     TripRule,
     allowed,
     chain_scope,
@@ -120,9 +120,11 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
     made = net.view(skip=20).decisions
     assert net.rules_of() == {TripRule.ORACLE}
     stop = {
-        (c, ETH, int(a), 2) for c in (A, B) for a in (Action.OPEN, Action.INCREASE, Action.WITHDRAW)
+        (c, ETH, int(a), 2)
+        for c in (A, B)
+        for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.WITHDRAW)
     }
-    assert told(made) == stop | {(c, ETH, int(Action.LIQUIDATE), 1) for c in (A, B)}
+    assert told(made) == stop | {(c, ETH, int(RestrictedAction.LIQUIDATE), 1) for c in (A, B)}
     assert net.view().decisions == ()  # all changes are already pending
     for decision in made:
         net.tell(decision)
@@ -135,7 +137,12 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
     assert {(d.chain, fields(d)[1], fields(d)[2], fields(d)[3]) for d in released} == {
         (c, int(a), 0, 2)
         for c in (A, B)
-        for a in (Action.OPEN, Action.INCREASE, Action.WITHDRAW, Action.LIQUIDATE)
+        for a in (
+            RestrictedAction.OPEN,
+            RestrictedAction.INCREASE,
+            RestrictedAction.WITHDRAW,
+            RestrictedAction.LIQUIDATE,
+        )
     }
 
 
@@ -148,7 +155,7 @@ def test_debt_above_the_insurance_fund_stops_withdrawals_for_the_hold_period() -
     net.chains[B].set_position(BOB, ETH, 0, -2_000 * USD)
     made = net.view().decisions
     assert TripRule.NEGATIVE in net.rules_of()
-    assert {(c, EVERYWHERE, int(Action.WITHDRAW), 2) for c in (A, B)} <= told(made)
+    assert {(c, EVERYWHERE, int(RestrictedAction.WITHDRAW), 2) for c in (A, B)} <= told(made)
     for account in (ALICE, BOB):
         net.chains[B].set_position(account, ETH, 0, 0)
     end = net.chains[A].now + 50
@@ -213,7 +220,7 @@ def stopped_world() -> tuple[BreakerWorld, tuple[Decision, ...]]:
     net = world()
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     made = net.view().decisions
-    return net, tuple(one for one in made if fields(one)[1] == Action.WITHDRAW)
+    return net, tuple(one for one in made if fields(one)[1] == RestrictedAction.WITHDRAW)
 
 
 def later(net: BreakerWorld) -> tuple[Decision, ...]:
@@ -230,13 +237,13 @@ def test_an_undelivered_stop_is_superseded_once_the_breaker_resets() -> None:
     made: list[Decision] = []
     for _ in range(80):
         made += later(net)
-    newest = {one.chain: one for one in made if fields(one)[1] == Action.WITHDRAW}
+    newest = {one.chain: one for one in made if fields(one)[1] == RestrictedAction.WITHDRAW}
     assert {fields(one)[2] for one in newest.values()} == {BreakerLevel.CLOSED}
     for one in newest.values():
         net.tell(one)  # the contract accepts only increasing nonces, so the old stop is void
         assert fields(one)[3] > 1
     for _ in range(80):
-        assert not [one for one in later(net) if fields(one)[1] == Action.WITHDRAW]
+        assert not [one for one in later(net) if fields(one)[1] == RestrictedAction.WITHDRAW]
 
 
 def test_a_stop_expires_and_is_renewed_while_its_cause_persists() -> None:
@@ -244,11 +251,11 @@ def test_a_stop_expires_and_is_renewed_while_its_cause_persists() -> None:
     for one in stops:
         assert 0 < fields(one)[4] - net.chains[one.chain].now <= HELD_S + 5
         net.tell(one)
-    assert not [one for one in net.view().decisions if fields(one)[1] == Action.WITHDRAW]
+    assert not [one for one in net.view().decisions if fields(one)[1] == RestrictedAction.WITHDRAW]
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     for chain in net.chains.values():
         chain.number += chain.a_second * HELD_S * 3 // 4
-    again = [one for one in net.view().decisions if fields(one)[1] == Action.WITHDRAW]
+    again = [one for one in net.view().decisions if fields(one)[1] == RestrictedAction.WITHDRAW]
     assert {fields(one)[2:4] for one in again} == {(2, 2)}
 
 
@@ -262,7 +269,7 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
     net.forgers = 2
     made = net.view().decisions
     assert net.rules_of() == {TripRule.CURSE}
-    assert told(made) == {(B, EVERYWHERE, int(action), 3) for action in Action}
+    assert told(made) == {(B, EVERYWHERE, int(action), 3) for action in RestrictedAction}
     assert all(decision.expiry == 0 for decision in made)
     net.forged, net.forgers = (), 0
     for decision in made:
@@ -270,7 +277,7 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
     for _ in range(3):
         assert net.view().decisions == ()
         assert net.rules_of() == {TripRule.CURSE}
-    for action in Action:
+    for action in RestrictedAction:
         graded(net.chains[B], EVERYWHERE, int(action), int(BreakerLevel.CLOSED), 1, 0)
     assert net.view().decisions == ()
     assert net.rules_of() == set()
@@ -303,9 +310,9 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
         assert net.view().decisions == ()
     paused(net.chains[A], now=False, liquidate_at=10**10)
     made = net.view().decisions
-    assert told(made) == {(B, EVERYWHERE, a, 0) for a in PAUSE - {int(Action.LIQUIDATE)}}
+    assert told(made) == {(B, EVERYWHERE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}}
     board = decode(net.snapshot.book.rules["breakers"]).board
-    level, whys = allowed(board, Action.LIQUIDATE, [])
+    level, whys = allowed(board, RestrictedAction.LIQUIDATE, [])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
     for decision in made:
@@ -313,7 +320,7 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
     grace = net.parameters.breakers.grace_s
     assert net.view(skip=2 * (grace - 5)).decisions == ()
     made = net.view(skip=20).decisions
-    assert told(made) == {(B, EVERYWHERE, int(Action.LIQUIDATE), 0)}
+    assert told(made) == {(B, EVERYWHERE, int(RestrictedAction.LIQUIDATE), 0)}
     assert net.rules_of() == set()
 
 
@@ -394,7 +401,10 @@ def crowd(net: World, members: int = 20) -> None:
 
 
 def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
-    slow = {int(a) for a in (Action.OPEN, Action.INCREASE, Action.LIQUIDATE)}
+    slow = {
+        int(a)
+        for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE)
+    }
     deep, shallow = everything(), thin(everything(), 100_000 * USD)
     for net in (deep, shallow):
         crowd(net)
@@ -429,7 +439,7 @@ def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
     for slowed in (False, True):
         net = everything(cascade_ppm=10**12, insurance_ppm=10**12)
         if slowed:
-            for action in (Action.INCREASE, Action.LIQUIDATE):
+            for action in (RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE):
                 graded(net.chains[B], EVERYWHERE, int(action), int(BreakerLevel.SLOW), 1, 0)
         low, high = 0, 10_000
         while high - low > 1:  # binary search for the largest credit that is granted
@@ -482,7 +492,14 @@ def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
         net.chains[A].set_position(trader(3), ETH, UNIT // 100, -20 * USD)
         net.view()
         if cursed:
-            graded(net.chains[B], EVERYWHERE, int(Action.SIGN), int(BreakerLevel.CURSED), 1, 0)
+            graded(
+                net.chains[B],
+                EVERYWHERE,
+                int(RestrictedAction.SIGN),
+                int(BreakerLevel.CURSED),
+                1,
+                0,
+            )
         net.request_withdraw(trader(3), A, 49 * USD)
         net.request_credit(trader(3), 100 * USD, A)
         net.request_withdraw(ALICE, A, USD)
@@ -498,7 +515,14 @@ def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
         net.chains[B].set_position(trader(3), ETH, UNIT, -1_000 * USD)  # a gain of 1,000 there
         net.view()
         if cursed:
-            graded(net.chains[B], EVERYWHERE, int(Action.SIGN), int(BreakerLevel.CURSED), 1, 0)
+            graded(
+                net.chains[B],
+                EVERYWHERE,
+                int(RestrictedAction.SIGN),
+                int(BreakerLevel.CURSED),
+                1,
+                0,
+            )
         net.request_withdraw(trader(3), A, 900 * USD)
         net.view()
         assert ("Release" in kinds(net)) != cursed
@@ -526,10 +550,10 @@ def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
     net.deposit(ALICE, A, 100 * USD)
     net.chains[B].add_realised(ALICE, -50 * USD)
     net.chains[B].add_realised(HOUSE, 50 * USD)
-    graded(net.chains[A], EVERYWHERE, int(Action.SIGN), int(BreakerLevel.CURSED), 1, 0)
+    graded(net.chains[A], EVERYWHERE, int(RestrictedAction.SIGN), int(BreakerLevel.CURSED), 1, 0)
     for _ in range(8):
         assert net.view().decisions == ()
-    graded(net.chains[A], EVERYWHERE, int(Action.SIGN), int(BreakerLevel.CLOSED), 1, 0)
+    graded(net.chains[A], EVERYWHERE, int(RestrictedAction.SIGN), int(BreakerLevel.CLOSED), 1, 0)
     for _ in range(8):
         net.view()
     assert [decision.kind for decision in net.sealed] == ["Transfer"]
@@ -560,7 +584,9 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.OUTFLOW, scope)]
     assert "are left" in board[0].why
     changes = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
-    assert told(changes) == {(A, scope, int(Action.WITHDRAW), 2)}  # no other chain has the token
+    assert told(changes) == {
+        (A, scope, int(RestrictedAction.WITHDRAW), 2)
+    }  # no other chain has the token
     assert "Release" not in kinds(net)
     for decision in changes:
         action, level, nonce, until = fields(decision)[1:]
@@ -572,7 +598,7 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
     net.view(skip=2 * net.parameters.breakers.outflow_window_s)
     assert decode(net.snapshot.book.rules["breakers"]).board == ()
     released = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
-    assert told(released) == {(A, scope, int(Action.WITHDRAW), 0)}
+    assert told(released) == {(A, scope, int(RestrictedAction.WITHDRAW), 0)}
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.calls import BY_VOTES, bring, bring_by_votes
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.port import Call
-from keeper.margin.breaker import Action, BreakerLevel, chain_scope
+from keeper.margin.breaker import BreakerLevel, RestrictedAction, chain_scope
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED
@@ -203,7 +203,7 @@ class Net:
         contracts = dict(chains[at].contracts) | {"Breaker": BREAKER}
         chains[at] = replace(chains[at], contracts=tuple(sorted(contracts.items())))
         self.spec = replace(self.spec, chains=tuple(chains))
-        scope, action = chain_scope(chains[at].id), int(Action.SIGN).to_bytes(32, "big")
+        scope, action = chain_scope(chains[at].id), int(RestrictedAction.SIGN).to_bytes(32, "big")
         data = b"".join(number.to_bytes(32, "big") for number in (int(level), 1, 0))
         self.tables[at] = self.tables[at].apply(
             [IndexedLog(BREAKER, (GRADED, scope, action), data)]

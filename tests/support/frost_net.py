@@ -11,7 +11,7 @@ from p2p.frost.messages import SigningMessage
 from p2p.frost.signer import SealSigner, Setup, SigningTiming
 from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
-from p2p.scoring import RateLimiter
+from p2p.scoring import PeerRateLimiter
 from tests.support.frost import deal, seeded
 
 NETWORK = b"\x07" * 32
@@ -48,7 +48,7 @@ class UnboundedSigner(SealSigner):
         return super()._request_nonces()
 
     def _retry_due(self) -> list[signer.Effect]:
-        self._retries = RateLimiter(1e9, 1e9)
+        self._retries = PeerRateLimiter(1e9, 1e9)
         return super()._retry_due()
 
 

@@ -24,7 +24,7 @@ from keeper.bridges.port import (
 )
 from keeper.bridges.services import ServiceAnswer
 from keeper.chain.port import BlockRef, Call, Fees, Header, Level, Log, Receipt, Simulation
-from keeper.chain.reads import Reading
+from keeper.chain.reads import ReadResults
 from keeper.common.abi import balance_of, calldata
 from keeper.common.errors import RemoteFault, StoreBlockedError
 from keeper.common.metrics import Metrics
@@ -141,12 +141,12 @@ class MemoryChain:
             raise RemoteFault(f"chain {self.id}", Reason.ENDPOINT_DOWN, "HTTP 503")
         return self.blocks[-1 if self.frozen_at is None else self.frozen_at]
 
-    async def aggregate(self, calls: Sequence[Call], *_: object) -> Reading:
+    async def aggregate(self, calls: Sequence[Call], *_: object) -> ReadResults:
         block = await self.request()
         results = tuple(Simulation(True, self._world.view(block.state, call)) for call in calls)
         header = block.header
         price, native = Wei(self.gas_price), (Wei(self.native),)
-        return Reading(header.ref.number, header.timestamp, price, results, native)
+        return ReadResults(header.ref.number, header.timestamp, price, results, native)
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
         return (await self.aggregate(calls)).results

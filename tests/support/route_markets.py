@@ -3,7 +3,7 @@
 import numpy as np
 
 from keeper.common.units import ChainId, symbol
-from keeper.route.graph import Graph, Lane, Place, Swap, TickSwap
+from keeper.route.graph import Graph, Lane, Place, SwapPool, TickSwap
 from keeper.route.pools import (
     BridgePool,
     Pool,
@@ -170,9 +170,9 @@ def small_graph() -> Graph:
     """Return two chains, three pools and four lanes, one of them cursed."""
     return Graph(
         (
-            Swap(HOME, b"\x11" * 20, (USDC, WETH), (10**13, 5 * 10**21), 3000),
-            Swap(AWAY, b"\x12" * 20, (USDC, WETH), (2 * 10**12, 10**21), 3000),
-            Swap(AWAY, b"\x13" * 20, (USDC, WETH), (10**12, 125 * 10**18), 3000, (8, 2)),
+            SwapPool(HOME, b"\x11" * 20, (USDC, WETH), (10**13, 5 * 10**21), 3000),
+            SwapPool(AWAY, b"\x12" * 20, (USDC, WETH), (2 * 10**12, 10**21), 3000),
+            SwapPool(AWAY, b"\x13" * 20, (USDC, WETH), (10**12, 125 * 10**18), 3000, (8, 2)),
         ),
         (
             lane(1, fee_ppm=100, fee_fixed=10**6, p95_ms=900_000),

@@ -22,7 +22,7 @@ from keeper.devnet.chains import mnemonic_key
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.profit import TRANSFER
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 
 HOME, AWAY = ChainId(1), ChainId(2)
 USDC = symbol("USDC")
@@ -232,7 +232,9 @@ class WarpWorld:
                 there = self.chains[end.chain]
                 nonce = await there.nonce(STRANGER.address)
                 offer = FeeOffer(Wei(10**9), Wei(10**10))
-                envelope = Envelope(end.chain, nonce, end.mailbox, data, 0, 500_000, offer)
+                envelope = UnsignedTransaction(
+                    end.chain, nonce, end.mailbox, data, 0, 500_000, offer
+                )
                 await there.submit(STRANGER.sign(envelope)[1])
                 there.mine()
                 count += 1

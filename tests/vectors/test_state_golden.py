@@ -10,7 +10,7 @@ import pytest
 from keeper.common.units import ChainId
 from keeper.contracts.records import ledger
 from keeper.contracts.records.ledger import LossLedger, PendingTransfer
-from keeper.margin.breaker import Action, BreakerLevel, Trip, TripRule
+from keeper.margin.breaker import BreakerLevel, RestrictedAction, Trip, TripRule
 from keeper.snapshot import governance, rotation
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.breakers import BreakerMemory
@@ -62,7 +62,7 @@ COMPETITION = AwardState(
     nonce=6,
     epoch=2,
 )
-TRIP = Trip(TripRule.PAUSE, word(1), ((Action.OPEN, BreakerLevel.STOP),), 5, 6, "why: µ")
+TRIP = Trip(TripRule.PAUSE, word(1), ((RestrictedAction.OPEN, BreakerLevel.STOP),), 5, 6, "why: µ")
 BREAKERS = BreakerMemory(
     (TRIP,),
     {word(2): ((1, 2), (3, 4)), word(1): ()},

@@ -20,7 +20,7 @@ from keeper.common.hashing import keccak
 
 ADDRESS = keccak(b"flowkeeper aggregator")[12:]
 MAX_RESULT = 1 << 16
-"""Bytes of one result. A larger one is reported as `Status.TOO_LARGE`."""
+"""Bytes of one result. A larger one is reported as `CallStatus.TOO_LARGE`."""
 _MAX_OUTPUT = 1 << 20
 """The program stops at this output size, because memory gas grows quadratically."""
 _RESERVE_GAS = 500_000
@@ -29,7 +29,7 @@ _BALANCE = 0xFFFFFF
 _HEADER = 128
 
 
-class Mode(IntEnum):
+class AggregationMode(IntEnum):
     """How the calls are run."""
 
     STATIC = 0
@@ -39,7 +39,7 @@ class Mode(IntEnum):
     _FRAME = 2
 
 
-class Status(IntEnum):
+class CallStatus(IntEnum):
     """How one call ended."""
 
     FAILED = 0
@@ -55,7 +55,7 @@ class AggregateOutput:
     timestamp: int
     base_fee: int
     available_gas: int
-    rows: list[tuple[Status, int, bytes]]
+    rows: list[tuple[CallStatus, int, bytes]]
 
 
 Target = tuple[bytes, bytes | None]
@@ -67,7 +67,7 @@ def required_gas(gas: int) -> int:
     return gas + gas // 16 + _RESERVE_GAS
 
 
-def encode(targets: Sequence[Target], mode: Mode, gas: int) -> bytes:
+def encode(targets: Sequence[Target], mode: AggregationMode, gas: int) -> bytes:
     """Return the program's input."""
     parts = [bytes([mode]), gas.to_bytes(4)]
     for to, data in targets:
@@ -89,7 +89,7 @@ def decode(raw: bytes) -> AggregateOutput:
         end = at + 8 + int.from_bytes(raw[at + 5 : at + 8])
         if end > len(raw):
             raise ValueError("an aggregated result is cut off")
-        rows.append((Status(raw[at]), int.from_bytes(raw[at + 1 : at + 5]), raw[at + 8 : end]))
+        rows.append((CallStatus(raw[at]), int.from_bytes(raw[at + 1 : at + 5]), raw[at + 8 : end]))
         at = end
     return AggregateOutput(number, timestamp, base_fee, gas, rows)
 
@@ -145,11 +145,15 @@ def _program() -> list[_Node]:
     to = ("shr", 96, ("calldataload", offset))
     data, source = ("add", out, 8), ("add", offset, 23)
     needed = ("add", ("add", limit, ("shr", 4, limit)), _RESERVE_GAS)
-    frame_input = ("or", ("or", Mode._FRAME << 248, ("shl", 216, limit)), ("shl", 56, to))
+    frame_input = (
+        "or",
+        ("or", AggregationMode._FRAME << 248, ("shl", 216, limit)),
+        ("shl", 56, to),
+    )
     frame_length = ("sub", "calldatasize", 25)
     row = ("or", ("or", ("shl", 56, status), ("shl", 24, ("sub", gas_before, "gas"))), size)
     return [
-        ("jumpi", "@frame", ("eq", mode, Mode._FRAME)),
+        ("jumpi", "@frame", ("eq", mode, AggregationMode._FRAME)),
         ("mstore", start, "number"),
         ("mstore", start + 32, "timestamp"),
         ("mstore", start + 64, "basefee"),
@@ -170,12 +174,12 @@ def _program() -> list[_Node]:
         ("returndatacopy", data, 0, size),
         ("jump", "@record"),
         "too_large:",
-        ("mstore", status_at, Status.TOO_LARGE),
+        ("mstore", status_at, CallStatus.TOO_LARGE),
         ("mstore", size_at, 0),
         ("jump", "@record"),
         "balance:",
         ("mstore", data, ("balance", to)),
-        ("mstore", status_at, Status.SUCCEEDED),
+        ("mstore", status_at, CallStatus.SUCCEEDED),
         ("mstore", size_at, 32),
         ("mstore", length_at, 0),
         ("jump", "@record"),
@@ -201,7 +205,7 @@ def _program() -> list[_Node]:
         ("returndatacopy", 1, 0, "returndatasize"),
         ("revert", 0, ("add", "returndatasize", 1)),
         "frame_too_large:",
-        ("mstore8", 0, Status.TOO_LARGE),
+        ("mstore8", 0, CallStatus.TOO_LARGE),
         ("revert", 0, 1),
     ]
 

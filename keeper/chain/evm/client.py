@@ -43,7 +43,7 @@ from keeper.chain.port import (
 from keeper.chain.preflight import Preflight, preflight_at_head
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority, priority
-from keeper.chain.reads import Reading
+from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.chain.socket_rpc import SocketRpc, is_mux
 from keeper.chain.tracker import WINDOW
@@ -343,15 +343,15 @@ class EvmChain:
 
     async def aggregate(
         self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
-    ) -> Reading:
+    ) -> ReadResults:
         """Read views and balances with one billed call; see `keeper.chain.reads.read`."""
 
-        async def fetch(rpc: Rpc) -> Reading:
+        async def fetch(rpc: Rpc) -> ReadResults:
             return await self._multicaller.read(rpc, calls, at, balances, gas)
 
         if at is None:
             return await self.latest.read(fetch, self._aggregate_s)
-        answer: Reading = await self._at(at, fetch, timeout_s=self._aggregate_s)
+        answer: ReadResults = await self._at(at, fetch, timeout_s=self._aggregate_s)
         return answer
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:

@@ -12,7 +12,7 @@ import trio
 
 from keeper.chain.endpoints import EndpointHealth, Endpoints
 from keeper.chain.port import Header
-from keeper.chain.reads import Reading
+from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault
 
@@ -48,7 +48,9 @@ class LatestBlock:
             self.failing_since = min(self.failing_since, trio.current_time())
             raise
 
-    async def read(self, fetch: Callable[[Rpc], Awaitable[Reading]], timeout_s: float) -> Reading:
+    async def read(
+        self, fetch: Callable[[Rpc], Awaitable[ReadResults]], timeout_s: float
+    ) -> ReadResults:
         """Return a reading from the best endpoint, or from all if that one stopped advancing."""
         with self.watching():
             reading = await self._endpoints.ask(fetch, timeout_s)

@@ -19,11 +19,11 @@ import structlog
 import trio
 
 from keeper.chain.evm import aggregator, codec
-from keeper.chain.evm.aggregator import Mode, Status, Target
+from keeper.chain.evm.aggregator import AggregationMode, CallStatus, Target
 from keeper.chain.evm.decoding import absent, decoded, raised, simulation
 from keeper.chain.port import BlockRef, Call, Simulation
 from keeper.chain.provider_limits import EndpointRefusal
-from keeper.chain.reads import Reading
+from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.abi import answers, calldata
 from keeper.common.hashing import keccak
@@ -66,7 +66,7 @@ class _Job:
 
     rpc: Rpc
     targets: list[Target]
-    mode: Mode
+    mode: AggregationMode
     gas: int
     tag: Any
     results: dict[int, Simulation]
@@ -103,9 +103,9 @@ class Multicaller:
         at: BlockRef | None,
         accounts: Sequence[bytes],
         gas: int,
-    ) -> Reading:
+    ) -> ReadResults:
         """Return views and balances at a block, or at the endpoint's latest one."""
-        job = _job(rpc, calls, at, Mode.STATIC, gas)
+        job = _job(rpc, calls, at, AggregationMode.STATIC, gas)
         job.targets += [(account, None) for account in accounts]
         await self._run(job, calls)
         if job.block is None:
@@ -115,20 +115,20 @@ class Multicaller:
         balances = tuple([Wei(int.from_bytes(each.output)) for each in results[len(calls) :]])
         number, timestamp, base_fee = job.block
         block = BlockNumber(number), Timestamp(timestamp), Wei(base_fee)
-        return Reading(*block, tuple(results[: len(calls)]), balances)
+        return ReadResults(*block, tuple(results[: len(calls)]), balances)
 
     async def calls(
         self, rpc: Rpc, calls: Sequence[Call], at: BlockRef, gas: int
     ) -> tuple[Simulation, ...]:
         """Return what each call would do if it ran alone on a block."""
-        job = _job(rpc, calls, at, Mode.ISOLATED, gas)
+        job = _job(rpc, calls, at, AggregationMode.ISOLATED, gas)
         await self._run(job, calls)
         return tuple([job.results[index] for index in range(len(calls))])
 
     async def _run(self, job: _Job, calls: Sequence[Call]) -> None:
         alone = {at for at, call in enumerate(calls) if call != Call(call.to, call.data)}
         methods = [("deployless", self._deployless)]
-        if job.mode is Mode.STATIC:
+        if job.mode is AggregationMode.STATIC:
             methods.append(("multicall3", _multicall3))
         elif len(calls) - len(alone) < 2:
             methods = []
@@ -152,7 +152,7 @@ class Multicaller:
 
     async def _deployless(self, job: _Job, waiting: list[int]) -> None:
         """Read until every target has run. A result that is too large stays missing."""
-        prefix = [_ARB_BLOCK_NUMBER] if job.mode is Mode.STATIC else []
+        prefix = [_ARB_BLOCK_NUMBER] if job.mode is AggregationMode.STATIC else []
         while True:
             chunks = self._chunks(job, waiting)
             requests = [_deployless_call(job, prefix + [job.targets[i] for i in c]) for c in chunks]
@@ -169,8 +169,8 @@ class Multicaller:
                 left += chunk[len(rows) :]
                 for index, (status, used, data) in zip(chunk, rows, strict=False):
                     self._measured(job, index, used)
-                    if status is not Status.TOO_LARGE:
-                        job.results[index] = _result(status is Status.SUCCEEDED, data)
+                    if status is not CallStatus.TOO_LARGE:
+                        job.results[index] = _result(status is CallStatus.SUCCEEDED, data)
             if not left or len(left) == len(waiting):  # no progress: the gas cap is too low
                 return
             waiting = left
@@ -198,7 +198,9 @@ class Multicaller:
         self._costs[key] = (7 * self._costs.get(key, used) + used) // 8
 
 
-def _job(rpc: Rpc, calls: Sequence[Call], at: BlockRef | None, mode: Mode, gas: int) -> _Job:
+def _job(
+    rpc: Rpc, calls: Sequence[Call], at: BlockRef | None, mode: AggregationMode, gas: int
+) -> _Job:
     tag = "latest" if at is None else codec.pin(at)
     return _Job(rpc, [(call.to, call.data) for call in calls], mode, gas, tag, {})
 
@@ -267,7 +269,7 @@ async def _individually(job: _Job, calls: Sequence[Call], indexes: Sequence[int]
             requests.append(("eth_getBalance", [codec.to_hex(job.targets[index][0]), job.tag]))
             continue
         params = codec.execution(calls[index], job.tag)
-        if job.mode is Mode.STATIC:
+        if job.mode is AggregationMode.STATIC:
             params[0]["gas"] = hex(job.gas)
         requests.append(("eth_call", params))
     for index, answer in zip(indexes, await job.rpc.batch(requests), strict=True):

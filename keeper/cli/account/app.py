@@ -31,7 +31,7 @@ from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import lines
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
-from keeper.flows.client import AccountState
+from keeper.flows.client import MarginAccountState
 from keeper.settings.keys import address_of
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.summary import margin_facts
@@ -97,7 +97,7 @@ def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     ]
 
 
-def _print_state(state: AccountState) -> None:
+def _print_state(state: MarginAccountState) -> None:
     def usd(value: int | None) -> str:
         return "unknown: a price is missing" if value is None else dollars(value)
 

@@ -211,7 +211,7 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
     return [flow for _, flow in sorted(found.items())]
 
 
-def _leg(one: escrow.Prepared, came: int, late: int) -> dict[str, Any]:
+def _leg(one: escrow.EscrowedLeg, came: int, late: int) -> dict[str, Any]:
     done = "opened" if one.leg.opens else "reduced" if one.leg.trades else "paid"
     left = {0: "escaped", 1: done, 2: "returned"}[came]
     held = "locked" if one.stage == LOCKED else "deposit placed"

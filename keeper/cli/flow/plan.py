@@ -30,7 +30,7 @@ from keeper.flows.lanes import Condition, MakerOffer, graph_of, owed, read_offer
 from keeper.flows.migration import delivering, legs_of, need, units_of
 from keeper.flows.plans import PlannedFlow, overdrawn, plain_planned
 from keeper.flows.terms import plain_leg
-from keeper.margin.breaker import Action, BreakerLevel
+from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.engine import AccountMargin
 from keeper.route.files import place_of
 from keeper.route.graph import Place
@@ -221,7 +221,7 @@ def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) 
     for chain in (offer.origin, offer.destination):
         breaker = state.spec.chain(chain).contract("Breaker")
         if breaker is not None:
-            call = ("Breaker", "level", offer.scope, int(Action.WITHDRAW))
+            call = ("Breaker", "level", offer.scope, int(RestrictedAction.WITHDRAW))
             (level,) = ask(settings, chain, breaker, *call)
             if level >= BreakerLevel.STOP:
                 return True

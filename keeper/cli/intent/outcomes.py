@@ -24,7 +24,7 @@ from keeper.cli.common.trader import (
     open_client,
 )
 from keeper.common.errors import ConfigError
-from keeper.flows.client import Client, Intent
+from keeper.flows.client import Client, TraderIntent
 from keeper.flows.client.connection import USDC
 
 Amount = Annotated[str, typer.Argument(help="Whole tokens that must arrive, such as 1000.")]
@@ -40,7 +40,7 @@ Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmat
 Wait = Annotated[bool, typer.Option(help="Wait for the delivery or the refund.")]
 
 
-def print_intent(intent: Intent, as_json: bool) -> None:
+def print_intent(intent: TraderIntent, as_json: bool) -> None:
     """Print an intent with its steps."""
     if as_json:
         print_json(msgspec.to_builtins(intent))
@@ -49,7 +49,7 @@ def print_intent(intent: Intent, as_json: bool) -> None:
 
 
 def confirm_and_run(
-    client: Client, intent: Intent, *, dry: bool, yes: bool, as_json: bool, wait: bool = True
+    client: Client, intent: TraderIntent, *, dry: bool, yes: bool, as_json: bool, wait: bool = True
 ) -> None:
     """Show a plan, and run it once the user agrees."""
     if dry:
@@ -63,7 +63,7 @@ def confirm_and_run(
     _run(client, intent, wait, as_json)
 
 
-def _run(client: Client, intent: Intent | str, wait: bool, as_json: bool) -> None:
+def _run(client: Client, intent: TraderIntent | str, wait: bool, as_json: bool) -> None:
     done = client.execute(intent, wait=wait)
     if as_json:
         print_intent(done, as_json)

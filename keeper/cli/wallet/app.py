@@ -19,7 +19,13 @@ from keeper.cli.common.output import (
     print_table,
     print_value,
 )
-from keeper.cli.wallet.holdings import ACCOUNTS, Holding, account_name, evm_chains, read_holdings
+from keeper.cli.wallet.holdings import (
+    ACCOUNTS,
+    AccountBalances,
+    account_name,
+    evm_chains,
+    read_holdings,
+)
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
@@ -52,7 +58,7 @@ def balances(
         raise typer.Exit(1)
 
 
-def _plain(holding: Holding) -> dict[str, Any]:
+def _plain(holding: AccountBalances) -> dict[str, Any]:
     return {
         "account": holding.name,
         "address": to_checksum_address(holding.address),
@@ -75,7 +81,7 @@ def _plain(holding: Holding) -> dict[str, Any]:
     }
 
 
-def _print(holdings: list[Holding]) -> None:
+def _print(holdings: list[AccountBalances]) -> None:
     """Print the guard account, and the others where they hold or need something."""
     out = console()
     for name in ACCOUNTS:

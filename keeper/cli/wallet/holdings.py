@@ -41,7 +41,7 @@ _MONITORED = ("rescues", "sending funds over a bridge", "network duties", "liqui
 
 
 @dataclass(frozen=True, slots=True)
-class Token:
+class WalletToken:
     """An ERC-20 token."""
 
     address: bytes
@@ -50,7 +50,7 @@ class Token:
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class AccountBalances:
     """One account on one chain.
 
     Args:
@@ -67,7 +67,7 @@ class Holding:
     address: bytes
     chain: ChainId
     native: int = 0
-    tokens: tuple[tuple[Token, int], ...] = ()
+    tokens: tuple[tuple[WalletToken, int], ...] = ()
     purpose: str = ""
     recommended: int = 0
     error: str = ""
@@ -122,11 +122,11 @@ def read_holdings(
     accounts: Mapping[str, bytes],
     chains: Sequence[ChainId],
     extra_tokens: Sequence[bytes] = (),
-) -> list[Holding]:
+) -> list[AccountBalances]:
     """Return each account's holding on each chain. A chain that fails does not hide the others."""
     guarded, incoming = _read_guard(settings)
     tokens = {chain: [*_configured_tokens(settings, chain), *extra_tokens] for chain in chains}
-    found: dict[ChainId, list[Holding]] = {}
+    found: dict[ChainId, list[AccountBalances]] = {}
 
     async def read(port: EvmChain) -> None:
         try:
@@ -135,7 +135,7 @@ def read_holdings(
             )
         except RemoteFault as fault:
             found[port.id] = [
-                Holding(*pair, port.id, error=str(fault)) for pair in accounts.items()
+                AccountBalances(*pair, port.id, error=str(fault)) for pair in accounts.items()
             ]
 
     async def read_all(ports: dict[ChainId, EvmChain]) -> None:
@@ -216,24 +216,24 @@ async def _read_chain(
     tokens: Sequence[bytes],
     guarded: set[str],
     incoming: int,
-) -> list[Holding]:
+) -> list[AccountBalances]:
     at = (await port.head()).ref
     tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, port, guarded, at)]))
     asks = [calldata("symbol()"), calldata("decimals()"), *map(balance_of, accounts.values())]
     reads = [Call(token, data) for token in tokens for data in asks]
     replies = await outputs(port, reads, at) if reads else []
-    held: dict[str, list[tuple[Token, int]]] = {name: [] for name in accounts}
+    held: dict[str, list[tuple[WalletToken, int]]] = {name: [] for name in accounts}
     for index, token in enumerate(tokens):
         symbol, *numbers = replies[index * len(asks) : (index + 1) * len(asks)]
         decimals, *balances = (int.from_bytes(number[:32], "big") for number in numbers)
         name = known.token_symbol(port.id, token) or _symbol(symbol) or "0x" + token.hex()
         for owner, balance in zip(accounts, balances, strict=True):
             if balance:
-                held[owner].append((Token(token, name, min(decimals, 255)), balance))
+                held[owner].append((WalletToken(token, name, min(decimals, 255)), balance))
     natives, fees = await port.balances(list(accounts.values())), await port.fees()
     found = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
-        holding = Holding(name, account, port.id, native, tuple(held[name]))
+        holding = AccountBalances(name, account, port.id, native, tuple(held[name]))
         holding = replace(holding, incoming=incoming if name == "guard" else 0)
         purpose, gas, actions = _gas_need(settings, holding, guarded)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
@@ -250,7 +250,9 @@ def _symbol(reply: bytes) -> str:
         return ""
 
 
-def _gas_need(settings: Config, holding: Holding, guarded: set[str]) -> tuple[str, int, int]:
+def _gas_need(
+    settings: Config, holding: AccountBalances, guarded: set[str]
+) -> tuple[str, int, int]:
     """Return why an account needs gas on a chain, the gas of one action, and how many actions."""
     here = {name: row for name, row in settings.venues.items() if row.get("chain") == holding.chain}
     if holding.name == "guard" and guarded:

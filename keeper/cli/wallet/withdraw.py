@@ -19,8 +19,8 @@ from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, JsonFlag, address_of, console, print_json, print_table
 from keeper.cli.wallet.holdings import (
     ACCOUNTS,
-    Holding,
-    Token,
+    AccountBalances,
+    WalletToken,
     account_name,
     evm_chains,
     read_holdings,
@@ -33,17 +33,17 @@ from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_of_lane
 from keeper.transactions.batch_sender import BatchCall
 
-NATIVE = Token(b"", "native", 18)
+NATIVE = WalletToken(b"", "native", 18)
 _FEE_MARGIN_PPM = 1_250_000
 """The gas price may rise between computing the remainder and signing the transaction."""
 
 
 @dataclass(frozen=True, slots=True)
-class Withdrawal:
+class WalletTransfer:
     """One transfer. `everything` makes a native transfer leave only its own fee."""
 
-    holding: Holding
-    token: Token
+    holding: AccountBalances
+    token: WalletToken
     units: int
     everything: bool
 
@@ -102,7 +102,9 @@ def withdraw(
         raise typer.Exit(1)
 
 
-def plan(holdings: Sequence[Holding], token: str, amount: str, own: str = "") -> list[Withdrawal]:
+def plan(
+    holdings: Sequence[AccountBalances], token: str, amount: str, own: str = ""
+) -> list[WalletTransfer]:
     """Return the selected transfers; an account's native token comes last, because it pays the gas.
 
     Gas that has to deliver a transfer stays, unless `token` selects it. `own` names the
@@ -113,7 +115,7 @@ def plan(holdings: Sequence[Holding], token: str, amount: str, own: str = "") ->
     """
     wanted = token.strip().lower()
     found = [
-        Withdrawal(holding, held, units, everything=True)
+        WalletTransfer(holding, held, units, everything=True)
         for holding in holdings
         for held, units in (*holding.tokens, (NATIVE, holding.native))
         if units and (not wanted or wanted in _names(held, holding.chain))
@@ -144,10 +146,10 @@ def plan(holdings: Sequence[Holding], token: str, amount: str, own: str = "") ->
             where="--amount",
             remedy="leave the option out to withdraw all of it",
         )
-    return [Withdrawal(one.holding, one.token, units, everything=False)]
+    return [WalletTransfer(one.holding, one.token, units, everything=False)]
 
 
-def _names(token: Token, chain: ChainId) -> tuple[str, str]:
+def _names(token: WalletToken, chain: ChainId) -> tuple[str, str]:
     """Return the values of `--token` that select a token, in lower case."""
     other = known.native_symbol(chain) if token is NATIVE else "0x" + token.address.hex()
     return token.symbol.lower(), other.lower()
@@ -162,7 +164,7 @@ def _own_address(name: str) -> ConfigError:
     )
 
 
-def _row(one: Withdrawal, units: int) -> dict[str, Any]:
+def _row(one: WalletTransfer, units: int) -> dict[str, Any]:
     return {
         "account": one.holding.name,
         "chain": one.holding.chain,
@@ -172,7 +174,7 @@ def _row(one: Withdrawal, units: int) -> dict[str, Any]:
 
 
 def _send_all(
-    settings: config.Config, opened: keys.Keys, planned: Sequence[Withdrawal], recipient: bytes
+    settings: config.Config, opened: keys.Keys, planned: Sequence[WalletTransfer], recipient: bytes
 ) -> list[dict[str, Any]]:
     """Send each transfer; a failure keeps its account's gas there and stops nothing else."""
     rows, failed = [], set()
@@ -194,7 +196,7 @@ def _send_all(
     return rows
 
 
-async def _call(port: EvmChain, one: Withdrawal, recipient: bytes) -> tuple[BatchCall, int]:
+async def _call(port: EvmChain, one: WalletTransfer, recipient: bytes) -> tuple[BatchCall, int]:
     """Return the transaction and the amount that it moves; 0 if its fee would use up the balance.
 
     Raises:

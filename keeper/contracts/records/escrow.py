@@ -169,7 +169,7 @@ class Flow:
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class EscrowedLeg:
     """The on-chain state of a leg.
 
     Args:
@@ -191,7 +191,9 @@ class Prepared:
         return self.leg.index
 
 
-def prepared(spec: ChainSpec, records: Records, but: Container[bytes] = ()) -> Iterator[Prepared]:
+def prepared(
+    spec: ChainSpec, records: Records, but: Container[bytes] = ()
+) -> Iterator[EscrowedLeg]:
     """Yield the legs ever pledged or locked on a chain, sorted by flow and index.
 
     Args:
@@ -208,9 +210,9 @@ def prepared(spec: ChainSpec, records: Records, but: Container[bytes] = ()) -> I
 
 
 @lru_cache(maxsize=KEPT)
-def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: bytes) -> Prepared:
-    """Return the leg of one `Prepared` event."""
-    return Prepared(
+def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: bytes) -> EscrowedLeg:
+    """Return the leg of one `EscrowedLeg` event."""
+    return EscrowedLeg(
         flow=flow,
         leg=FlowLeg(
             index=int.from_bytes(index, "big"),

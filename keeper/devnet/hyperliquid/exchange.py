@@ -8,7 +8,7 @@ from decimal import ROUND_DOWN, Decimal
 from typing import Any
 
 from keeper.common import ecdsa
-from keeper.devnet.hyperliquid.ledger import ZERO, Ledger, Trader, text
+from keeper.devnet.hyperliquid.ledger import ZERO, ExchangeAccount, ExchangeLedger, text
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.markets import dex_of
 
@@ -23,7 +23,7 @@ class Refusal(Exception):
     """An action is answered with the status "err"."""
 
 
-class StandInExchange(Ledger):
+class StandInExchange(ExchangeLedger):
     """The venue behind one IP address. It verifies signatures as the testnet does.
 
     Tests and scenarios can set `fill_fraction` for partial fills, `slippage`, and `halted` to
@@ -75,7 +75,7 @@ class StandInExchange(Ledger):
 
     def _info(self, body: Mapping[str, Any]) -> Any:
         user, dex = body.get("user", "").lower(), body.get("dex", "")
-        trader = self.traders.get(user, Trader())
+        trader = self.traders.get(user, ExchangeAccount())
         marks = {coin: text(self.markets[coin].mark) for coin in self._coins(dex)}
         usdc = {"name": "USDC", "szDecimals": 8, "weiDecimals": 8, "index": 0, "tokenId": USDC_ID}
         spot_meta = {"tokens": [usdc | {"isCanonical": True}], "universe": []}
@@ -143,7 +143,7 @@ class StandInExchange(Ledger):
             user = self.agents[signer][0]
         if user not in self.traders:
             raise Refusal(f"User or API Wallet {signer} does not exist.")
-        if vault and self.traders.get(vault.lower(), Trader()).master != user:
+        if vault and self.traders.get(vault.lower(), ExchangeAccount()).master != user:
             raise Refusal(f"Vault not registered: {vault}")
         seen = self._nonces[signer]
         if nonce in seen or (len(seen) >= 100 and nonce < seen[0]):
@@ -231,7 +231,7 @@ class StandInExchange(Ledger):
         self.executed.append(action)
         return _DEFAULT
 
-    def _debit(self, trader: Trader, dex: str, amount: Decimal) -> None:
+    def _debit(self, trader: ExchangeAccount, dex: str, amount: Decimal) -> None:
         pool = self.pool(trader, dex)
         if amount > self.withdrawable(trader, pool):
             raise Refusal("Insufficient balance for token transfer.")

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.common.abi import answers, word
 from keeper.common.hashing import type_hash
-from keeper.devnet.hyperliquid.ledger import Ledger
+from keeper.devnet.hyperliquid.ledger import ExchangeLedger
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER
 
 BURNED = type_hash("Burned(uint256,uint32,bytes32,bytes32,uint256,bytes)")
@@ -24,7 +24,7 @@ def fees(path: str, _: object = None) -> tuple[int, Any]:
     ]
 
 
-def forward(ledger: Ledger, event: bytes) -> None:
+def forward(ledger: ExchangeLedger, event: bytes) -> None:
     """Credit a burn of `DevHookMessenger`. As with Circle, a wrong field loses the funds."""
     kinds = "uint256", "uint32", "bytes32", "bytes32", "uint256", "bytes"
     amount, domain, recipient, caller, max_fee, hook = answers(kinds, event)

@@ -46,7 +46,7 @@ class OpenPosition:
 
 
 @dataclass(slots=True)
-class Trader:
+class ExchangeAccount:
     """One address. `cash` is by dex, and also has the key "spot"."""
 
     mode: str = "disabled"
@@ -63,7 +63,7 @@ class Trader:
     liquidations: int = 0
 
 
-class Ledger:
+class ExchangeLedger:
     """All accounts. `clock` returns unix seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -74,7 +74,7 @@ class Ledger:
             "kPEPE": Listing(0, 10, Decimal("0.01")),
             "xyz:TSLA": Listing(3, 10, Decimal(400)),
         }
-        self.traders: dict[str, Trader] = defaultdict(Trader)
+        self.traders: dict[str, ExchangeAccount] = defaultdict(ExchangeAccount)
         self._updates = 0
 
     @property
@@ -87,11 +87,11 @@ class Ledger:
         """The names of the dexes; the first is empty."""
         return list(dict.fromkeys(map(dex_of, self.markets)))
 
-    def pool(self, trader: Trader, dex: str) -> str:
+    def pool(self, trader: ExchangeAccount, dex: str) -> str:
         """Return which of a trader's balances backs a dex."""
         return dex if trader.mode in ("disabled", "default") else "spot"
 
-    def _crossed(self, trader: Trader, pool: str) -> dict[str, OpenPosition]:
+    def _crossed(self, trader: ExchangeAccount, pool: str) -> dict[str, OpenPosition]:
         return {
             coin: one
             for coin, one in trader.positions.items()
@@ -104,7 +104,7 @@ class Ledger:
     def _notional(self, coin: str, position: OpenPosition) -> Decimal:
         return abs(position.size) * self.markets[coin].mark
 
-    def cross(self, trader: Trader, pool: str) -> tuple[Decimal, Decimal, Decimal]:
+    def cross(self, trader: ExchangeAccount, pool: str) -> tuple[Decimal, Decimal, Decimal]:
         """Return (equity, maintenance margin, notional) of a cross account."""
         rows = self._crossed(trader, pool).items()
         return (
@@ -113,12 +113,12 @@ class Ledger:
             sum((self._notional(*row) for row in rows), ZERO),
         )
 
-    def withdrawable(self, trader: Trader, pool: str) -> Decimal:
+    def withdrawable(self, trader: ExchangeAccount, pool: str) -> Decimal:
         """Return what may leave a cross account: all but a tenth of its notional."""
         equity, _, notional = self.cross(trader, pool)
         return max(equity - notional / 10, ZERO)
 
-    def _margin(self, trader: Trader, coin: str) -> tuple[Decimal, Decimal]:
+    def _margin(self, trader: ExchangeAccount, coin: str) -> tuple[Decimal, Decimal]:
         """Return (equity, maintenance margin) of the margin account that holds a position."""
         one = trader.positions[coin]
         if one.margin is None:
@@ -202,7 +202,7 @@ class Ledger:
             trader.cash[pool] *= isolated
             trader.liquidations += 1
 
-    def _position(self, trader: Trader, coin: str) -> dict[str, Any]:
+    def _position(self, trader: ExchangeAccount, coin: str) -> dict[str, Any]:
         one, market = trader.positions[coin], self.markets[coin]
         (equity, required), side = self._margin(trader, coin), Decimal(1).copy_sign(one.size)
         price = market.mark - side * (equity - required) / abs(one.size) / (1 - side * market.rate)
@@ -220,13 +220,13 @@ class Ledger:
             "maxLeverage": market.max_leverage,
         }
 
-    def _isolated(self, trader: Trader, coins: list[str]) -> Decimal:
+    def _isolated(self, trader: ExchangeAccount, coins: list[str]) -> Decimal:
         held = (coin for coin in coins if trader.positions[coin].margin is not None)
         return sum((self._margin(trader, coin)[0] for coin in held), ZERO)
 
     def state(self, user: str, dex: str) -> dict[str, Any]:
         """Return the answer to `clearinghouseState`."""
-        trader = self.traders.get(user, Trader())
+        trader = self.traders.get(user, ExchangeAccount())
         coins = [coin for coin in trader.positions if dex_of(coin) == dex]
         equity, required, notional = self.cross(trader, dex)
 
@@ -248,7 +248,7 @@ class Ledger:
 
     def spot_state(self, user: str) -> dict[str, Any]:
         """Return the answer to `spotClearinghouseState`."""
-        trader = self.traders.get(user, Trader())
+        trader = self.traders.get(user, ExchangeAccount())
         total, required, _ = self.cross(trader, "spot")
         ratio = (
             {"portfolioMarginRatio": text(required / total)}

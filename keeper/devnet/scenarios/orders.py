@@ -30,9 +30,9 @@ from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.liquidation import MARKET, Say, all_sealed, until
 from keeper.devnet.scenarios.report import conserved
-from keeper.flows.client import Client, Intent
+from keeper.flows.client import Client, TraderIntent
 from keeper.settings import config
-from keeper.snapshot.competition.order_state import Outcome
+from keeper.snapshot.competition.order_state import AwardOutcome
 
 JOIN = "keeper join . --name custom --policy rebates.py:Rebates"
 MIN_KEEPERS = 3
@@ -41,7 +41,7 @@ ATTEMPTS = 5
 """Orders that are tried for each step. On a busy machine a bid can miss its round."""
 MAX_VIEWS = 3
 """The goal from a final order to its award."""
-ENDED = frozenset(outcome.value for outcome in Outcome)
+ENDED = frozenset(outcome.value for outcome in AwardOutcome)
 
 T = TypeVar("T")
 Row = dict[str, Any]
@@ -66,7 +66,7 @@ class OrdersScenario:
         )
         self.rows: dict[str, Row] = {}
         self.deliveries: list[str] = []
-        self.intents: list[Intent] = []
+        self.intents: list[TraderIntent] = []
 
     async def join(self) -> None:
         """Start the keeper with the custom policy, and wait until it can bid."""

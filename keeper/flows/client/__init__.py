@@ -7,21 +7,21 @@ vault.py, perps.py, settler.py   the operations of each contract
 intent.py, planning.py, execution.py   intents: their records, plans and steps
 """
 
-from keeper.flows.client.account import AccountState
+from keeper.flows.client.account import MarginAccountState
 from keeper.flows.client.client import Client
 from keeper.flows.client.errors import RefusedError, StillPendingError
-from keeper.flows.client.intent import Intent, IntentStep
+from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.client.perps import Credit, Trade
 from keeper.flows.client.vault import Withdrawal
 
 __all__ = [
-    "AccountState",
     "Client",
     "Credit",
-    "Intent",
     "IntentStep",
+    "MarginAccountState",
     "RefusedError",
     "StillPendingError",
     "Trade",
+    "TraderIntent",
     "Withdrawal",
 ]

@@ -35,7 +35,7 @@ class Balance:
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class PerpPosition:
     """A position. `size` is in 10**-decimals and negative for a short; profit excludes funding."""
 
     chain: ChainId
@@ -57,7 +57,7 @@ class VenueState:
 
 
 @dataclass(frozen=True, slots=True)
-class AccountState:
+class MarginAccountState:
     """A margin account. The margin figures are estimates, and None where a price is missing.
 
     `health_ppm` is also None for an account without a margin requirement. `free_collateral_uusd`
@@ -66,7 +66,7 @@ class AccountState:
 
     account: bytes
     balances: tuple[Balance, ...]
-    positions: tuple[Position, ...]
+    positions: tuple[PerpPosition, ...]
     venues: tuple[VenueState, ...]
     equity_uusd: int | None
     requirement_uusd: int | None
@@ -75,10 +75,10 @@ class AccountState:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class MarginInputs:
     """An account's state together with the inputs of its margin estimate."""
 
-    state: AccountState
+    state: MarginAccountState
     legs: tuple[Leg, ...]
     credits: Mapping[Place, int]
     engine: Engine
@@ -90,7 +90,7 @@ class Reading:
         except Unpriced:
             return None
 
-    def without(self, chain: ChainId, vault: bytes, asset: bytes, amount: int) -> "Reading":
+    def without(self, chain: ChainId, vault: bytes, asset: bytes, amount: int) -> "MarginInputs":
         """Return the reading as it would be after a withdrawal."""
         key = (chain, vault, asset, int(LegKind.COLLATERAL))
         legs = [
@@ -143,11 +143,11 @@ def parameters(connection: Connection) -> Parameters:
     return Parameters.decode(connection.spec.parameters)
 
 
-def read_account(connection: Connection) -> Reading:
+def read_account(connection: Connection) -> MarginInputs:
     """Read the account on every chain."""
     account, price_of = connection.account, prices(connection)
     legs: list[Leg] = []
-    balances, positions, venues = list[Balance](), list[Position](), list[VenueState]()
+    balances, positions, venues = list[Balance](), list[PerpPosition](), list[VenueState]()
     limits, funding, ages = dict[Place, int](), dict[tuple[ChainId, bytes, bytes], int](), {}
     for chain in connection.chains:
         head = connection.head(chain.id)
@@ -190,12 +190,14 @@ def read_account(connection: Connection) -> Reading:
             legs.append(Leg(chain.id, venue, market, LegKind.PERP, size, quote, index))
             price = price_of.get(market, 0)
             profit = size * price // 10 ** (decimals + 2) + quote if price else 0
-            positions.append(Position(chain.id, symbol_text(market), decimals, size, price, profit))
+            positions.append(
+                PerpPosition(chain.id, symbol_text(market), decimals, size, price, profit)
+            )
     engine = Engine(Marks(price_of, funding, parameters(connection).margin, ages))
-    state = AccountState(
+    state = MarginAccountState(
         account, tuple(balances), tuple(positions), tuple(venues), None, None, None, None
     )
-    reading = Reading(state, tuple(sorted(legs, key=lambda leg: leg.key)), limits, engine)
+    reading = MarginInputs(state, tuple(sorted(legs, key=lambda leg: leg.key)), limits, engine)
     margin = reading.margin()
     if margin is None:
         return reading

@@ -17,10 +17,10 @@ from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts import artifact
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import AccountState, read_account
+from keeper.flows.client.account import MarginAccountState, read_account
 from keeper.flows.client.connection import TIMEOUT_S, USDC, Connection, Wallet
-from keeper.flows.client.execution import Execution
-from keeper.flows.client.intent import Intent, IntentStore
+from keeper.flows.client.execution import IntentExecution
+from keeper.flows.client.intent import IntentStore, TraderIntent
 from keeper.flows.client.local_wallet import LocalWallet
 from keeper.flows.client.planning import Planner
 from keeper.settings import keys
@@ -117,7 +117,7 @@ class Client:
 
     # ------------------------------------------------------------------ the account
 
-    def show(self) -> AccountState:
+    def show(self) -> MarginAccountState:
         """Return balances, positions, credits and the estimated margin."""
         return read_account(self.connection).state
 
@@ -208,7 +208,7 @@ class Client:
         source: Chain | None = None,
         within: Duration = "1h",
         fee: Amount | None = None,
-    ) -> Intent:
+    ) -> TraderIntent:
         """Plan to deliver an amount to an address or a margin account on a chain.
 
         The wallet on the `source` chain pays the amount plus `fee`, in the same token.
@@ -232,7 +232,7 @@ class Client:
         to: str = "",
         within: Duration = "1h",
         fee: Amount | None = None,
-    ) -> Intent:
+    ) -> TraderIntent:
         """Plan to withdraw an amount to a chain, wherever the collateral is deposited.
 
         `within` and `fee` apply to each cross-chain order of the plan.
@@ -242,7 +242,7 @@ class Client:
             _seconds(within), "" if fee is None else _text(fee),
         )  # fmt: skip
 
-    def plan_position(self, market: str, size: Amount, *, slippage: Amount = 2) -> Intent:
+    def plan_position(self, market: str, size: Amount, *, slippage: Amount = 2) -> TraderIntent:
         """Plan to hold a total size, negative for a short, opening at the cheapest venue.
 
         `slippage` is the percentage by which a fill may be worse than the current price.
@@ -260,7 +260,7 @@ class Client:
         budget: Amount = 0,
         reduce: bool = False,
         duration: Duration = "1d",
-    ) -> Intent:
+    ) -> TraderIntent:
         """Plan to keep the health above a level while `execute` runs.
 
         Below the level, the client restores `target`, which is 20 % higher by default. It deposits
@@ -271,7 +271,7 @@ class Client:
         allowed = _units(budget, QUOTE_DECIMALS, "--budget", zero=True)
         return self.planner().protect(floor, restored, allowed, reduce, _seconds(duration))
 
-    def execute(self, intent: Intent | str, *, wait: bool = True) -> Intent:
+    def execute(self, intent: TraderIntent | str, *, wait: bool = True) -> TraderIntent:
         """Run a planned intent, or resume one by its id, and return it in its new state.
 
         With `wait=False`, the call returns as soon as only a filler's delivery is missing.
@@ -288,7 +288,7 @@ class Client:
             self._execution(intent).run(wait=wait)
         return intent
 
-    def status(self, intent_id: str) -> Intent:
+    def status(self, intent_id: str) -> TraderIntent:
         """Return an intent by its id or a prefix of it, updated from the chains."""
         name = self._store.load(intent_id).id
         with self._store.lock(name) as locked:
@@ -297,13 +297,13 @@ class Client:
                 self._execution(intent).refresh()
         return intent
 
-    def intents(self) -> list[Intent]:
+    def intents(self) -> list[TraderIntent]:
         """Return the owner's intents that were started on this machine, oldest first."""
         return sorted(map(self.status, self._store.ids()), key=lambda intent: intent.created)
 
-    def _execution(self, intent: Intent) -> Execution:
+    def _execution(self, intent: TraderIntent) -> IntentExecution:
         connection = replace(self.connection, index=intent.index)
-        return Execution(connection, self._store, intent, self._check)
+        return IntentExecution(connection, self._store, intent, self._check)
 
 
 def _secret(key: Any, password: str) -> bytes:

@@ -54,7 +54,7 @@ class Head:
 
 
 @dataclass(frozen=True, slots=True)
-class Receipt:
+class MinedTransaction:
     """A mined transaction and its logs."""
 
     transaction: str
@@ -264,7 +264,9 @@ class Connection:
             for value in amounts
         ]
 
-    def send(self, chain: ChainId, calls: Sequence[ContractCall], description: str) -> Receipt:
+    def send(
+        self, chain: ChainId, calls: Sequence[ContractCall], description: str
+    ) -> MinedTransaction:
         """Send calls in order, wait until they are mined, and return the last one's receipt.
 
         Raises:
@@ -285,7 +287,7 @@ class Connection:
 
     def _send_by_wallet(
         self, wallet: Wallet, chain: ChainId, call: ContractCall, description: str
-    ) -> Receipt:
+    ) -> MinedTransaction:
         self.call(chain, call.to, call.data)
         request = {
             "chainId": chain,
@@ -301,7 +303,7 @@ class Connection:
         self.progress(f"sent: {transaction}")
         return self.receipt(chain, transaction)
 
-    def receipt(self, chain: ChainId, transaction: str) -> Receipt:
+    def receipt(self, chain: ChainId, transaction: str) -> MinedTransaction:
         """Wait for a transaction's receipt.
 
         Raises:
@@ -315,7 +317,9 @@ class Connection:
         )
         if not int(row["status"], 16):
             raise RefusedError(f"transaction {transaction} reverted", where=f"chain {chain}")
-        return Receipt(transaction, int(row["blockNumber"], 16), codec.logs(chain, row["logs"]))
+        return MinedTransaction(
+            transaction, int(row["blockNumber"], 16), codec.logs(chain, row["logs"])
+        )
 
     def wait(
         self, what: str, poll: Callable[[], T | None], remedy: str = "", extra_s: float = 0

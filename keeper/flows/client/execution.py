@@ -10,16 +10,16 @@ from keeper.contracts.order import decode_order
 from keeper.flows.client import perps, protection, settler, vault
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.intent import FINAL_STATES, Intent, IntentStep, IntentStore
+from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
 
 
 @dataclass
-class Execution:
+class IntentExecution:
     """One intent on its way to a final state. The caller holds the intent's lock."""
 
     connection: Connection
     store: IntentStore
-    intent: Intent
+    intent: TraderIntent
     check: bool
 
     def _save(self, state: str, detail: str = "") -> None:

@@ -37,7 +37,7 @@ class IntentStep(msgspec.Struct):
     result: dict[str, Any] = {}
 
 
-class Intent(msgspec.Struct):
+class TraderIntent(msgspec.Struct):
     """An outcome, the plan that achieves it, and its progress.
 
     Args:
@@ -81,7 +81,7 @@ class IntentStore:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
-    def save(self, intent: Intent) -> None:
+    def save(self, intent: TraderIntent) -> None:
         """Write an intent atomically."""
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         scratch = self._folder / f"{intent.id}.new"
@@ -93,7 +93,7 @@ class IntentStore:
         names = (path.stem for path in self._folder.glob("*.json"))
         return sorted(name for name in names if name.startswith(prefix.strip().lower()))
 
-    def load(self, prefix: str) -> Intent:
+    def load(self, prefix: str) -> TraderIntent:
         """Return the only intent whose id begins with a prefix.
 
         Raises:
@@ -107,7 +107,7 @@ class IntentStore:
             )
         path = self._folder / f"{ids[0]}.json"
         try:
-            return msgspec.json.decode(read_text(path), type=Intent)
+            return msgspec.json.decode(read_text(path), type=TraderIntent)
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(
                 f"the intent's file is damaged: {error}", where=str(path), remedy="remove the file"

@@ -12,7 +12,7 @@ from keeper.contracts.records.positions import house_account
 from keeper.flows.client import account, perps, settler, vault
 from keeper.flows.client.connection import LOG_SPAN, Connection, find_token, hex_of
 from keeper.flows.client.errors import RefusedError
-from keeper.flows.client.intent import Intent, IntentStep
+from keeper.flows.client.intent import IntentStep, TraderIntent
 from keeper.flows.migration import need
 from keeper.settings.network import ChainSpec, Token
 
@@ -33,7 +33,7 @@ class Planner:
     def __post_init__(self) -> None:
         self.prices = account.prices(self.connection)
 
-    def _finish(self, kind: str, goal: str) -> Intent:
+    def _finish(self, kind: str, goal: str) -> TraderIntent:
         gas = 0
         for step in self.steps:
             if step.chain:
@@ -46,7 +46,7 @@ class Planner:
                         remedy="fund it; on a devnet, run `keeper devnet fund ADDRESS`",
                     )
         notes = list(dict.fromkeys(self.notes))
-        return Intent(
+        return TraderIntent(
             kind, goal, self.steps, self.fees_uusd, gas, notes, index=self.connection.index
         )
 
@@ -99,7 +99,7 @@ class Planner:
                 f"no filler is known: chain {there.id} had no fill in its last {LOG_SPAN} blocks"
             )
 
-    def order(self, origin: ChainSpec, order: Order, within_s: int) -> Intent:
+    def order(self, origin: ChainSpec, order: Order, within_s: int) -> TraderIntent:
         """Plan an order whose amounts are given."""
         token = self.connection.token(origin, hex_of(order.input_token))
         vault.check_wallet(self.connection, origin, token, order.input_amount)
@@ -118,7 +118,7 @@ class Planner:
         source: ChainSpec | None,
         within_s: int,
         fee: str,
-    ) -> Intent:
+    ) -> TraderIntent:
         """Plan a delivery, paid from the wallet on the other chain that holds the most."""
         connection = self.connection
         asked = connection.token(there, name)
@@ -141,7 +141,7 @@ class Planner:
 
     def withdraw(
         self, amount: str, name: str, there: ChainSpec, to: bytes, within_s: int, fee: str
-    ) -> Intent:
+    ) -> TraderIntent:
         """Plan a withdrawal: from the destination's vault first, then from the largest others."""
         connection = self.connection
         asked = connection.token(there, name)
@@ -185,7 +185,7 @@ class Planner:
         what = vault.amount_text(units, asked)
         return self._finish("withdraw", f"withdraw {what} to {_name(to)} on chain {there.id}")
 
-    def hold(self, name: str, size: str, slippage_ppm: int) -> Intent:
+    def hold(self, name: str, size: str, slippage_ppm: int) -> TraderIntent:
         """Plan the trades after which the account holds a net size, all on one side."""
         markets = self._markets(name)
         decimals, name = markets[0].decimals, markets[0].name
@@ -280,7 +280,7 @@ class Planner:
 
     def protect(
         self, floor_ppm: int, target_ppm: int, budget_uusd: int, reduce: bool, duration_s: int
-    ) -> Intent:
+    ) -> TraderIntent:
         """Plan to keep the health above a floor with deposits, and then by reducing positions."""
         if not PPM < floor_ppm < target_ppm:
             raise ConfigError("the health level must be above 1, and the target above the level")

@@ -11,7 +11,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div
 from keeper.flows.client import perps, vault
-from keeper.flows.client.account import Reading, read_account
+from keeper.flows.client.account import MarginInputs, read_account
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
@@ -79,7 +79,7 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
 
 
 def _deposit(
-    connection: Connection, step: IntentStep, reading: Reading, report: Callable[[str], None]
+    connection: Connection, step: IntentStep, reading: MarginInputs, report: Callable[[str], None]
 ) -> list[str]:
     """Deposit from the wallets, least discounted token first, and return what went wrong."""
     state, result, problems = reading.state, step.result, []
@@ -130,7 +130,7 @@ def reduction_ppm(equity: int, requirement: int, closing_fees: int, target_ppm: 
     return max(0, min(PPM, ceil_div((scaled - equity) * PPM, scaled - closing_fees)))
 
 
-def _reduce(connection: Connection, step: IntentStep, reading: Reading) -> list[str]:
+def _reduce(connection: Connection, step: IntentStep, reading: MarginInputs) -> list[str]:
     state, problems, trades = reading.state, [], []
     if any(venue.pending_orders for venue in state.venues):
         return ["earlier orders are still pending"]

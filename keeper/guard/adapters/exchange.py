@@ -15,8 +15,21 @@ from keeper.guard.formatting import NO_DEBT
 from keeper.guard.margin import venue as base
 from keeper.guard.margin.settings import TradingSection, section_of
 from keeper.guard.margin.state import MarginState
-from keeper.guard.margin.venue import ADD_MARGIN, Answer, KeyCheck, SignedAction, account_name
-from keeper.guard.port import AccountReading, FundingSource, Phase, Progress, Reserve, VenueReading
+from keeper.guard.margin.venue import (
+    ADD_MARGIN,
+    ActionResponse,
+    KeyCheck,
+    SignedAction,
+    account_name,
+)
+from keeper.guard.port import (
+    AccountReading,
+    FundingSource,
+    Phase,
+    RescueProgress,
+    Reserve,
+    VenueReading,
+)
 from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.settings.keys import read_api_key
@@ -213,7 +226,7 @@ class ExchangeVenue(base.MarginVenue):
         except ExchangeRefusal:
             return None
 
-    async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
+    async def look_up(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
         """Return an order's fill, or what is known about a transfer."""
         action, now = base.action_of(rescue), self.clock()
         if "client_id" in action:
@@ -221,16 +234,20 @@ class ExchangeVenue(base.MarginVenue):
             if order is not None and order["status"] != "open":
                 filled = decimal_of(order["filled"] or 0)
                 if not filled:
-                    return Progress(rescue, Phase.FAILED, detail="the order was not filled")
+                    return RescueProgress(rescue, Phase.FAILED, detail="the order was not filled")
                 done = rescue.changed(amount=micro(filled * Decimal(action["value"])))
-                return Progress(done, Phase.DONE, True, f"order {order['id']} filled {filled}")
+                return RescueProgress(
+                    done, Phase.DONE, True, f"order {order['id']} filled {filled}"
+                )
         elif answer is not None or rescue.delivered:
             if rescue.outgoing:
                 return base.withdrawn(rescue.changed(delivered=True), now, "accepted")
-            return Progress(rescue, Phase.DONE, True, "accepted")
+            return RescueProgress(rescue, Phase.DONE, True, "accepted")
         if now < rescue.began_s + EXPIRY_S:
-            return Progress(rescue, Phase.SENDING, detail="the exchange has not confirmed it yet")
+            return RescueProgress(
+                rescue, Phase.SENDING, detail="the exchange has not confirmed it yet"
+            )
         detail = "the exchange never confirmed it; check its history"
-        return Progress(
+        return RescueProgress(
             rescue.changed(missing="client_id" not in action), Phase.FAILED, detail=detail
         )

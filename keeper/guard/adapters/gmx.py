@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
-from keeper.guard.margin.settings import Section, section_of
+from keeper.guard.margin.settings import StrictSection, section_of
 from keeper.guard.margin.venue import MarginVenue, VenueContext, account_name
 from keeper.guard.port import AccountReading, FundingSource, VenueReading
 from keeper.guard.rescue import GuardedAccount, RescueMethod
@@ -16,7 +16,7 @@ POLL_S = 10.0
 """A reading costs three RPC calls and two requests for each owner."""
 
 
-class GmxSection(Section, frozen=True):
+class GmxSection(StrictSection, frozen=True):
     """`[exchanges."gmx@arbitrum"]`; `url` is that of the oracle service."""
 
     kind: str = ""

@@ -32,12 +32,18 @@ from keeper.guard.formatting import NO_DEBT
 from keeper.guard.margin import venue as base
 from keeper.guard.margin.settings import TradingSection, section_of
 from keeper.guard.margin.state import MarginState
-from keeper.guard.margin.venue import ADD_MARGIN, Answer, KeyCheck, SignedAction, account_name
+from keeper.guard.margin.venue import (
+    ADD_MARGIN,
+    ActionResponse,
+    KeyCheck,
+    SignedAction,
+    account_name,
+)
 from keeper.guard.port import (
     AccountReading,
     FundingSource,
-    Liquidation,
-    Progress,
+    LiquidationEvent,
+    RescueProgress,
     Reserve,
     VenueReading,
 )
@@ -240,13 +246,13 @@ class HyperliquidVenue(base.MarginVenue):
     def _reserve(self, dex: str) -> str:
         return f"{self.name}:{dex or 'perps'}"
 
-    def _liquidations(self, account: GuardedAccount) -> list[Liquidation]:
+    def _liquidations(self, account: GuardedAccount) -> list[LiquidationEvent]:
         before = self._symbols.setdefault(account.key, set())
         user = self._users.users[_user(account)]
         held = user.accounts.get(account_name(account))
         before.update(one.symbol for one in (held.holdings if held else ()))
         return [
-            Liquidation(
+            LiquidationEvent(
                 account.key,
                 f"{self.name} {fill.get('tid')}",
                 f"{fill.get('sz')} {fill['coin']} was closed at {fill.get('px')} by"
@@ -422,7 +428,7 @@ class HyperliquidVenue(base.MarginVenue):
             self._users.forget("extraAgents", stored[0])
         return refusal
 
-    async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
+    async def look_up(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
         """Find the outcome in the order's status or in the ledger."""
         if rescue.sends:
             return await self._outcomes.of_deposit(await self._deposits.burn_progress(rescue))

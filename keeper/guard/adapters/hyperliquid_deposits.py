@@ -24,8 +24,8 @@ from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.guard.formatting import USD
-from keeper.guard.margin.settings import Section
-from keeper.guard.port import FundingSource, Phase, Progress, Reserve
+from keeper.guard.margin.settings import StrictSection
+from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
 from keeper.guard.venues import LendingVenues
 
@@ -39,7 +39,7 @@ QUOTE_S, RETRY_S, QUOTE_TIMEOUT_S = 120, 15, 2
 MAX_FEE_PPM, MAX_FORWARD_FEE, MINIMUM = 2_000, 5 * USD, 10 * USD
 
 
-class DepositOrigin(Section, frozen=True):
+class DepositOrigin(StrictSection, frozen=True):
     """CCTP on one chain: its domain, its TokenMessengerV2, and USDC."""
 
     domain: int
@@ -201,11 +201,13 @@ class HookDeposits:
         """Send the transactions; the executor sends each at most once."""
         await self._evm.tracker.execute(rescue)
 
-    async def burn_progress(self, rescue: Rescue) -> Progress:
+    async def burn_progress(self, rescue: Rescue) -> RescueProgress:
         """Return how far the burn is on its own chain."""
         if rescue.departure:  # it is final, and the transaction ledger may have dropped it
-            return Progress(rescue, Phase.DONE, True, "0x" + rescue.departure.hex())
+            return RescueProgress(rescue, Phase.DONE, True, "0x" + rescue.departure.hex())
         tracker, funds = self._evm.tracker, self._evm.balances.funds.get(rescue.sends[-1].chain)
         if funds is None:
-            return Progress(rescue, Phase.SENDING, detail="its chain is no longer in keeper.toml")
+            return RescueProgress(
+                rescue, Phase.SENDING, detail="its chain is no longer in keeper.toml"
+            )
         return tracker.progress(rescue, await tracker.task(rescue), funds, ())

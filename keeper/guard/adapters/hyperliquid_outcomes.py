@@ -12,8 +12,8 @@ from typing import Any
 
 from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
 from keeper.guard.formatting import USD
-from keeper.guard.margin.venue import Answer, action_of, withdrawn
-from keeper.guard.port import Phase, Progress
+from keeper.guard.margin.venue import ActionResponse, action_of, withdrawn
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import Rescue
 from keeper.venues.hyperliquid.accounts import SPOT, parsing
@@ -66,7 +66,7 @@ class HyperliquidOutcomes:
         with parsing():
             return [(str(entry["hash"]), dict(entry["delta"])) for entry in entries]
 
-    async def of_request(self, rescue: Rescue, answer: Answer | None) -> Progress:
+    async def of_request(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
         """Return the progress of a signed request."""
         request = action_of(rescue)["request"]
         kind = request["action"]["type"]
@@ -78,13 +78,13 @@ class HyperliquidOutcomes:
         if kind == "order" and (found := await self._of_order(rescue)) is not None:
             return found
         if answer is not None and not answer.refusal and (kind != "order" or expired):
-            return Progress(rescue, Phase.DONE, True, "accepted")
+            return RescueProgress(rescue, Phase.DONE, True, "accepted")
         if expired:
             detail = "it expired without a confirmation; the next reading decides what is needed"
-            return Progress(rescue, Phase.FAILED, detail=detail)
-        return Progress(rescue, Phase.SENDING, detail="the venue has not confirmed it yet")
+            return RescueProgress(rescue, Phase.FAILED, detail=detail)
+        return RescueProgress(rescue, Phase.SENDING, detail="the venue has not confirmed it yet")
 
-    async def _of_order(self, rescue: Rescue) -> Progress | None:
+    async def _of_order(self, rescue: Rescue) -> RescueProgress | None:
         action = action_of(rescue)
         (order,) = action["request"]["action"]["orders"]
         found = await self._client.info("orderStatus", user=action["user"], oid=order["c"])
@@ -94,9 +94,11 @@ class HyperliquidOutcomes:
             status, row = str(found["order"]["status"]), found["order"]["order"]
             filled = decimal_of(row["origSz"]) - decimal_of(row["sz"])
             if filled <= 0 or "rejected" in status.lower():
-                return Progress(rescue, Phase.FAILED, detail=f"the order ended as {status[:40]}")
+                return RescueProgress(
+                    rescue, Phase.FAILED, detail=f"the order ended as {status[:40]}"
+                )
             detail = f"order {row['oid']} filled {filled} of {order['s']}"
-        return Progress(
+        return RescueProgress(
             rescue.changed(amount=micro(filled * Decimal(action["price"]))),
             Phase.DONE,
             True,
@@ -104,8 +106,8 @@ class HyperliquidOutcomes:
         )
 
     async def _of_transfer(
-        self, rescue: Rescue, nonce: int, answer: Answer | None, *, leaves: bool
-    ) -> Progress:
+        self, rescue: Rescue, nonce: int, answer: ActionResponse | None, *, leaves: bool
+    ) -> RescueProgress:
         if rescue.delivered:
             return withdrawn(rescue, self._clock(), rescue.result)
         asked_at, entries = self._clock(), await self._ledger(rescue)
@@ -114,15 +116,15 @@ class HyperliquidOutcomes:
                 self._settled = True
                 if leaves:
                     return withdrawn(rescue.changed(delivered=True, result=name), asked_at, name)
-                return Progress(rescue, Phase.DONE, True, name)
+                return RescueProgress(rescue, Phase.DONE, True, name)
         if entries is None or answer is None or asked_at - answer.at < MISSING_S:
-            return Progress(rescue, Phase.SENDING, detail="the account does not show it yet")
+            return RescueProgress(rescue, Phase.SENDING, detail="the account does not show it yet")
         # A refused repetition proves only that the nonce is used, so the money may have left.
         self._settled = True
         detail = answer.refusal or "the venue accepted it, but the account does not show it"
-        return Progress(rescue.changed(missing=True), Phase.FAILED, True, detail)
+        return RescueProgress(rescue.changed(missing=True), Phase.FAILED, True, detail)
 
-    async def of_deposit(self, burn: Progress) -> Progress:
+    async def of_deposit(self, burn: RescueProgress) -> RescueProgress:
         """Return the progress of a deposit from that of its burn."""
         rescue = burn.rescue
         if burn.phase in (Phase.FAILED, Phase.REVERTED):
@@ -137,11 +139,11 @@ class HyperliquidOutcomes:
                 delta["type"] == "spotTransfer" or delta.get("destinationDex") == SPOT
             ):
                 detail = "it arrived in the spot balance, where it is not margin; move it to perps"
-                return Progress(rescue.changed(missing=True), Phase.FAILED, True, detail)
+                return RescueProgress(rescue.changed(missing=True), Phase.FAILED, True, detail)
             if not burn.debited:
                 break  # the origin's balance is older than the burn, so the amount stays reserved
             arrived_s = int(self._clock()) if self._clock() - rescue.began_s < SLOW_AFTER_S else 0
-            return Progress(
+            return RescueProgress(
                 rescue.changed(delivered=True, arrived_s=arrived_s), Phase.DONE, True, name
             )
         if burn.phase is Phase.SENDING:

@@ -10,7 +10,7 @@ from keeper.common.errors import StoreBlockedError
 from keeper.guard.journal import Blocking
 from keeper.guard.margin.pairs import HedgeFacts, Pair, PairStatus, plan_hedged
 from keeper.guard.margin.store import MarginStore
-from keeper.guard.planner import Decision, PlannedAccount
+from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.protection import Protection, ProtectionState
 
 log = structlog.get_logger(__name__)
@@ -19,7 +19,7 @@ MATCH_S = 30
 """An open delta is overdue after this time: two readings, the settling time, and a transaction."""
 
 
-class Hedging:
+class HedgeMonitor:
     """Keeps the pairs between two plans."""
 
     def __init__(self, store: MarginStore, blocking: Blocking) -> None:
@@ -38,7 +38,7 @@ class Hedging:
         accounts: Mapping[bytes, PlannedAccount],
         reserves: Mapping[str, int],
         facts: HedgeFacts,
-    ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, Decision]]:
+    ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan]]:
         """Return the planner's inputs and the decisions for all accounts."""
         since = {
             one.pair.id: one.open_since_s for one in self.statuses if one.open_since_s is not None

@@ -20,7 +20,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, dollars, percent, ratio
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.state import margin_account_of
-from keeper.guard.planner import CASH, Action, Decision, PlannedAccount, plan
+from keeper.guard.planner import CASH, AccountPlan, Action, PlannedAccount, plan
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
@@ -167,7 +167,7 @@ def plan_hedged(
     reserves: Mapping[str, int],
     pairs: Sequence[Pair],
     facts: HedgeFacts,
-) -> tuple[dict[bytes, PlannedAccount], dict[bytes, Decision], list[PairStatus]]:
+) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan], list[PairStatus]]:
     """Plan for all accounts; return the planner's inputs, the decisions, and the pairs' statuses.
 
     The `sources` of `accounts` include their reductions. Those outside any pair are dropped.
@@ -196,7 +196,7 @@ def plan_hedged(
     return inputs, decisions, statuses
 
 
-def _add(decisions: dict[bytes, Decision], key: bytes, action: Action) -> None:
+def _add(decisions: dict[bytes, AccountPlan], key: bytes, action: Action) -> None:
     decision = decisions[key]
     decisions[key] = replace(decision, actions=(action, *decision.actions), why=action.why)
 
@@ -239,7 +239,7 @@ def _match(
     pair: Pair,
     sides: Sequence[_Side],
     accounts: Mapping[bytes, PlannedAccount],
-    decisions: dict[bytes, Decision],
+    decisions: dict[bytes, AccountPlan],
     facts: HedgeFacts,
 ) -> PairStatus:
     keys, now_s = [leg.account for leg in pair.legs], facts.now_s
@@ -304,7 +304,7 @@ def _move_profit(
     winner: PairLeg,
     loser: PairLeg,
     account: PlannedAccount,
-    decisions: dict[bytes, Decision],
+    decisions: dict[bytes, AccountPlan],
     facts: HedgeFacts,
 ) -> None:
     """Withdraw what the losing leg will need and the reserves do not have, within the daily cap."""

@@ -12,11 +12,11 @@ from keeper.settings.config import plain
 T = TypeVar("T")
 
 
-class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class StrictSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A table that refuses unknown keys."""
 
 
-class MoveProfit(Section, frozen=True):
+class MoveProfit(StrictSection, frozen=True):
     """Withdrawals from a winning leg.
 
     Args:
@@ -34,7 +34,7 @@ class MoveProfit(Section, frozen=True):
             read_address(address)
 
 
-class TradingSection(Section, frozen=True):
+class TradingSection(StrictSection, frozen=True):
     """The keys of every venue that takes orders. `max_slippage_bps` limits an order's price."""
 
     kind: str = ""

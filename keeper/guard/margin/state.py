@@ -11,7 +11,7 @@ from functools import cached_property
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.margin.trigger import distance_at, health_at, rule_for
-from keeper.guard.port import AccountState, FundingSource, Leg
+from keeper.guard.port import AccountState, DisplayedLeg, FundingSource
 from keeper.guard.portfolio.loans import loan_account
 from keeper.guard.portfolio.view import holding_text, liquidation_text, micro
 from keeper.guard.position import Position
@@ -59,10 +59,10 @@ class MarginState:
         return f"{self.account.venue} {self.account.name}"
 
     @property
-    def legs(self) -> list[Leg]:
+    def legs(self) -> list[DisplayedLeg]:
         """Its positions."""
         return [
-            Leg(self.place, one.kind, holding_text(one), micro(one.value))
+            DisplayedLeg(self.place, one.kind, holding_text(one), micro(one.value))
             for one in self.account.holdings
         ]
 

@@ -26,9 +26,9 @@ from keeper.guard.port import (
     AccountReading,
     FundingSource,
     Phase,
-    Progress,
+    ProfitRoute,
+    RescueProgress,
     VenueReading,
-    Withdrawal,
 )
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.venues import LendingVenues
@@ -68,7 +68,7 @@ class VenueContext:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ActionResponse:
     """The venue's answer to an action. A refusal is `certain` only if it was the first attempt."""
 
     refusal: str
@@ -96,7 +96,7 @@ class MarginVenue(ABC):
         self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
         self._swings: dict[str, Swing] = {}
         self._never_sent: set[bytes] = set()
-        self._answers: dict[bytes, Answer] = {}
+        self._answers: dict[bytes, ActionResponse] = {}
 
     @abstractmethod
     async def read_accounts(
@@ -124,9 +124,9 @@ class MarginVenue(ABC):
         """
         return f"{self.name} is read only"
 
-    async def look_up(self, rescue: Rescue, answer: Answer | None) -> Progress:
+    async def look_up(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
         """Return the progress of a rescue that was not refused at once."""
-        return Progress(rescue, Phase.FAILED, detail=f"{self.name} is read only")
+        return RescueProgress(rescue, Phase.FAILED, detail=f"{self.name} is read only")
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check the keys that it holds for some accounts."""
@@ -147,14 +147,14 @@ class MarginVenue(ABC):
         }
         return replace(reading, progress=progress)
 
-    async def _progress(self, rescue: Rescue) -> Progress:
+    async def _progress(self, rescue: Rescue) -> RescueProgress:
         answer = self._answers.get(rescue.id)
         if answer is not None and answer.refusal and answer.certain:
-            return Progress(rescue, Phase.FAILED, detail=answer.refusal)
+            return RescueProgress(rescue, Phase.FAILED, detail=answer.refusal)
         try:
             return await self.look_up(rescue, answer)
         except RemoteFault as fault:
-            return Progress(rescue, Phase.SENDING, detail=str(fault))
+            return RescueProgress(rescue, Phase.SENDING, detail=str(fault))
 
     def observe(self, account: MarginAccount, advice: str = "") -> MarginState:
         """Return the state of an account that was just read, with its markets' weighted swing."""
@@ -210,7 +210,7 @@ class MarginVenue(ABC):
         self._never_sent.discard(rescue.id)
         expired = 0 < rescue.deadline < self.clock()
         if self.context.live and (first or (self.rejects_duplicates and not expired)):
-            self._answers[rescue.id] = Answer(await self.send(action), first, self.clock())
+            self._answers[rescue.id] = ActionResponse(await self.send(action), first, self.clock())
 
 
 def with_action(draft: Rescue, action: SignedAction, **fields: object) -> Rescue:
@@ -239,13 +239,13 @@ def order_size(holding: Holding, amount: int, minimum: Decimal) -> Decimal:
 
 def withdrawals_of(
     venue: str, allowed: MoveProfit | None, state: MarginState, unusable: str = ""
-) -> dict[str, Withdrawal]:
+) -> dict[str, ProfitRoute]:
     """Return the withdrawals that the configuration allows from an account."""
     if allowed is None or state.account.isolated:
         return {}
     unusable = unusable or state.account.unsupported or state.account.mismatch
     return {
-        partner: Withdrawal(
+        partner: ProfitRoute(
             FundingSource(
                 RescueMethod.BRING, f"{PROFIT} {venue} {partner}", f"profit at {venue}",
                 state.spare(), WITHDRAWAL_S, unusable=unusable,
@@ -256,7 +256,7 @@ def withdrawals_of(
     }  # fmt: skip
 
 
-def withdrawn(rescue: Rescue, now: float, detail: str) -> Progress:
+def withdrawn(rescue: Rescue, now: float, detail: str) -> RescueProgress:
     """Return the progress of a withdrawal that has left. Its arrival is not observed."""
     waited = now >= rescue.began_s + WITHDRAWAL_S
-    return Progress(rescue, Phase.DONE if waited else Phase.IN_TRANSIT, True, detail)
+    return RescueProgress(rescue, Phase.DONE if waited else Phase.IN_TRANSIT, True, detail)

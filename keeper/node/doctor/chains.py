@@ -27,7 +27,7 @@ from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.releases import release_of
 from keeper.guard.wiring import lanes_of
-from keeper.margin.breaker import EVERYWHERE, Action, BreakerLevel
+from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
 from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import AMSTERDAM_FIELD, check_releases
@@ -133,7 +133,7 @@ def contracts(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
     return fine(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
 
 
-def breakers(chain: ChainId, levels: Mapping[Action, int], paused: bool) -> Finding:
+def breakers(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: bool) -> Finding:
     """Report the chain-wide restrictions of the breaker."""
     held = [
         f"{action.name.lower()} {BreakerLevel(level).name.lower()}"
@@ -431,7 +431,7 @@ async def _contents(
     at = chain.contract("Breaker")
     if at is not None and sizes["Breaker"]:
         levels = {}
-        for action in Action:
+        for action in RestrictedAction:
             (levels[action],) = await _read(call, at, "Breaker", "level", EVERYWHERE, int(action))
         (paused,) = await _read(call, at, "Breaker", "paused", EVERYWHERE)
         found.append(breakers(chain.id, levels, paused))

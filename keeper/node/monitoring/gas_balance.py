@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import trio
 
 from keeper.chain.port import Chain, Fees
-from keeper.chain.reads import Reading, read
+from keeper.chain.reads import ReadResults, read
 from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
@@ -103,7 +103,7 @@ class GasBalanceMonitor:
             return True
         return False
 
-    async def _holds(self, chain: Chain, reading: Reading) -> dict[str, GasBalance]:
+    async def _holds(self, chain: Chain, reading: ReadResults) -> dict[str, GasBalance]:
         read_at, fees = self._fees.get(chain.id, (-math.inf, None))
         if fees is None or trio.current_time() - read_at > _FEES_S:
             fees = await chain.fees()

@@ -18,7 +18,7 @@ _ORIGIN = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class ListSource:
     """The venue that a list was exported from, and the block up to which it is complete."""
 
     chain: int
@@ -26,7 +26,7 @@ class Origin:
     scanned: int
 
 
-def lines_of(keys: Iterable[bytes], origin: Origin) -> Iterator[str]:
+def lines_of(keys: Iterable[bytes], origin: ListSource) -> Iterator[str]:
     """Yield the lines of a list."""
     contract, scanned = origin.contract.hex(), max(0, origin.scanned)
     yield f"# chain {origin.chain}, contract 0x{contract}, scanned to block {scanned}\n"
@@ -34,7 +34,7 @@ def lines_of(keys: Iterable[bytes], origin: Origin) -> Iterator[str]:
         yield ",".join("0x" + part.hex() for part in (key[:-20], key[-20:]) if part) + "\n"
 
 
-def parse(text: str, *, with_markets: bool) -> tuple[list[bytes], Origin | None]:
+def parse(text: str, *, with_markets: bool) -> tuple[list[bytes], ListSource | None]:
     """Return the distinct keys of a list, and its origin if it names one.
 
     Raises:
@@ -44,7 +44,7 @@ def parse(text: str, *, with_markets: bool) -> tuple[list[bytes], Origin | None]
     origin = None
     for number, line in enumerate(text.lower().splitlines(), 1):
         if found := _ORIGIN.search(line):
-            origin = Origin(int(found[1]), bytes.fromhex(found[2]), int(found[3]))
+            origin = ListSource(int(found[1]), bytes.fromhex(found[2]), int(found[3]))
         content = line.partition("#")[0]
         values = [bytes.fromhex(digits) for digits in _HEX.findall(content)]
         ids = [value for value in values if len(value) == 32]

@@ -35,7 +35,7 @@ from keeper.transactions.executor import SCHEDULES, Executor
 from keeper.transactions.modes import Account, KeySource, equip
 from keeper.transactions.profit import profit
 from keeper.transactions.request import SenderRole
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.port import Whole
 from keeper.venues.price_auction import Auction, PriceUpdate, update_of
@@ -203,7 +203,7 @@ class OracleAuctionBidder:
         if has < needed:
             raise ValueError(f"0x{signer.address.hex()} has {has} wei to bid with, needs {needed}")
         call = whole.call
-        envelope = Envelope(call.chain, nonce, call.to, call.data, tip, gas, offer)
+        envelope = UnsignedTransaction(call.chain, nonce, call.to, call.data, tip, gas, offer)
         bid = BundleBid(*signer.sign(envelope), head.ref.number + BLOCKS, tip)
         self._bids.add(bid)
         self.ended["sent"] += 1

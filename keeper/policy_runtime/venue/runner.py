@@ -23,7 +23,7 @@ from keeper.policy_runtime.venue.head_poller import HeadPoller
 from keeper.policy_runtime.venue.indexer import BorrowerIndexer
 from keeper.policy_runtime.venue.oracle_auction import OracleAuctionBidder
 from keeper.policy_runtime.venue.position_store import PositionStore
-from keeper.policy_runtime.venue.scoreboard import Scoreboard, ScoreStore
+from keeper.policy_runtime.venue.scoreboard import Scoreboard, ScoreboardStore
 from keeper.policy_runtime.venue.services import RunnerServices
 from keeper.transactions.request import Mode
 from keeper.venues.indexed import IndexedVenue
@@ -74,7 +74,7 @@ class VenueRunner:
         self.borrowers = BorrowerSet(tools.store, name, first_block)
         self.scoreboard = None
         if self._indexed is not None:
-            scores = ScoreStore(tools.store, name)
+            scores = ScoreboardStore(tools.store, name)
             self.scoreboard = Scoreboard(self._indexed, self.borrowers, scores)
         positions = PositionStore(tools.store, name)
         self.indexer = BorrowerIndexer(venue, self.borrowers, positions, self._score)

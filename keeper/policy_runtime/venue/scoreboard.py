@@ -41,7 +41,7 @@ class Verdict(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Score:
+class LiquidationScore:
     """One real liquidation. Amounts are µUSD; `expected` is this keeper's profit after gas."""
 
     transaction: bytes
@@ -73,7 +73,7 @@ def monthly(
     return {"rpc_cost_a_month_uusd": cost, "profit_a_month_uusd": profit}
 
 
-class ScoreStore:
+class ScoreboardStore:
     """The stored scores of one venue, and how long it has been observed."""
 
     def __init__(self, store: Store, venue: str) -> None:
@@ -87,7 +87,7 @@ class ScoreStore:
         )
         self._store, self._venue = store, venue
 
-    def add(self, scores: Sequence[Score]) -> None:
+    def add(self, scores: Sequence[LiquidationScore]) -> None:
         """Store scores. A liquidation that is seen again after a reorg keeps its first score."""
         with self._store.cached() as rows:
             rows.executemany(
@@ -109,10 +109,10 @@ class ScoreStore:
                 (self._venue, seconds, calls_a_day),
             )
 
-    def scores(self, limit: int = MAX_ROWS) -> list[Score]:
+    def scores(self, limit: int = MAX_ROWS) -> list[LiquidationScore]:
         """Return the newest scores first."""
         query = "SELECT * FROM venue_scores WHERE venue = ? ORDER BY block DESC LIMIT ?"
-        return [Score(*row[1:]) for row in self._store.read(query, (self._venue, limit))]
+        return [LiquidationScore(*row[1:]) for row in self._store.read(query, (self._venue, limit))]
 
     def summary(self) -> dict[str, Any]:
         """Return the totals that the status and `keeper venue report` show."""
@@ -135,7 +135,7 @@ class ScoreStore:
 class Scoreboard:
     """Remembers this keeper's recent decisions on one venue, and scores real liquidations."""
 
-    def __init__(self, venue: IndexedVenue, borrowers: BorrowerSet, store: ScoreStore) -> None:
+    def __init__(self, venue: IndexedVenue, borrowers: BorrowerSet, store: ScoreboardStore) -> None:
         self._venue, self._borrowers, self._store = venue, borrowers, store
         self.summary = store.summary()
         self._decisions: dict[bytes, _Decision] = {}
@@ -185,7 +185,7 @@ class Scoreboard:
             self._store.add_time(max(0, min(elapsed, 2 * SAVE_S)), self._venue.chain.calls_a_day)
             self._saved_s, self.summary = self._now_s, self._store.summary()
 
-    def _score(self, real: ObservedLiquidation) -> Score:
+    def _score(self, real: ObservedLiquidation) -> LiquidationScore:
         block, decision = (
             real.log.block.number,
             self._decisions.pop(self._venue.account(real.key), None),
@@ -204,7 +204,7 @@ class Scoreboard:
             max(-_MAX_NUMBER, min(n, _MAX_NUMBER)) for n in (real.repaid, real.bonus, expected)
         )
         transaction = real.log.transaction
-        return Score(
+        return LiquidationScore(
             transaction, real.key, block, verdict, lead, repaid, bonus, expected, reason[:200]
         )
 

@@ -29,9 +29,9 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import BREAKER_CHANGE
 from keeper.contracts.records.events import rows, unsigned
 from keeper.margin.breaker import (
-    Action,
     Board,
     BreakerLevel,
+    RestrictedAction,
     TripRule,
     chain_scope,
     grades_on,
@@ -175,7 +175,7 @@ def _changes(
     keys = {(scope, int(action)) for scope, action in wanted} | set(known) | set(in_flight) | mine
     for key in sorted(keys):
         scope, action = key
-        level = int(wanted.get((scope, Action(action)), BreakerLevel.CLOSED))
+        level = int(wanted.get((scope, RestrictedAction(action)), BreakerLevel.CLOSED))
         on_chain, newest = known.get(key, UNSET), sealed.get((spec.id, key), 0)
         if on_chain.level == BreakerLevel.CURSED:
             continue

@@ -24,7 +24,7 @@ from keeper.contracts.records.perps import CreditRequest
 from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.request_index import among
 from keeper.contracts.records.vault import exiting
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
@@ -59,7 +59,7 @@ class CreditRule(DecisionRule):
         engine = context.engine
         limits = active_limits(context, context.outstanding)
         capacity = free_slots(context, "Credit", MAX_PER_VIEW)
-        shut = cache(partial(stopped, context, Action.INCREASE))
+        shut = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged(context, state)
         made = _revocations(context, forged)[:capacity]
         asked = [
@@ -171,7 +171,7 @@ def _insolvent(context: Context, account: bytes) -> bool:
 
 def _extra(context: Context, request: CreditRequest) -> int:
     """Return the additional free collateral required while increases are slowed, µUSD."""
-    slow = slowed(context, Action.INCREASE, request.chain)
+    slow = slowed(context, RestrictedAction.INCREASE, request.chain)
     return (
         ceil_div(request.limit * context.parameters.breakers.slow_initial_ppm, PPM) if slow else 0
     )
@@ -183,7 +183,7 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
     A request for a limit of 0 is answered only if it revokes a credit, because members pay to relay
     every answer.
     """
-    if stopped(context, Action.INCREASE, spec.id):
+    if stopped(context, RestrictedAction.INCREASE, spec.id):
         return []
     given = perps.credit_limits(spec, records)
     in_flight = {

@@ -24,7 +24,7 @@ from keeper.contracts.records.house import PoolRequest, PoolShares, pool_request
 from keeper.contracts.records.ledger import Key, LossLedger
 from keeper.contracts.records.positions import house_account
 from keeper.contracts.records.vault import withdraw_requests
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED
@@ -76,7 +76,7 @@ class Lenders:
         shares = replace(before, doubted=(before.doubted or self._final_time) if unsure else 0)
         ledger = _with(ledger, spec, shares)
         waits = unsure and self._final_time < shares.doubted + DOUBT_S
-        if waits or stopped(self.context, Action.WITHDRAW, spec.id):
+        if waits or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
             return ledger, worth
         booked = Counter[bytes]()
         due = self._due(spec, records, before.answered)

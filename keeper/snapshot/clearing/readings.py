@@ -15,7 +15,14 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.events import rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, system_account, system_accounts
 from keeper.margin import cascade
-from keeper.margin.breaker import EVERYWHERE, Action, Board, BreakerLevel, TripRule, chain_scope
+from keeper.margin.breaker import (
+    EVERYWHERE,
+    Board,
+    BreakerLevel,
+    RestrictedAction,
+    TripRule,
+    chain_scope,
+)
 from keeper.margin.readings import (
     AgeReading,
     CascadeReading,
@@ -111,7 +118,7 @@ def lifted(
     }
     for chain, grades in sorted(known.items()):
         scope = chain_scope(chain)
-        signing = grades.get((bytes(32), int(Action.SIGN)))
+        signing = grades.get((bytes(32), int(RestrictedAction.SIGN)))
         if scope in cursed and signing is not None and signing.level == BreakerLevel.CLOSED:
             yield Lifted(scope)
 

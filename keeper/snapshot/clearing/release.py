@@ -23,7 +23,7 @@ from keeper.contracts.records.vault import (
     listed_requests,
     withdraw_requests,
 )
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.snapshot import clock
@@ -118,7 +118,9 @@ def _due(
     }
     busy = Counter(account for _, _, account, _ in in_flight)
     shut = {
-        spec.id for spec, _ in context.seen_chains() if stopped(context, Action.WITHDRAW, spec.id)
+        spec.id
+        for spec, _ in context.seen_chains()
+        if stopped(context, RestrictedAction.WITHDRAW, spec.id)
     }
     found = [
         (name, request)
@@ -152,7 +154,7 @@ def _allowed(
     legs = context.legs.get(request.account, ())
     left = legs_after_releases(context.network, request.account, legs, (*in_flight, decision))
     engaged = bool(lent) or any(leg.kind is not LegKind.COLLATERAL and leg.size for leg in left)
-    if stopped(context, Action.WITHDRAW, request.chain, token_scope(request.token)):
+    if stopped(context, RestrictedAction.WITHDRAW, request.chain, token_scope(request.token)):
         return False
     kept = 0
     if engaged:
@@ -180,7 +182,8 @@ def _without_doubt(
     sure, kept = [], 0
     for leg in legs:
         if not leg.size or (
-            is_fresh(context, (leg,)) and not stopped(context, Action.WITHDRAW, chain, leg.market)
+            is_fresh(context, (leg,))
+            and not stopped(context, RestrictedAction.WITHDRAW, chain, leg.market)
         ):
             sure.append(leg)
         elif leg.kind is not LegKind.COLLATERAL:

@@ -32,7 +32,7 @@ from keeper.contracts.records.positions import (
     unsettled,
 )
 from keeper.margin.adl import pro_rata
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import SECONDS, ChainSpec
@@ -90,7 +90,7 @@ class TransferRule(DecisionRule):
         window = context.tick // context.parameters.clearing.netting_ticks
         if window <= ledger.window:
             return ledger, []
-        if any(stopped(context, Action.SIGN, chain) for chain in context.cut):
+        if any(stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut):
             return ledger, pool_credit.while_cursed(context)  # balances there are unreliable
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         balances = available(context, taken_tokens(context, context.outstanding))

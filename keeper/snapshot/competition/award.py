@@ -22,7 +22,7 @@ from keeper.contracts.records.awards import EXECUTED, NO_SHOW, VOIDED
 from keeper.contracts.records.bonds import is_punished
 from keeper.contracts.records.events import leaf_used, unsigned
 from keeper.contracts.records.positions import system_accounts
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.settings.network import SECONDS
 from keeper.snapshot import clock
@@ -281,7 +281,7 @@ class CompetitionStep:
         healthy, target = self._healthy(award), award.task.target
         soft = self.context.parameters.breakers.state_soft_age_s
         held_back = age_s(self.context, target.chain) > soft or stopped(
-            self.context, Action.LIQUIDATE, target.chain, target.market
+            self.context, RestrictedAction.LIQUIDATE, target.chain, target.market
         )
         award = replace(award, liable=award.liable and not healthy and not held_back)
         if not healthy and not award.voiding:
@@ -388,7 +388,7 @@ class CompetitionStep:
             for market in self.context.parameters.margin.markets:
                 at, amount = self.used.get((chain, market.symbol), (0, 0))
                 used = amount if at == self._window(chain) else 0
-                slow = slowed(self.context, Action.LIQUIDATE, chain, market.symbol)
+                slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
                 slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
                 found[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)
         return found

@@ -24,7 +24,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import bonds, is_punished
 from keeper.contracts.records.committee import FALSE_HEAD
 from keeper.contracts.records.events import address, rows, unsigned
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.competition.state import Charge, Excused
 from keeper.snapshot.decisions import Context
@@ -120,7 +120,7 @@ def _excused(
     for chain, block in context.cut.items() if context.rule_set >= 2 else ():
         signers = Counter(head for _, head, where, _ in found if where == chain)
         shared = max(signers.values(), default=0) > context.faults
-        if shared or stopped(context, Action.SIGN, chain):
+        if shared or stopped(context, RestrictedAction.SIGN, chain):
             excused[chain, _ALL] = block.number + FORK_BLOCKS
     return excused
 

@@ -74,7 +74,7 @@ class OrderAward:
         return self.ranks[self.turn].keeper
 
 
-class Outcome(StrEnum):
+class AwardOutcome(StrEnum):
     """How an award ended."""
 
     DELIVERED = "delivered"
@@ -91,7 +91,7 @@ class OrderResult:
     since_view: int
     award_view: int
     winner: bytes
-    outcome: Outcome
+    outcome: AwardOutcome
     keeper: bytes = b""
     rank: int = 0
     rebate: int = 0

@@ -19,7 +19,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.intents import OpenOrder, fills, orders
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import SECONDS
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import clock
@@ -29,11 +29,11 @@ from keeper.snapshot.competition.auction import EligibleBid, settle
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector
 from keeper.snapshot.competition.bond import Stakes
 from keeper.snapshot.competition.order_state import (
+    AwardOutcome,
     OrderAuctions,
     OrderAward,
     OrderResult,
     OrderTask,
-    Outcome,
     Rank,
     Rebate,
 )
@@ -115,7 +115,11 @@ class OrderStep:
     def _follow(self, award: OrderAward) -> OrderAward | None:
         order, chain = self._open.get(award.task.order), award.destination
         result = OrderResult(
-            award.task.order, award.task.view, award.view, award.ranks[0].keeper, Outcome.MISSED
+            award.task.order,
+            award.task.view,
+            award.view,
+            award.ranks[0].keeper,
+            AwardOutcome.MISSED,
         )
         if order is None:
             self._record(result)
@@ -143,7 +147,7 @@ class OrderStep:
 
     def _cursed(self, order: OpenOrder) -> bool:
         chains = (order.origin, order.destination)
-        return any(stopped(self.context, Action.SIGN, chain) for chain in chains)
+        return any(stopped(self.context, RestrictedAction.SIGN, chain) for chain in chains)
 
     def _hindered(self, award: OrderAward) -> bool:
         """Return whether consensus or the destination chain stalled during the window."""
@@ -161,11 +165,13 @@ class OrderStep:
         waiting = range(award.turn, len(award.ranks))
         at = next((at for at in waiting if word(award.ranks[at].payee) == payee), None)
         if at is None:
-            self._record(replace(result, outcome=Outcome.OUTSIDER))
+            self._record(replace(result, outcome=AwardOutcome.OUTSIDER))
             return
         keeper = award.ranks[at].keeper
         value = 0 if keeper == order.user else award.ranks[at].rebate  # it would pay itself
-        result = replace(result, outcome=Outcome.DELIVERED, keeper=keeper, rank=at, rebate=value)
+        result = replace(
+            result, outcome=AwardOutcome.DELIVERED, keeper=keeper, rank=at, rebate=value
+        )
         if not value:
             self._record(result)
             return
@@ -186,7 +192,7 @@ class OrderStep:
                 left.append(after)
             else:
                 self._defaulted(Charge(one.id, one.result.keeper, one.lock, one.user))
-                self._record(replace(one.result, outcome=Outcome.UNPAID))
+                self._record(replace(one.result, outcome=AwardOutcome.UNPAID))
         self.state = replace(self.state, rebates=tuple(left))
 
     def _record(self, result: OrderResult) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from keeper.contracts.leaves import TRANSFER
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import countable, stopped
@@ -64,7 +64,7 @@ class RebatePayer:
         return [
             one
             for one in self._balances.of(account, self.context.network.hub)
-            if one.rank < settlement and not stopped(self.context, Action.SIGN, one.chain)
+            if one.rank < settlement and not stopped(self.context, RestrictedAction.SIGN, one.chain)
         ]
 
     def _free(self, account: bytes) -> int | None:
@@ -94,7 +94,9 @@ class RebatePayer:
         if len(self.made) >= free_slots(context, "Transfer", MAX_PER_VIEW):
             return rebate
         free = self._free(account)
-        if free is None or any(stopped(context, Action.SIGN, chain) for chain in context.cut):
+        if free is None or any(
+            stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut
+        ):
             return replace(rebate, due=now + GRACE_S)  # this is not the keeper's fault
         sources = [one for one in self._sources(account) if paying_value(one) >= value]
         if free < value or not sources:

@@ -19,7 +19,7 @@ from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.records.positions import system_accounts
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import Bound, size_position
 from keeper.settings.network import SECONDS
@@ -176,7 +176,7 @@ def _markets(context: Context) -> frozenset[Market]:
             price = context.prices.get(market)
             if price is None or price.stale:
                 continue
-            if not stopped(context, Action.LIQUIDATE, spec.id, market):
+            if not stopped(context, RestrictedAction.LIQUIDATE, spec.id, market):
                 found.add((spec.id, venue, market))
     return frozenset(found)
 

@@ -24,7 +24,7 @@ from keeper.contracts.leaves import ATTESTATION
 from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import OpenOrder, fills, orders
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
@@ -62,7 +62,7 @@ def _due(context: Context) -> Iterator[Decision]:
     """Yield the attestation of every open order that has an outcome, in shuffled order."""
     delivered: dict[ChainId, Fills] = {}
     for spec in context.network.chains:
-        cursed = stopped(context, Action.SIGN, spec.id)
+        cursed = stopped(context, RestrictedAction.SIGN, spec.id)
         if spec.id in context.tables and spec.id in context.cut and not cursed:
             delivered[spec.id] = fills(spec, context.tables[spec.id])
     waiting = [

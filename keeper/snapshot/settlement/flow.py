@@ -28,8 +28,15 @@ from dataclasses import dataclass, field
 from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import FLOW_OUTCOME
-from keeper.contracts.records.escrow import LOCKED, FlowLeg, FlowTerms, Prepared, outcomes, prepared
-from keeper.margin.breaker import Action
+from keeper.contracts.records.escrow import (
+    LOCKED,
+    EscrowedLeg,
+    FlowLeg,
+    FlowTerms,
+    outcomes,
+    prepared,
+)
+from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
@@ -84,7 +91,7 @@ _CODEC = Codec[FlowState](FlowState)
 class Locked:
     """One flow's records: its pending legs, and the outcomes that chains have recorded."""
 
-    legs: dict[int, Prepared] = field(default_factory=dict)
+    legs: dict[int, EscrowedLeg] = field(default_factory=dict)
     settled: dict[ChainId, tuple[int, int]] = field(default_factory=dict)
 
     @property
@@ -104,7 +111,7 @@ class Locked:
         return tuple(leg.leg for leg in self.legs.values())
 
     @property
-    def missing(self) -> tuple[Prepared, ...]:
+    def missing(self) -> tuple[EscrowedLeg, ...]:
         """Known legs that are not locked."""
         return tuple(leg for leg in self.legs.values() if leg.stage != LOCKED)
 
@@ -167,7 +174,7 @@ def limited(context: Context, row: FlowRow, one: Locked, windows: Windows) -> Fl
     It waits while one of its chains is cursed, or while governance's limit is used up.
     """
     chains = {leg.chain for leg in one.agreed}
-    cursed = any(stopped(context, Action.SIGN, chain) for chain in chains)
+    cursed = any(stopped(context, RestrictedAction.SIGN, chain) for chain in chains)
     if row.outcome == ABORT or one.settled or (not cursed and take(context, windows, one.agreed)):
         return row
     stalled = context.now_ms > (one.terms.lock_by + STALL_S) * 1000

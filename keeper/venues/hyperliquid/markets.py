@@ -17,7 +17,7 @@ _PRICE_DIGITS, _PRICE_PLACES = 5, 6
 
 
 @dataclass(frozen=True, slots=True)
-class PerpMarket:
+class HyperliquidMarket:
     """One market; `asset` is its id in actions."""
 
     coin: str
@@ -40,7 +40,7 @@ class PerpMarket:
 class PerpMarkets:
     """The markets by coin, and the collateral token by dex. The first dex has the empty name."""
 
-    by_coin: Mapping[str, PerpMarket]
+    by_coin: Mapping[str, HyperliquidMarket]
     collateral: Mapping[str, int]
 
 
@@ -76,7 +76,7 @@ def markets_of(metas: Sequence[Any]) -> PerpMarkets:
             number = row.get("marginTableId", row["maxLeverage"])
             bounds = tables.get(number) or [(ZERO, number if number < 50 else row["maxLeverage"])]
             coin = row["name"]
-            markets[coin] = PerpMarket(
+            markets[coin] = HyperliquidMarket(
                 coin, first_asset + index, row["szDecimals"], tiers_of(bounds)
             )
             collateral[dex_of(coin)] = meta.get("collateralToken", USDC)

@@ -64,7 +64,7 @@ class MorphoContracts:
 
 
 @dataclass(slots=True)
-class Market:
+class TrackedMarket:
     """One market, with the latest responses about it."""
 
     params: MorphoMarketParams
@@ -95,7 +95,7 @@ class MarketTable:
     """All markets that have a position in the book."""
 
     def __init__(self, contracts: MorphoContracts, names: Names) -> None:
-        self.markets: dict[bytes, Market] = {}
+        self.markets: dict[bytes, TrackedMarket] = {}
         self.offsets: dict[bytes, int] = {}
         """Market → its first column in the position book."""
         self.dollars: dict[bytes, int] = {}
@@ -110,7 +110,7 @@ class MarketTable:
         """Return the first column of a position's market."""
         return self.offsets.setdefault(key[:-20], 2 * len(self.offsets))
 
-    def is_allowed(self, market: Market) -> bool:
+    def is_allowed(self, market: TrackedMarket) -> bool:
         """Return whether the allowlist admits a market."""
         restricted = self._contracts.markets or self._contracts.vaults
         return not restricted or market.params.id in self._allowed
@@ -136,7 +136,7 @@ class MarketTable:
         for (each, market_id), data in zip(wanted.items(), responses, strict=True):
             params = calls.market_of(market_id, data)
             if any(data):
-                self.markets.setdefault(each, Market(params, terms.get(each)))
+                self.markets.setdefault(each, TrackedMarket(params, terms.get(each)))
         self.invalid |= set(new) - self.markets.keys()
 
     async def read_prices(self, reader: BlockReader, extra: Sequence[Read] = ()) -> list[bytes]:
@@ -233,7 +233,7 @@ class MarketTable:
             self.dollars |= await usd_prices(reader.chain, where.oracle, where.dex, hubs, due, at)
             self._quote_due |= dict.fromkeys(due, now + QUOTE_S)
 
-    def _check(self, market: Market, now_s: int) -> None:
+    def _check(self, market: TrackedMarket, now_s: int) -> None:
         """Compute the market's state from its responses, or quarantine it."""
         loan = market.params.loan
         if len(market.price) < 32 or not any(market.price[:32]):
@@ -250,13 +250,13 @@ class MarketTable:
             elif not 0 < self.assets(market)[1].price <= MAX_PRICE:
                 market.problem = "its oracle's price is out of range, probably by a wrong scale"
 
-    def debt_usd(self, market: Market, amount: int) -> float:
+    def debt_usd(self, market: TrackedMarket, amount: int) -> float:
         """Return the dollars of an amount of the loan token."""
         loan = market.params.loan
         unit: int = 10 ** (self._names.decimals(loan) + 8)
         return amount * self.dollars.get(loan, 0) / unit
 
-    def assets(self, market: Market) -> tuple[Asset, Asset]:
+    def assets(self, market: TrackedMarket) -> tuple[Asset, Asset]:
         """Return the loan token, and the collateral at the price of the market's oracle."""
         params, names = market.params, self._names
         dollars, decimals = self.dollars[params.loan], names.decimals(params.loan)

@@ -23,7 +23,12 @@ from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
 from keeper.venues.morpho_blue import calls, events, pre_liquidation
 from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoPosition, Pool
-from keeper.venues.morpho_blue.markets import MAX_AMOUNT, Market, MarketTable, MorphoContracts
+from keeper.venues.morpho_blue.markets import (
+    MAX_AMOUNT,
+    MarketTable,
+    MorphoContracts,
+    TrackedMarket,
+)
 from keeper.venues.port import WATCH_PPM, Near, Whole, counted, named, seed_of
 from keeper.venues.position_book import PositionBook, UnitValue
 from keeper.venues.routes.port import Swap
@@ -42,7 +47,7 @@ class _Borrower:
     """One position. The collateral's name includes the market, because each has its own price."""
 
     key: bytes
-    market: Market
+    market: TrackedMarket
     pool: Pool
     position: MorphoPosition
     names: Pair

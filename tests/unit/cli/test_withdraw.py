@@ -5,7 +5,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.cli.wallet import withdraw
-from keeper.cli.wallet.holdings import ACCOUNTS, Holding, Token
+from keeper.cli.wallet.holdings import ACCOUNTS, AccountBalances, WalletToken
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of
 
@@ -14,8 +14,8 @@ from keeper.transactions.accounts import account_of
     ("token", "chains"), [("ETH", [8453]), ("pol", [137]), ("native", [8453, 137, 31501])]
 )
 def test_a_symbol_selects_the_gas_token_only_on_its_chains(token, chains):
-    weth = ((Token(bytes(20), "WETH", 18), 1),)
-    holdings = [Holding("guard", bytes(20), chain, 5, weth) for chain in (8453, 137, 31501)]
+    weth = ((WalletToken(bytes(20), "WETH", 18), 1),)
+    holdings = [AccountBalances("guard", bytes(20), chain, 5, weth) for chain in (8453, 137, 31501)]
     found = [(one.holding.chain, one.token) for one in withdraw.plan(holdings, token, "all")]
     assert found == [(chain, withdraw.NATIVE) for chain in chains]
 
@@ -28,7 +28,7 @@ def test_the_guards_own_address_is_named_as_the_cause(tmp_path, monkeypatch, opt
     guard = account_of(keys.load(tmp_path / "home/keys", "secret"), ACCOUNTS["guard"])
 
     def only_the_guard_has_funds(_, accounts, *__):
-        return [Holding(name, at, 8453, int(at == guard)) for name, at in accounts.items()]
+        return [AccountBalances(name, at, 8453, int(at == guard)) for name, at in accounts.items()]
 
     monkeypatch.setattr(withdraw, "read_holdings", only_the_guard_has_funds)
     done = CliRunner().invoke(app, ["wallet", "withdraw", "0x" + guard.hex(), *options], env=env)

@@ -6,7 +6,7 @@ import pytest
 from keeper.common.store import Store
 from keeper.guard import journal
 from keeper.guard.history import DAY_S, backoff, route_record, usage_of
-from keeper.guard.port import Phase, Progress
+from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 
@@ -18,7 +18,7 @@ def rescue(method, phase, age_s=1, name=b"id", **fields):
     made = Rescue(name, b"", method, 100, 0, "", NOW - age_s, 10, source="source", **fields)
     if phase in (Phase.DONE, Phase.FAILED):
         return made.ended(RescueState(phase.value), made.began_s, "cause"), {}
-    return made, {name: Progress(made, phase)} if phase else {}
+    return made, {name: RescueProgress(made, phase)} if phase else {}
 
 
 @pytest.mark.parametrize(

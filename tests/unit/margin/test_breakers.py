@@ -9,9 +9,9 @@ from keeper.margin.breaker import (
     EVERYWHERE,
     GRADES,
     HELD,
-    Action,
     Board,
     BreakerLevel,
+    RestrictedAction,
     TripRule,
     allowed,
     chain_scope,
@@ -94,7 +94,7 @@ def test_a_breaker_trips_and_stays_tripped(
     assert step(board, reading, now=1_900)[0].since == 1_000
     other = symbol("ELSEWHERE")
     if scope != EVERYWHERE:
-        assert allowed(board, Action.WITHDRAW, [other])[0] == BreakerLevel.CLOSED
+        assert allowed(board, RestrictedAction.WITHDRAW, [other])[0] == BreakerLevel.CLOSED
 
 
 NOT_TRIPS: list[Reading] = [
@@ -172,11 +172,11 @@ def test_every_new_shortfall_extends_the_withdrawal_gate() -> None:
 
 def test_liquidations_wait_for_the_grace_after_a_pause() -> None:
     board = step((), Paused(HERE), now=100)
-    assert allowed(board, Action.OPEN, [HERE])[0] == BreakerLevel.STOP
-    assert allowed(board, Action.REDUCE, [HERE])[0] == BreakerLevel.CLOSED
+    assert allowed(board, RestrictedAction.OPEN, [HERE])[0] == BreakerLevel.STOP
+    assert allowed(board, RestrictedAction.REDUCE, [HERE])[0] == BreakerLevel.CLOSED
     board = step(board, Unpaused(HERE), now=200)
-    assert allowed(board, Action.OPEN, [HERE])[0] == BreakerLevel.CLOSED
-    level, whys = allowed(board, Action.LIQUIDATE, [HERE])
+    assert allowed(board, RestrictedAction.OPEN, [HERE])[0] == BreakerLevel.CLOSED
+    level, whys = allowed(board, RestrictedAction.LIQUIDATE, [HERE])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
     assert step(board, Unpaused(HERE), now=300) == board  # a repeat does not extend it
@@ -191,8 +191,8 @@ def test_an_outflow_lapses_with_its_window() -> None:
     assert step((), state.reading(LIMITS)) == ()
     state = state.flow(-200_000_000_000, 2_000, LIMITS)
     board = step((), state.reading(LIMITS), now=2_000)
-    assert allowed(board, Action.WITHDRAW, [VAULT_USDC])[0] == BreakerLevel.STOP
-    assert allowed(board, Action.REDUCE, [VAULT_USDC])[0] == BreakerLevel.CLOSED
+    assert allowed(board, RestrictedAction.WITHDRAW, [VAULT_USDC])[0] == BreakerLevel.STOP
+    assert allowed(board, RestrictedAction.REDUCE, [VAULT_USDC])[0] == BreakerLevel.CLOSED
     assert step(board, now=4_599) == board
     assert step(board, now=4_600) == ()
     state = state.flow(-1, 4_600, LIMITS)
@@ -202,24 +202,24 @@ def test_an_outflow_lapses_with_its_window() -> None:
 
 def test_the_strictest_level_applies_and_every_reason_is_reported() -> None:
     board = step((), replace(GOOD, age_s=999), Paused(ETH), CascadeReading(2_000_000, 0, 1))
-    level, whys = allowed(board, Action.LIQUIDATE, [ETH])
+    level, whys = allowed(board, RestrictedAction.LIQUIDATE, [ETH])
     assert level == BreakerLevel.STOP
     assert len(whys) == 3
     curse = step(board, FinalityBroken(CHAIN, "x"))
-    assert allowed(curse, Action.REDUCE, [HERE])[0] == BreakerLevel.CURSED
-    assert allowed(curse, Action.SIGN, [HERE])[0] == BreakerLevel.CURSED
+    assert allowed(curse, RestrictedAction.REDUCE, [HERE])[0] == BreakerLevel.CURSED
+    assert allowed(curse, RestrictedAction.SIGN, [HERE])[0] == BreakerLevel.CURSED
 
 
 def test_changes_lists_only_the_levels_that_differ() -> None:
     none: Board = ()
     tripped = step(none, negative(1))
-    assert changes(none, tripped) == [(HERE, Action.WITHDRAW, BreakerLevel.STOP)]
-    assert changes(tripped, none) == [(HERE, Action.WITHDRAW, BreakerLevel.CLOSED)]
+    assert changes(none, tripped) == [(HERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP)]
+    assert changes(tripped, none) == [(HERE, RestrictedAction.WITHDRAW, BreakerLevel.CLOSED)]
     assert changes(tripped, tripped) == []
     both = step(tripped, AgeReading(CHAIN, 61))
     assert changes(tripped, both) == [
-        (HERE, Action.OPEN, BreakerLevel.STOP),
-        (HERE, Action.INCREASE, BreakerLevel.STOP),
+        (HERE, RestrictedAction.OPEN, BreakerLevel.STOP),
+        (HERE, RestrictedAction.INCREASE, BreakerLevel.STOP),
     ]
 
 
@@ -230,7 +230,7 @@ def test_the_board_does_not_depend_on_the_order_of_unrelated_readings() -> None:
 
 def test_only_a_curse_stops_reductions() -> None:
     for rule, grades in GRADES.items():
-        assert (Action.REDUCE in dict(grades)) == (rule is TripRule.CURSE)
+        assert (RestrictedAction.REDUCE in dict(grades)) == (rule is TripRule.CURSE)
 
 
 def test_every_rule_has_an_explanation() -> None:

@@ -12,8 +12,8 @@ from p2p.scoring import (
     REFUSAL_MAX_S,
     REFUSAL_S,
     Ignore,
+    PeerRateLimiter,
     PeerStanding,
-    RateLimiter,
     Reject,
     Scores,
 )
@@ -120,7 +120,7 @@ def test_the_score_table_is_bounded() -> None:
 
 
 def test_bucket_bursts_then_flows() -> None:
-    bucket = RateLimiter(rate=10.0, burst=5.0)
+    bucket = PeerRateLimiter(rate=10.0, burst=5.0)
     assert [bucket.take(0.0) for _ in range(6)] == [True] * 5 + [False]
     assert bucket.take(0.1)
     assert not bucket.take(0.1)

@@ -31,7 +31,7 @@ from keeper.transactions.ledger import (
 )
 from keeper.transactions.profit import COIN_LOGS, NATIVE, TRANSFER, Price, profit
 from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome, TaskState
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 
 CHAIN = ChainId(7)
 GWEI = 10**9
@@ -236,7 +236,7 @@ def test_receipts_move_a_task_forward() -> None:
     assert decided(task(), receipt=receipt()) == lifecycle.WriteDown(
         StateChange(INTENT.key, TaskState.MINED, receipt=receipt())
     )
-    assert decided(task(TaskState.MINED), receipt=receipt()) == lifecycle.Wait()
+    assert decided(task(TaskState.MINED), receipt=receipt()) == lifecycle.NoAction()
     assert decided(task(TaskState.MINED), receipt=receipt(), final=12) == lifecycle.WriteDown(
         StateChange(INTENT.key, TaskState.FINAL, receipt=receipt())
     )
@@ -259,9 +259,9 @@ def test_a_vanished_receipt_is_a_reorg() -> None:
 def test_unknown_is_not_failed() -> None:
     assert decided(task(), known=False) == lifecycle.Resend(FIRST)
     assert decided(task(TaskState.SIGNED), known=False) == lifecycle.Resend(FIRST)
-    assert decided(task()) == lifecycle.Wait()
-    assert decided(task(), nonce=6) == lifecycle.Wait(), "mined by whom is not known yet"
-    assert decided(task(), nonce=6, nonce_final=5) == lifecycle.Wait()
+    assert decided(task()) == lifecycle.NoAction()
+    assert decided(task(), nonce=6) == lifecycle.NoAction(), "mined by whom is not known yet"
+    assert decided(task(), nonce=6, nonce_final=5) == lifecycle.NoAction()
     assert decided(task(), nonce=6, nonce_final=6) == lifecycle.WriteDown(
         StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN)
     )
@@ -271,15 +271,15 @@ def test_the_head_of_the_line_is_outbid_when_it_is_stuck() -> None:
     action = decided(task(), head=13)
     assert isinstance(action, lifecycle.Replace)
     assert action.offer.tip * 100 >= FIRST.offer.tip * 113
-    assert decided(task(), head=13, block_ms=250) == lifecycle.Wait(), (
+    assert decided(task(), head=13, block_ms=250) == lifecycle.NoAction(), (
         "three blocks, and not a second"
     )
     assert isinstance(decided(task(), head=22, block_ms=250), lifecycle.Replace)
-    assert decided(task(), head=13, nonce=4) == lifecycle.Wait(), "another one blocks it"
+    assert decided(task(), head=13, nonce=4) == lifecycle.NoAction(), "another one blocks it"
     dear = Fees(Wei(30 * GWEI), Wei(GWEI))
     assert isinstance(decided(task(), head=13, nonce=4, market=dear), lifecycle.Replace)
     beyond = Fees(Wei(10**6 * GWEI), Wei(GWEI))
-    assert decided(task(), head=13, market=beyond) == lifecycle.Wait(), "the cap holds"
+    assert decided(task(), head=13, market=beyond) == lifecycle.NoAction(), "the cap holds"
     assert decided(task(), head=13, market=beyond, known=False) == lifecycle.Resend(FIRST)
     assert decided(task(), head=13, known=False) == lifecycle.Resend(FIRST), "nobody may have it"
     assert isinstance(decided(task(), head=13, known=False, accepted=True), lifecycle.Replace)
@@ -291,14 +291,14 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
     assert isinstance(action, lifecycle.Cancel)
     cancel = Attempt(b"\xc0" * 32, b"", action.offer, 21_000, 100, cancels=True)
     cancelled = task(attempts=(FIRST, cancel))
-    assert decided(cancelled, head=101) == lifecycle.Wait()
+    assert decided(cancelled, head=101) == lifecycle.NoAction()
     outbid = decided(cancelled, head=103)
     assert isinstance(outbid, lifecycle.Cancel)
     while isinstance(outbid, lifecycle.Cancel):
         assert outbid.offer.max_fee <= INTENT.fee_cap // cancel.gas
         newest = replace(cancel, offer=outbid.offer)
         outbid = decided(task(attempts=(FIRST, newest)), head=103)
-    assert outbid == lifecycle.Wait(), "outbidding oneself ends"
+    assert outbid == lifecycle.NoAction(), "outbidding oneself ends"
     dear = Fees(Wei(10**6 * GWEI), Wei(GWEI))
     assert isinstance(decided(cancelled, head=103, market=dear), lifecycle.Cancel), (
         "the market is paid"
@@ -308,7 +308,7 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
         StateChange(INTENT.key, TaskState.MINED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     mined = task(TaskState.MINED, (FIRST, cancel))
-    assert decided(mined, receipt=done) == lifecycle.Wait()
+    assert decided(mined, receipt=done) == lifecycle.NoAction()
     assert decided(mined, receipt=done, final=101) == lifecycle.WriteDown(
         StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.PAST_DEADLINE, "cancelled", done)
     )
@@ -321,7 +321,7 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
 def test_a_deadline_is_a_time_or_what_the_first_release_wrote() -> None:
     """One number means the same on blocks of 0.25 and 12 seconds; old ledgers hold heights."""
     late = replace(task(), intent=replace(INTENT, deadline=1_800_000_000))
-    assert decided(late, time=1_799_999_999) == lifecycle.Wait()
+    assert decided(late, time=1_799_999_999) == lifecycle.NoAction()
     assert isinstance(decided(late, head=0, time=1_800_000_000), lifecycle.Cancel)
     assert isinstance(decided(task(), head=100, time=0), lifecycle.Cancel)
 
@@ -489,7 +489,7 @@ def test_profit_comes_from_receipts() -> None:
 def test_a_transaction_is_signed_as_others_sign_it(
     chain: int, nonce: int, data: bytes, value: int, secret: bytes
 ) -> None:
-    envelope = Envelope(ChainId(chain), nonce, SENDER, data, value, 90_000, FIRST.offer)
+    envelope = UnsignedTransaction(ChainId(chain), nonce, SENDER, data, value, 90_000, FIRST.offer)
     account = Account.from_key(secret)
     expected = account.sign_transaction(
         {

@@ -9,13 +9,15 @@ from keeper.common.units import ChainId, Wei
 from keeper.settings.keys import address_of
 from keeper.transactions import web3signer
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.signer import Envelope, Signer
+from keeper.transactions.signer import Signer, UnsignedTransaction
 from keeper.transactions.web3signer import NotSigned, RemoteSigner
 from tests.support.web3signer import Web3Signer
 
 SECRET, OTHER = b"\x07" * 32, b"\x08" * 32
 ME = address_of(SECRET)
-ENVELOPE = Envelope(ChainId(31501), 3, b"\x11" * 20, b"\xab", 5, 90_000, FeeOffer(Wei(1), Wei(9)))
+ENVELOPE = UnsignedTransaction(
+    ChainId(31501), 3, b"\x11" * 20, b"\xab", 5, 90_000, FeeOffer(Wei(1), Wei(9))
+)
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import numpy as np
 
 from keeper.chain.port import BlockRef
 from keeper.venues.candidates import ACTIVE_S, MAX_CANDIDATES, REVIEW_S, CandidateSelector
-from keeper.venues.position_book import PositionBook, Scores, UnitValue
+from keeper.venues.position_book import HealthScores, PositionBook, UnitValue
 
 VALUES = {0: UnitValue(2e-15, 0.8, 0.05), 1: UnitValue(1e-6), 2: UnitValue(3e-4, 0.7, 0.1)}
 
@@ -57,7 +57,7 @@ def test_unsellable_giants_hide_no_paying_position_and_stop_costing_reads():
     selector, count = CandidateSelector(), 200
     health, profit = np.full(count + 1, 0.5), np.full(count + 1, 1e9)
     health[count], profit[count] = 1.01, 100.0
-    scores, seen = Scores(health, profit), set()
+    scores, seen = HealthScores(health, profit), set()
     for now in range(8):
         seen |= set(selector.select(scores, 1.0, now).rows)
     assert seen == set(range(count)), "every position gets its turn"
@@ -73,6 +73,6 @@ def test_unsellable_giants_hide_no_paying_position_and_stop_costing_reads():
 
 
 def test_bad_debt_and_dust_are_counted_and_never_read():
-    scores = Scores(np.array([0.0, 0.9, 0.9, np.nan]), np.array([0.0, 0.5, 50.0, 1e6]))
+    scores = HealthScores(np.array([0.0, 0.9, 0.9, np.nan]), np.array([0.0, 0.5, 50.0, 1e6]))
     selection = CandidateSelector().select(scores, 1.0, 0)
     assert (selection.rows, selection.dust) == ([2], 2)

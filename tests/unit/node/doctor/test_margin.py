@@ -18,7 +18,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.releases import sample_code
-from keeper.margin.breaker import Action
+from keeper.margin.breaker import RestrictedAction
 from keeper.node.doctor import chains, machine
 from keeper.node.doctor import home as homes
 from keeper.node.doctor.chains import Sample
@@ -74,8 +74,8 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("agreement", BAD, lambda: together(9, 9, hashes=["0xaa", "0xbb"])),
     ("contracts", FINE, lambda: chains.contracts(A, {"Vault": 9})),
     ("contracts", BAD, lambda: chains.contracts(A, {"Vault": 9, "Perps": 0})),
-    ("breaker", FINE, lambda: chains.breakers(A, {Action.OPEN: 0}, paused=False)),
-    ("breaker", ODD, lambda: chains.breakers(A, {Action.OPEN: 2}, paused=False)),
+    ("breaker", FINE, lambda: chains.breakers(A, {RestrictedAction.OPEN: 0}, paused=False)),
+    ("breaker", ODD, lambda: chains.breakers(A, {RestrictedAction.OPEN: 2}, paused=False)),
     ("breaker", ODD, lambda: chains.breakers(A, {}, paused=True)),
     ("gas", FINE, lambda: gas(100_000_000)),
     ("gas", ODD, lambda: gas(99_999_999)),

@@ -2,14 +2,14 @@
 
 import pytest
 
-from keeper.policy_runtime.venue.borrower_file import Origin, lines_of, parse
+from keeper.policy_runtime.venue.borrower_file import ListSource, lines_of, parse
 
 A, B, MARKET = b"\xab" * 20, b"\xcd" * 20, b"\xef" * 32
 
 
 @pytest.mark.parametrize(("keys", "with_markets"), [([A, B], False), ([MARKET + A, B + A], True)])
 def test_an_exported_list_reads_back(keys, with_markets):
-    origin = Origin(8453, B, 12)
+    origin = ListSource(8453, B, 12)
     assert parse("".join(lines_of(keys, origin)), with_markets=with_markets) == (keys, origin)
 
 

@@ -9,7 +9,7 @@ import trio.testing
 
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
-from keeper.margin.breaker import Action, BreakerLevel
+from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.node.duties.false_heads import HeadWatch
 from keeper.snapshot.competition.false_heads import FalseHead, contradicted
 from keeper.transactions.request import Status
@@ -156,9 +156,9 @@ def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> 
     for member in world.addresses:
         world.bond(member)
     if cursed:  # and lifted again before anyone accuses
-        graded(world.chains[B], bytes(32), Action.SIGN, BreakerLevel.CURSED, 1, 0)
+        graded(world.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
         world.view()
-        graded(world.chains[B], bytes(32), Action.SIGN, BreakerLevel.CLOSED, 1, 0)
+        graded(world.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CLOSED, 1, 0)
     for member in world.addresses[:signers]:
         confirm(world, HEAD, member)
     assert len(penalties(world)) == charged

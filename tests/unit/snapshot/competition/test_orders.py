@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.abi import word
 from keeper.snapshot.competition.bids import PAYEE
-from keeper.snapshot.competition.order_state import NO_ORDERS, Outcome, describe
+from keeper.snapshot.competition.order_state import NO_ORDERS, AwardOutcome, describe
 from keeper.snapshot.competition.orders import MAX_TASKS
 from keeper.snapshot.competition.rebates import GRACE_S
 from keeper.snapshot.competition.state import AwardState
@@ -84,7 +84,7 @@ def test_a_fill_by_an_outsider_ends_the_award_without_rebate_or_penalty(world):
     world.fill(order, OUTSIDER)
     world.pass_window()
     assert world.sealed == []
-    assert [one.outcome for one in world.orders.results] == [Outcome.OUTSIDER]
+    assert [one.outcome for one in world.orders.results] == [AwardOutcome.OUTSIDER]
     assert (world.orders.locks(), world.competition.missed) == ({}, ())
 
 
@@ -128,7 +128,7 @@ def test_a_shill_raises_the_rebate_only_to_the_winners_bid_or_must_deliver(world
 def test_a_keeper_owes_no_rebate_to_its_own_account(world):
     world.fill(world.awarded(BIDS, user=K0), payee(K0))
     settle(world)  # the vault would reject a transfer from an account to itself
-    assert (world.sealed, world.orders.results[-1].outcome) == ([], Outcome.DELIVERED)
+    assert (world.sealed, world.orders.results[-1].outcome) == ([], AwardOutcome.DELIVERED)
 
 
 @pytest.mark.parametrize(
@@ -200,7 +200,7 @@ def test_a_keeper_that_empties_its_account_pays_the_user_from_its_bond(world):
     _, keeper, amount, beneficiary, *_ = fields(penalty)
     assert (keeper, beneficiary) == (K0, USER)
     assert amount // 2 >= 5 * USD * PER_UNIT
-    assert world.orders.results[-1].outcome is Outcome.UNPAID
+    assert world.orders.results[-1].outcome is AwardOutcome.UNPAID
 
 
 def test_a_rebate_cannot_take_collateral_that_a_credit_needs(world):
