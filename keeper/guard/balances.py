@@ -22,7 +22,7 @@ FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
 TIMEOUT_S = 20
 WEI_PRICE_PER_MICRO_USD = 10**20
 """Wei times a price in 10**-8 USD, per µUSD."""
-DEFAULT_COIN_PRICE = 3_000 * 10**8
+DEFAULT_NATIVE_PRICE = 3_000 * 10**8
 """The price of a native token while no market reports one."""
 APPROVAL_USED = 129_000
 """The gas of an approval as measured under Amsterdam. Its receipt is not read."""
@@ -165,4 +165,4 @@ class Balances:
     def coin_price(self, chain: ChainId) -> int:
         """Return the native token's price. An unknown one counts as the highest known price."""
         prices = self.coin_prices
-        return prices.get(chain) or max(prices.values(), default=0) or DEFAULT_COIN_PRICE
+        return prices.get(chain) or max(prices.values(), default=0) or DEFAULT_NATIVE_PRICE

@@ -42,11 +42,11 @@ async def test_a_fault_brings_one_message_and_its_end_another(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(messenger.run)
         shop.look()
-        shop.troubles[A] = "no new block for 12 s"
+        shop.active_alerts[A] = "no new block for 12 s"
         looks(15)
         first = await next_message()
         looks(60)
-        shop.troubles.clear()
+        shop.active_alerts.clear()
         looks(25)
         second = await next_message()
         looks(60)

@@ -128,7 +128,7 @@ async def test_a_fault_fires_its_alert_and_every_panel_is_answered(tmp_path: Pat
     shop = Shop(tmp_path)
     routes = StatusRoutes("live", shop.metrics, lambda: Health(()), ()).routes()
     server = Server("127.0.0.1", free_port(), routes)
-    shop.troubles[A] = "no new block for 12 s"
+    shop.active_alerts[A] = "no new block for 12 s"
     for _ in range(4):
         shop.look()
     async with trio.open_nursery() as nursery:

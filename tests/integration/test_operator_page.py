@@ -97,7 +97,9 @@ async def test_a_newcomer_finds_every_answer(shop: Shop, tmp_path: Path) -> None
             assert not any(secret in told for secret in ("word", "SECRET", "key=1"))
 
     def fall_silent() -> None:
-        shop.troubles[A] = "no new block for 12 s; at https://me:word@rpc.example/v2/SECRET?key=1"
+        shop.active_alerts[A] = (
+            "no new block for 12 s; at https://me:word@rpc.example/v2/SECRET?key=1"
+        )
         shop.look()
 
     async with served(shop.overview) as url:

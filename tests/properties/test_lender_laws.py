@@ -12,7 +12,7 @@ import pytest
 
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import Table
-from keeper.contracts.records.house import PoolRequest, wishes
+from keeper.contracts.records.house import PoolRequest, pool_requests
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.lenders import Lenders
 from tests.support.clearing_model import (
@@ -118,7 +118,8 @@ def test_control_serving_requests_before_finality_rewards_the_informed_provider(
     def at_once(_: Lenders, spec: ChainSpec, __: Table, answered: int) -> list[PoolRequest]:
         table = chains[-1].table
         return sorted(
-            (one for one in wishes(spec, table) if one.at >= answered), key=lambda one: one.at
+            (one for one in pool_requests(spec, table) if one.at >= answered),
+            key=lambda one: one.at,
         )
 
     monkeypatch.setattr(Late, "head", noted)

@@ -547,7 +547,7 @@ class World:
     async def _look(self) -> None:
         while True:
             self.dashboard.look(now())
-            self.changes += self.alerts.step(now(), self.dashboard.troubles(now()))
+            self.changes += self.alerts.step(now(), self.dashboard.active_alerts(now()))
             await trio.sleep(LOOK_S)
 
     @property
@@ -558,9 +558,9 @@ class World:
         """Return the alerts that the owner was sent and that are not resolved: text by key."""
         found = {}
         for change in self.changes:
-            found[change.trouble.key] = change.trouble.why
+            found[change.alert.key] = change.alert.why
             if isinstance(change, AlertResolved):
-                del found[change.trouble.key]
+                del found[change.alert.key]
         return found
 
     async def _produce(self) -> None:

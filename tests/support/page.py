@@ -63,8 +63,8 @@ NOW = 1_000.0
 class Watched:
     """A stand-in for a node's state of one chain."""
 
-    def __init__(self, at: ChainId, troubles: dict[ChainId, str]) -> None:
-        self._at, self._troubles = at, troubles
+    def __init__(self, at: ChainId, active_alerts: dict[ChainId, str]) -> None:
+        self._at, self._troubles = at, active_alerts
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
 
     @property
@@ -85,7 +85,7 @@ class Shop:
         self.now, self.metrics = NOW, Metrics()
         self.ill = b""
         """The account that this keeper liquidated."""
-        self.troubles: dict[ChainId, str] = {}
+        self.active_alerts: dict[ChainId, str] = {}
         members = tuple(Member(who, b"peer" + who) for who in KEEPERS)
         self.committee = Committee(NETWORK.id, 1, members, b"\0" * 32)
         self.log = StoreLog(self.store)
@@ -123,7 +123,7 @@ class Shop:
                 p2p=SimpleNamespace(peers=lambda: self.peers),
                 recorder=SimpleNamespace(heard=None),
                 executor=SimpleNamespace(unsigned=dict),
-                watchers={chain: Watched(chain, self.troubles) for chain in (A, B)},
+                watchers={chain: Watched(chain, self.active_alerts) for chain in (A, B)},
             ),
         )
         self.epochs = cast(

@@ -168,7 +168,7 @@ class GuardDashboard:
         now = health(status.planned.state.health_ppm)
         return f"The health factor is now {now}. {sentence(_limit_text(status))}"
 
-    def troubles(self, now: float) -> Iterator[Alert]:
+    def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the alerts of accounts that are not protected, and of the guard's own account."""
         guard, address = self._guard, self._guard.venues.funding_address
         yield from self._alerts.step(now, guard.statuses(), address, live=guard.live)

@@ -102,10 +102,10 @@ class NetworkDashboard:
         if self._epochs.work is not None:
             self._view_samples.append((now, self._epochs.work.state.view))
 
-    def troubles(self, now: float) -> Iterator[Alert]:
+    def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
-        yield from self._faults.troubles(now)
-        yield from self._gas_balances.troubles()
+        yield from self._faults.active_alerts(now)
+        yield from self._gas_balances.active_alerts()
 
     def _marks(self) -> Marks | None:
         work = self._epochs.work

@@ -60,7 +60,7 @@ class PageSource(Protocol):
         """Update time-dependent state. Called at every poll, before the other methods."""
         ...
 
-    def troubles(self, now: float) -> Iterable[Alert]:
+    def active_alerts(self, now: float) -> Iterable[Alert]:
         """Return the current alerts."""
         ...
 
@@ -125,13 +125,13 @@ class Overview:
         alerts: list[Alert] = []
         for source in self._sources:
             source.look(now)
-            alerts += source.troubles(now)
+            alerts += source.active_alerts(now)
         changes = self._tracker.step(now, alerts)
         for change in changes:
             self._write(change)
         if changes:
-            began = [change.trouble for change in changes if isinstance(change, AlertRaised)]
-            over = [change.trouble for change in changes if isinstance(change, AlertResolved)]
+            began = [change.alert for change in changes if isinstance(change, AlertRaised)]
+            over = [change.alert for change in changes if isinstance(change, AlertResolved)]
             self._event_log.keep_told(began, over)
         for (
             change
@@ -144,7 +144,7 @@ class Overview:
 
     def _write(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
-        alert, at_ms = change.trouble, int(self._clock() * 1000)
+        alert, at_ms = change.alert, int(self._clock() * 1000)
         over = isinstance(change, AlertResolved)
         state = Urgency.INFO if over or alert.kind == "starting" else alert.means.state
         text = alert.means.over if over else alert.means.title.removesuffix(".")
@@ -158,11 +158,11 @@ class Overview:
 
     def _publish(self, change: AlertRaised | AlertResolved) -> None:
         """Export an alert change to Prometheus, and send a notification."""
-        labels = change.trouble.kind, change.trouble.about
+        labels = change.alert.kind, change.alert.about
         if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
-            if change.trouble.means.state in GRAVE:
-                log.warning("alert", kind=labels[0], about=labels[1], why=change.trouble.why)
+            if change.alert.means.state in GRAVE:
+                log.warning("alert", kind=labels[0], about=labels[1], why=change.alert.why)
         else:
             self._gauge.remove(*labels)
         if self._notifier is not None:

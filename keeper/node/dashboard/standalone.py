@@ -75,7 +75,7 @@ class StandaloneDashboard:
             return []
         return [
             f"{alert.why}; `keeper wallet balances` shows how much to send"
-            for alert in self._gas_balances.troubles()
+            for alert in self._gas_balances.active_alerts()
             if alert.kind == "gas"
         ]
 
@@ -124,7 +124,7 @@ class StandaloneDashboard:
         """Remember the time of the first poll."""
         self._began = min(self._began, now)
 
-    def troubles(self, now: float) -> Iterator[Alert]:
+    def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
         yield from machine(self._config.home)
         for chain in self._chains:
@@ -138,7 +138,7 @@ class StandaloneDashboard:
             elif reported.get("warnings"):
                 step = Remedy("Check the endpoints:", "keeper doctor")
                 yield Alert("endpoint", str(chain), "; ".join(reported["warnings"])[:300], (step,))
-        yield from self._gas_balances.troubles()
+        yield from self._gas_balances.active_alerts()
         yield from unworked(self._venue_statuses())
 
     def parts(self, now: float) -> dict[str, dict[str, Any]]:

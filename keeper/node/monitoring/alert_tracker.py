@@ -24,19 +24,19 @@ MAX_REMEDIES = 3
 class AlertRaised:
     """An alert has lasted for its settle time and should be announced."""
 
-    trouble: Alert
+    alert: Alert
 
 
 @dataclass(frozen=True, slots=True)
 class AlertResolved:
     """An announced alert has ended."""
 
-    trouble: Alert
+    alert: Alert
 
 
 @dataclass(slots=True)
 class _TrackedAlert:
-    trouble: Alert
+    alert: Alert
     first: float
     last: float
     told: bool = False
@@ -53,40 +53,40 @@ class AlertTracker:
     """
 
     def __init__(self, told: Iterable[Alert] = (), now: float = 0.0) -> None:
-        self._held = {trouble.key: _TrackedAlert(trouble, now, now, told=True) for trouble in told}
+        self._held = {alert.key: _TrackedAlert(alert, now, now, told=True) for alert in told}
 
     def step(self, now: float, alerts: Iterable[Alert]) -> tuple[AlertRaised | AlertResolved, ...]:
         """Take the current alerts, and return those that were raised or resolved."""
-        seen = {trouble.key: trouble for trouble in alerts}
+        seen = {alert.key: alert for alert in alerts}
         changes: list[AlertRaised | AlertResolved] = []
-        for key, trouble in seen.items():
+        for key, alert in seen.items():
             held = self._held.get(key)
             if held is None:
-                held = self._held[key] = _TrackedAlert(trouble, now, now)
+                held = self._held[key] = _TrackedAlert(alert, now, now)
             elif held.away:
-                held.calm_s = min(held.calm_s * 2, trouble.means.quiet_s)
+                held.calm_s = min(held.calm_s * 2, alert.means.quiet_s)
                 if not held.told:
                     held.first = now
-            held.trouble, held.last, held.away = trouble, now, False
-            if not held.told and now - held.first >= trouble.means.settle_s:
+            held.alert, held.last, held.away = alert, now, False
+            if not held.told and now - held.first >= alert.means.settle_s:
                 held.told = True
-                changes.append(AlertRaised(trouble))
+                changes.append(AlertRaised(alert))
         for key in self._held.keys() - seen.keys():
             held = self._held[key]
             held.away = True
             if held.told and now - held.last >= held.calm_s:
                 held.told = False
-                changes.append(AlertResolved(held.trouble))
-            elif now - held.last >= held.trouble.means.quiet_s:
+                changes.append(AlertResolved(held.alert))
+            elif now - held.last >= held.alert.means.quiet_s:
                 del self._held[key]  # a later occurrence counts as a new alert
         return tuple(changes)
 
     def standing(self, now: float) -> list[Alert]:
         """Return the active and just-ended alerts, most urgent first."""
         recent = [
-            alarm.trouble
+            alarm.alert
             for alarm in self._held.values()
-            if not alarm.away or (alarm.trouble.means.state in GRAVE and now - alarm.last < CALM_S)
+            if not alarm.away or (alarm.alert.means.state in GRAVE and now - alarm.last < CALM_S)
         ]
         return sorted(recent, key=lambda one: (WORST.index(one.means.state), one.key))
 
@@ -109,7 +109,7 @@ def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) ->
         fine: the sentence to show if there are none.
         advice: a recommendation to show in that case.
     """
-    grave = [trouble for trouble in standing if trouble.means.state is not Urgency.INFO]
+    grave = [alert for alert in standing if alert.means.state is not Urgency.INFO]
     if not grave:
         return AlertVerdict(
             Urgency.FINE, "Your keeper works.", fine, (advice or Remedy("There is nothing to do."),)
@@ -118,6 +118,6 @@ def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) ->
     why = sentence(worst.why)
     if len(grave) > 1:
         why += f" {count(len(grave) - 1, 'more thing needs', 'more things need')} a look."
-    steps = dict.fromkeys(step for trouble in grave for step in trouble.todo)
+    steps = dict.fromkeys(step for alert in grave for step in alert.todo)
     todo = tuple(steps)[:MAX_REMEDIES] or (Remedy("There is nothing to do: it passes by itself."),)
     return AlertVerdict(worst.means.state, worst.means.title, why, todo)

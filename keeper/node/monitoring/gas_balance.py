@@ -114,7 +114,7 @@ class GasBalanceMonitor:
             for (name, address), wei in zip(self._senders.items(), reading.balances, strict=True)
         }
 
-    def troubles(self) -> list[Alert]:
+    def active_alerts(self) -> list[Alert]:
         """Return alerts for accounts that cannot sign or are low on gas, and for a slow clock."""
         step = Remedy("Check the signer:", "keeper doctor")
         found = [

@@ -113,7 +113,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         if time.perf_counter() >= self._reported_at + EVERY_S:
             self._report(time.perf_counter())
 
-    def troubles(self, now: float) -> Iterator[Alert]:
+    def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield an alert if the event loop is blocked too much."""
         del now
         if self.why:

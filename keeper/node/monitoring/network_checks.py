@@ -64,7 +64,7 @@ class NetworkFaults:
         self._no_quorum_at = -CATCH_UP_S
         """The last time at which too few members were reachable."""
 
-    def troubles(self, now: float) -> Iterator[Alert]:
+    def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
         yield from machine(self._parts.home)
         for chain in self._parts.watchers:

@@ -39,7 +39,7 @@ def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
         name: the keeper's name, for operators who run several.
         change: the raised or resolved alert.
     """
-    alert = change.trouble
+    alert = change.alert
     if isinstance(change, AlertResolved):
         return f"{name}: {alert.means.over}", "There is nothing to do."
     steps = [f"{step.text} {step.command}".rstrip() for step in alert.todo]
@@ -70,7 +70,7 @@ class Notifier:
 
     def tell(self, name: str, change: AlertRaised | AlertResolved) -> None:
         """Queue a message about a change that is urgent enough."""
-        state = change.trouble.means.state
+        state = change.alert.means.state
         level = "success" if isinstance(change, AlertResolved) else LEVELS.get(state, "info")
         self.announce(*text_of(name, change), state, level)
 

@@ -33,7 +33,7 @@ class StorageOutage:
         self._home, self._file, self._name = config.home, config.store_file, name
         self._messenger = Notifier(config.notify, Metrics())
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
-        self._trouble = Alert("unwritten", "", error.what, steps)
+        self._alert = Alert("unwritten", "", error.what, steps)
         self._watch = AlertTracker(self._told(), trio.current_time())
         self._new: list[Alert] = []
 
@@ -51,10 +51,10 @@ class StorageOutage:
 
     def look(self) -> None:
         """Announce the alert once it has lasted for its settle time."""
-        full = [trouble for trouble in machine(self._home) if trouble.kind == "disk"]
-        for change in self._watch.step(trio.current_time(), full or [self._trouble]):
+        full = [alert for alert in machine(self._home) if alert.kind == "disk"]
+        for change in self._watch.step(trio.current_time(), full or [self._alert]):
             if isinstance(change, AlertRaised):
-                self._new.append(change.trouble)
+                self._new.append(change.alert)
                 self._messenger.tell(self._name, change)
 
     def keep(self, store: Store) -> None:

@@ -23,9 +23,9 @@ from keeper.policy_runtime.venue.execution import (
     ActStore,
     StartedAct,
     UnsoldCollateral,
-    coin_price_of,
     execute,
     fee_cap_of,
+    native_price_of,
 )
 from keeper.policy_runtime.venue.limits import judged, most_profit
 from keeper.policy_runtime.venue.scoreboard import Scoreboard
@@ -139,7 +139,7 @@ class ActDispatcher:
             if not self._is_new(act, task.account) or not (uses_loan or can_spend):
                 continue
             self._decided(task.account, view.view, act.profit)
-            cap = fee_cap_of(most_profit(view, act), coin_price_of(self._venue))
+            cap = fee_cap_of(most_profit(view, act), native_price_of(self._venue))
             begun = StartedAct(act, view.view, cap, head.timestamp)
             self._running[act.task] = _Running(task.account, trio.current_time())
             if uses_loan:

@@ -262,7 +262,7 @@ class _Work:
             return replace(
                 result, predicted=0, failure=failure, doubt="" if self._live else failure
             )
-        cost = (whole.used(ran.gas) * urgent_price(fees) + fees.data) * coin_price_of(self.venue)
+        cost = (whole.used(ran.gas) * urgent_price(fees) + fees.data) * native_price_of(self.venue)
         return replace(result, predicted=whole.gained(ran.output) - cost // MICRO_PER_WEI)
 
     async def in_steps(self, plan: Plan) -> ActResult:
@@ -394,6 +394,6 @@ def checked(work: Callable[[], T]) -> T:
         raise ValueError(f"{type(error).__name__} {error}") from error
 
 
-def coin_price_of(venue: Venue) -> int:
+def native_price_of(venue: Venue) -> int:
     """Return the price of the venue's native token in 10**-8 USD, as of its last view."""
     return venue.coins[venue.chain.id, NATIVE].price_e8

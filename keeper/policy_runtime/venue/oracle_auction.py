@@ -24,8 +24,8 @@ from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.venue.execution import (
     MICRO_PER_WEI,
     StartedAct,
-    coin_price_of,
     fee_cap_of,
+    native_price_of,
     whole_of,
 )
 from keeper.policy_runtime.venue.limits import judged, most_profit
@@ -173,7 +173,7 @@ class OracleAuctionBidder:
             return
         act = max(sound, key=lambda one: one.profit)
         worth = min(act.profit, most_profit(view, act)) * self._auction.share_ppm // PPM
-        tip = fee_cap_of(worth, coin_price_of(ahead))
+        tip = fee_cap_of(worth, native_price_of(ahead))
         if tip <= 0:
             return
         steps = StartedAct(act, view.view, tip).plan().steps
@@ -239,7 +239,7 @@ class OracleAuctionBidder:
         earned = profit([receipt], sender, self._venue.coins).usd_e6
         if receipt.succeeded:
             self._venue.note_gas(receipt.gas_used)  # a bid cannot be simulated before its price
-            earned -= ceil_div(bid.tip * coin_price_of(self._venue), MICRO_PER_WEI)
+            earned -= ceil_div(bid.tip * native_price_of(self._venue), MICRO_PER_WEI)
         status = "won" if receipt.succeeded else "reverted"
         self.ended[status] += 1
         self.realised += earned

@@ -47,7 +47,7 @@ class PerpVenue:
     def __init__(
         self, chain: Chain, market: perp_v2.PerpMarket, keeper: bytes, coin_feed: bytes
     ) -> None:
-        self.chain, self._market, self._coin_feed = chain, market, coin_feed
+        self.chain, self._market, self._native_feed = chain, market, coin_feed
         self._keeper = keeper
         self._held: dict[bytes, int] = {}
         self._tasks = OpenTasks(market.clearing + market.base)
@@ -85,7 +85,7 @@ class PerpVenue:
         """Return traders of the market below a health of 1.2, with their tasks."""
         at, market = head.ref, self._market
         reads = [
-            perp_v2.feed_read(self._coin_feed),
+            perp_v2.feed_read(self._native_feed),
             perp_v2.mark_read(market),
             *perp_v2.terms_reads(market),
         ]

@@ -48,7 +48,7 @@ WAVE_MS, PIECE_MS = 2 * HOUR_MS, 20_000
 """The typical duration of a wave of inflow or outflow, and the interval of its transfers."""
 MAX_FLOW = 60_000 * USD
 """The maximum value that a wave moves in an hour: six times the band."""
-GAS_UNITS, GAS_WEI, COIN_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
+GAS_UNITS, GAS_WEI, START_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
 ORDER_FEE = 20_000
 BUSY = 20
 """How many times the usual latency and gas a congested chain has."""
@@ -179,7 +179,7 @@ class HedgingSimulator:
             depth=(),
             prices=tuple(self._prices[price.market] for price in self._start.prices),
             gas=tuple(
-                Gas(place.chain, GAS_WEI * place.times(self._now), COIN_PRICE)
+                Gas(place.chain, GAS_WEI * place.times(self._now), START_PRICE)
                 for place in self.places
             ),
             inventory=tuple(Holding(CHAIN, coin, Wide(self._held[coin])) for coin in self._coins),
@@ -231,7 +231,7 @@ class HedgingSimulator:
             return
         times = place.times(self._now)
         place.orders.append((self._now + place.latency_ms * times, coin, size))
-        gas = ceil_div(GAS_UNITS * GAS_WEI * times * COIN_PRICE, WEI_PRICE)
+        gas = ceil_div(GAS_UNITS * GAS_WEI * times * START_PRICE, WEI_PRICE)
         self._book(act, coin, worth, ceil_div(worth * place.fee_ppm, PPM) + ORDER_FEE, gas)
 
     def _book(self, act: Act, coin: bytes, worth: int, fee: int, gas: int) -> None:

@@ -34,7 +34,7 @@ class Chain:
 async def looked(purse: GasBalanceMonitor) -> list[tuple[str, str]]:
     with trio.move_on_after(1):
         await purse.run()
-    return [(one.kind, one.why) for one in purse.troubles()]
+    return [(one.kind, one.why) for one in purse.active_alerts()]
 
 
 async def test_a_slow_clock_is_reported_in_every_mode(autojump_clock: object) -> None:
@@ -71,5 +71,5 @@ async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_
             await trio.sleep(3_601)
             chain.wei = wei
             await trio.sleep(16)
-            assert [alert.kind for alert in monitor.troubles()] == alerts
+            assert [alert.kind for alert in monitor.active_alerts()] == alerts
         nursery.cancel_scope.cancel()

@@ -42,14 +42,14 @@ async def test_long_steps_are_counted_by_cause_and_reported(
                 nursery.start_soon(takes, seconds, worked)
         assert (count(loop_lag.WORK), count(loop_lag.MACHINE)) == (2, 1)
         assert not logs
-        assert not list(loop.troubles(0.0))
+        assert not list(loop.active_alerts(0.0))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(takes, loop_lag.EVERY_S, 1.0)
     assert [(one["event"], one["task"]) for one in logs] == [("loop_held", "takes (machine)")]
-    (alert,) = loop.troubles(0.0)
+    (alert,) = loop.active_alerts(0.0)
     assert alert.kind == "slow"
     assert "other programs" in alert.why
     clock.now += loop_lag.EVERY_S
     loop.look(0.0)
-    assert not list(loop.troubles(0.0)), "a quiet minute ends it"
+    assert not list(loop.active_alerts(0.0)), "a quiet minute ends it"
     assert len(logs) == 1

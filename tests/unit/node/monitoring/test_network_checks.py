@@ -15,7 +15,7 @@ from tests.support.page import Shop
 def kinds(shop: Shop, seconds: float) -> set[str]:
     """Return what is wrong after some seconds in which no view became final."""
     shop.now += seconds
-    return {one.kind for one in shop.owner.troubles(shop.now)} - {"member"}
+    return {one.kind for one in shop.owner.active_alerts(shop.now)} - {"member"}
 
 
 def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path: Path) -> None:
@@ -70,6 +70,6 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) ->
     shop.work.trader.recent = [False, True] * 5
     shop.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     shop.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
-    found = {one.kind: one.why for one in shop.owner.troubles(shop.now)}
+    found = {one.kind: one.why for one in shop.owner.active_alerts(shop.now)}
     assert found.keys() == {"uncertified", "barred", "address"}
     assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")

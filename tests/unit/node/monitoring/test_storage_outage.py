@@ -21,7 +21,7 @@ LOCKED = StoreBlockedError("database is locked", remedy="stop the program that w
 async def told(settings: Any, store: Store) -> list[str]:
     """Return the messages of half a minute in which nothing can be written."""
     one, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
-    one._messenger.tell = lambda _, change: titles.append(change.trouble.means.title)  # type: ignore
+    one._messenger.tell = lambda _, change: titles.append(change.alert.means.title)  # type: ignore
     for _ in range(15):
         one.look()
         await trio.sleep(2)
