@@ -1,0 +1,33 @@
+"""The guard scenario's chains and keeper stay usable after its report, as `--keep` needs."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from keeper.cli.devnet import CACHE
+from keeper.devnet.scenarios import guard
+from keeper.web.client import request
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
+SHORT_FALL = guard.Script((1_700, 1_550, 1_480, 1_400, 2_000), 12_000, 9_000, is_replay=True)
+
+
+async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Path) -> None:
+    said, home, seen = [], tmp_path / "keeper-0", {}
+
+    async def use(report):
+        url = said[-1].split()[1]
+        for route in ("", "readyz", "status"):
+            seen[route] = await request("GET", url + route, timeout_s=30, max_bytes=1 << 22)
+        (row,) = json.loads(seen["status"].body)["guards"]
+        for words in (("list",), ("explain", row["account"]), ("history",)):
+            seen[words[0]] = await guard.command(home, "guard", *words)
+        seen["balances"] = await guard.command(home, "wallet", "balances")
+        print(report, row, *(one for one in seen.values() if isinstance(one, str)), sep="\n")
+
+    report = await guard.run(tmp_path, CACHE, said.append, script=SHORT_FALL, keep=use)
+    assert report["ok"], report
+    assert [seen[route].status for route in ("", "readyz", "status")] == [200] * 3
+    assert "bring" in seen["history"]
+    assert "repay" in seen["history"]
