@@ -35,7 +35,7 @@ class GuardStore:
         self._store.close()
 
     def version(self) -> tuple[int, int]:
-        """Return a value that changes when accounts or orders may have changed."""
+        """Return a value that changes when accounts, orders or funds may have changed."""
         return self._store.version()[0], self._edits
 
     def guarded_accounts(self) -> list[GuardedAccount]:
@@ -54,6 +54,12 @@ class GuardStore:
         with self._store.durable() as rows:
             rows.execute("DELETE FROM guard_ward WHERE key = ?", (account.key,))
             rows.execute("DELETE FROM guard_order WHERE ward = ?", (account.key,))
+        self._edits += 1
+
+    def signal_change(self) -> None:
+        """Change `version` for every connection, without changing any content."""
+        with self._store.durable() as rows:
+            rows.execute("INSERT OR REPLACE INTO guard_ward SELECT * FROM guard_ward LIMIT 1")
         self._edits += 1
 
     def order(self, account: GuardedAccount) -> SignedOrder | None:

@@ -91,6 +91,17 @@ def guards_accounts(config: Config) -> bool:
         return bool(store.guarded_accounts())
 
 
+def report_moved_funds(config: Config) -> None:
+    """Make a running guard read its balances now; it reads a funds-only chain rarely.
+
+    Raises:
+        StoreError: the database cannot be used.
+    """
+    if guards_accounts(config):
+        with closing(open_store(config)) as store:
+            store.signal_change()
+
+
 def liquidator_chains(config: Config) -> set[ChainId]:
     """Return the chains on which a home runs a liquidator."""
     rows = config.venues.values() if config.mode_of("liquidation") != "off" else ()

@@ -24,10 +24,11 @@ async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Pa
         for words in (("list",), ("explain", row["account"]), ("history",)):
             seen[words[0]] = await guard.command(home, "guard", *words)
         seen["balances"] = await guard.command(home, "wallet", "balances")
-        print(report, row, *(one for one in seen.values() if isinstance(one, str)), sep="\n")
 
     report = await guard.run(tmp_path, CACHE, said.append, script=SHORT_FALL, keep=use)
     assert report["ok"], report
     assert [seen[route].status for route in ("", "readyz", "status")] == [200] * 3
+    assert report["lowest_health"] < 1.12, "it is read before the rescue"
+    assert "unprotected" in seen["explain"], "the owner has withdrawn the funds"
     assert "bring" in seen["history"]
     assert "repay" in seen["history"]

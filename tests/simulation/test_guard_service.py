@@ -276,6 +276,16 @@ async def test_the_fee_cap_follows_from_what_is_at_stake(autojump_clock):
         assert dollars(world.repaid()) == NEED
 
 
+async def test_a_withdrawal_on_a_funds_chain_shows_within_seconds(autojump_clock):
+    async with World(0, 20_000).run() as world:
+        await trio.sleep(30)
+        assert state(world) == "protected"
+        world.away.state["funds"] = 0
+        world.store.signal_change()
+        await trio.sleep(15)
+        assert state(world) == "unprotected"
+
+
 async def test_a_full_disk_does_not_prevent_a_rescue(autojump_clock):
     async with World(5_000).run() as world:
         world.disk_full, world.price = True, FALL

@@ -26,8 +26,9 @@ from keeper.cli.wallet.holdings import (
     read_holdings,
 )
 from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
+from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.units import ChainId, ppm_ceil
+from keeper.guard.wiring import report_moved_funds
 from keeper.settings import config, keys
 from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_of_lane
@@ -94,6 +95,11 @@ def withdraw(
             console(err=True).print("  ".join(map(str, row.values())), markup=False)
         typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
     rows = _send_all(settings, opened, planned, recipient)
+    try:
+        report_moved_funds(settings)
+    except StoreError as error:
+        text = f"A running guard may count the withdrawn funds for some minutes: {error}"
+        console(err=True).print(text, markup=False)
     if as_json:
         print_json(rows)
     else:

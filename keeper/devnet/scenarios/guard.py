@@ -328,15 +328,15 @@ async def _play(
     lowest_health = 100 * ETHER
     for dollars in script.steps:
         say(f"ether is at {dollars} dollars")
+        end = trio.current_time() + patient(REPLAY_PAUSE_S)
         async with trio.open_nursery() as nursery:
             for stage in towns:
                 nursery.start_soon(stage.price, dollars)
-            if script.is_replay:
-                await trio.sleep(patient(REPLAY_PAUSE_S))
+        # The health factor is read before the pause, in which the guard answers this price.
         health = await towns[0].aave.health(towns[0].shop.people[GUARDED])
         lowest_health = min(lowest_health, health)
-        if not script.is_replay:
-            await trio.sleep(patient(PAUSE_S))
+        # A replay's pause includes the time that the prices took.
+        await trio.sleep_until(end if script.is_replay else trio.current_time() + patient(PAUSE_S))
         if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
             await trio.sleep(patient(2 * PAUSE_S))
     status = await one.status() or {}

@@ -1,0 +1,21 @@
+"""A command's withdrawal reaches the running guard through `guard.db`."""
+
+from contextlib import closing
+from types import SimpleNamespace
+
+from keeper.guard.rescue import GuardedAccount
+from keeper.guard.wiring import open_store, report_moved_funds
+from tests.support.guard_memory import SETTINGS
+
+
+def test_moved_funds_change_the_version_of_another_connection_and_no_account(tmp_path):
+    config = SimpleNamespace(home=tmp_path)
+    report_moved_funds(config)
+    assert not list(tmp_path.iterdir()), "a home without a guard gets no database"
+    account = GuardedAccount(bytes(20), "market", SETTINGS)
+    with closing(open_store(config)) as running:
+        running.guard(account)
+        before = running.version()
+        report_moved_funds(config)
+        assert running.version() != before
+        assert running.guarded_accounts() == [account]
