@@ -11,6 +11,7 @@ from keeper.bridges import known
 from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.common import endpoint_url
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
@@ -44,7 +45,7 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
     """Parse `CHAIN=URL[,URL…]` values into endpoints per chain.
 
     Raises:
-        ConfigError: a value has another form.
+        ConfigError: a value has another form, or a URL is malformed.
     """
     found: dict[ChainId, tuple[str, ...]] = {}
     for value in values:
@@ -52,14 +53,25 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
         chain = chain_id(name)
         if chain is None or not url:
             raise ConfigError(
-                f"{value!r} is not a valid endpoint",
+                f"{_without_secrets(value)!r} is not a valid endpoint",
                 where="--rpc",
                 remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545;"
                 f" CHAIN is an ID or one of {', '.join(known.chain_ids())}",
             )
         several = [part.strip() for part in _BETWEEN.split(url)]
+        for one in several:
+            if re.match(r"(https?|wss?)://", one):
+                endpoint_url.parse(one)
         found[chain] = (*found.get(chain, ()), *several)
     return found
+
+
+def _without_secrets(value: str) -> str:
+    """Return the part of a malformed `CHAIN=URL` that is safe to display."""
+    chain = re.match(r"[\w-]{1,16}(=|$|[: ](?=\w+://))", value)
+    prefix = chain[0] if chain else ""
+    url = value.removeprefix(prefix)
+    return prefix + (endpoint_url.shown(url) if url else "")
 
 
 def _allow_no_network(context: typer.Context, alone: bool) -> bool:

@@ -1,6 +1,7 @@
 """The `keeper` command. It imports a subcommand's module only when that subcommand is used."""
 
 import os
+import re
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -43,6 +44,21 @@ class LazyGroup(TyperGroup):
                 _use_default_home(command)
                 return command
         return None
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run a command. A usage error quotes arguments, so remove the API keys of URLs from it."""
+        found = (re.search(r"[A-Za-z]{0,8}://.*", word) for word in ctx.args)
+        urls = sorted((url[0] for url in found if url), key=len, reverse=True)
+        try:
+            return super().invoke(ctx)
+        except Exception as error:
+            usage: Any = error  # the module of UsageError depends on the version of typer
+            if hasattr(usage, "format_message"):
+                from keeper.common.endpoint_url import shown
+
+                for url in urls:
+                    usage.message = usage.message.replace(url, shown(url))
+            raise
 
 
 def _use_markdown(command: Any) -> None:
