@@ -165,6 +165,7 @@ def run(
     wanted = policies or ("closer",)
     specs = [one if isinstance(one, PolicySpec) else spec_of(one) for one in wanted]
     specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})
+    specs = _distinct(specs)
     settings = settings or Settings()
     settings = msgspec.structs.replace(settings, rivals=settings.rivals or read_rivals(rivals))
     name = Path(source).name
@@ -203,6 +204,16 @@ def run(
     rows = [scores[at] for at in range(len(runs))]
     grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
     return Results(name, seeded_settings[0], grouped, notes, assumed)
+
+
+def _distinct(specs: Sequence[PolicySpec]) -> list[PolicySpec]:
+    """Add the file or module to the names of different policies whose classes have one name."""
+    return [
+        replace(spec, name=f"{Path(spec.target.rpartition(':')[0]).name}:{spec.name}")
+        if any(other.name == spec.name and other.target != spec.target for other in specs)
+        else spec
+        for spec in specs
+    ]
 
 
 def kind_of(kinds: Sequence[str]) -> Kind:

@@ -18,6 +18,7 @@ from keeper.cli.policy.options import (
     SkipBad,
     plain_errors,
     print_prints,
+    protect_inputs,
     read_config,
     reading,
     with_progress,
@@ -138,6 +139,8 @@ def backtest(
     with plain_errors():
         if export is not None:
             tabular.check_path(export)
+        outputs = (html, export, export and _beside(export))
+        protect_inputs(outputs, (record, accounts, config, others))
         if html is not None and not html.parent.is_dir():
             raise FileNotFoundError(2, "there is no such folder", str(html.parent))
         if html is not None and html.is_dir():
@@ -237,6 +240,7 @@ def sweep(
 ) -> None:
     """Backtest many settings of a policy on all cores or a cluster, and show the best."""
     with plain_errors():
+        protect_inputs((out,), (record, accounts, others))
         found = with_progress(
             None,
             as_json,
@@ -326,6 +330,7 @@ def rivals_of(
 ) -> None:
     """Fit rivals to the bids that a node received: their share, delay and frequency."""
     with plain_errors():
+        protect_inputs((out,), (record,))
         found = rivals.fit(record, recorded.best_of)
         text = rivals.written(found)
         if out is not None:

@@ -14,6 +14,7 @@ from keeper.cli.policy.options import (
     PathOption,
     SkipBad,
     plain_errors,
+    protect_inputs,
     reading,
 )
 from policies.data import convert as converter
@@ -52,6 +53,7 @@ def convert(
     how = reading(market, decimal, dates, skip_bad)
     with plain_errors():
         files = (series, *(also or ()))
+        protect_inputs((out,), (*files, own))
         found = converter.joined([series for file in files for series in read(file, how)])
         opened = own_or_count(own or accounts, how.decimal)
         if not opened:

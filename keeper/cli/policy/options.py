@@ -1,6 +1,6 @@
 """Arguments, error handling and progress bars that the `keeper policy` commands share."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
@@ -92,6 +92,22 @@ def plain_errors() -> Iterator[None]:
         raise ConfigError(error.strerror or str(error), where=where) from error
     except (LookupError, ValueError) as error:
         raise ConfigError(str(error)) from error
+
+
+def protect_inputs(outputs: Iterable[Path | None], inputs: Iterable[Path | str | None]) -> None:
+    """Refuse to write a result over a file that the command reads.
+
+    Raises:
+        ConfigError: an output is one of the inputs, under any name.
+    """
+    read = [path for path in inputs if path and Path(path).is_file()]
+    for output in outputs:
+        if output is not None and output.exists() and any(map(output.samefile, read)):
+            raise ConfigError(
+                "the result would overwrite an input of this command",
+                where=str(output),
+                remedy="choose another name for the result",
+            )
 
 
 def read_config(path: Path | None) -> dict[str, Any]:
