@@ -17,10 +17,12 @@ from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
 from keeper.node.dashboard.guard import GuardDashboard
+from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import judge
+from keeper.transactions.request import Mode
 from keeper.venues.margin_account import Holding, MarginAccount
 from tests.support.guard_memory import AWAY, USDC, World, now
-from tests.support.guard_pairs import PairWorld
+from tests.support.guard_pairs import LONG, PairWorld
 
 
 async def test_reports_name_the_venue_and_the_direction(autojump_clock):
@@ -85,6 +87,20 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
     (status,) = plan_hedged(accounts, {}, [pair], HedgeFacts(0, readings, accounts))[2]
     assert warning in status.weakness
     assert bool(warning) == bool(status.weakness)
+
+
+@pytest.mark.parametrize("mode", [Mode.LIVE, Mode.SHADOW])
+async def test_explain_and_doctor_name_a_leg_that_cannot_follow(autojump_clock, mode):
+    world = PairWorld()
+    await world.open_pair(reserve=50_000)
+    await world.approve(LONG, days=0)
+    async with world.running(mode) as guard:
+        await trio.sleep(10)
+        short = guard.statuses()[1]
+        finding = judge(short, "", live=guard.live, running=True)
+        assert finding.grade is Grade.ODD
+        for text in (str(finding), dict(explanation(guard, short, running=True))["protection"]):
+            assert "hyperliquid cannot follow its partner" in text
 
 
 @pytest.mark.parametrize(
