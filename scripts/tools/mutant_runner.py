@@ -264,17 +264,25 @@ def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
         signal.setitimer(signal.ITIMER_PROF, 120)  # until the first test starts
         # Cosmic Ray disables an `except` clause by naming this class in it.
         vars(builtins)["CosmicRayTestingException"] = type("NeverRaised", (Exception,), {})
-        if code != Path(path).read_text():
-            sys.meta_path.insert(0, _MutantLoader(path, code, folder))
+        os.environ["NUMBA_OPT"] = "0"  # compiles faster
+        sys.meta_path.insert(0, _MutantLoader(path, code, folder))
         importlib.import_module(module_of(path))
         selection = _Selection(cpu_s, 120 if "njit" in code else 10, folder)  # Numba compiles
-        files = sorted({test.partition("::")[0] for test in cpu_s})
-        return _pytest(selection, folder, "-x", *files) if files else 0
+        # One file at a time, because importing a test file often costs more than its tests.
+        files = dict.fromkeys(test.partition("::")[0] for test in cpu_s)
+        return next(filter(None, (_pytest(selection, folder, "-x", one) for one in files)), 0)
 
     _preload()
     if module_of(path) in sys.modules:
         sys.exit(f"error: {path} was imported before it could be mutated")
     return _forked(work)
+
+
+def passes_unmutated(cpu_s: dict[str, float]) -> tuple[bool, str]:
+    """Return whether tests pass as `run` runs them but without a mutation, and the last one."""
+    files = sorted({test.partition("::")[0] for test in cpu_s})
+    status, last = _forked(lambda to: _pytest(_Selection(cpu_s, 120, to), to, "-x", *files))
+    return status == 0, last
 
 
 class Index:

@@ -17,7 +17,7 @@ import pytest
 
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.tools import mutants
-from scripts.tools.mutant_runner import EXIT_IDLE, PACKAGES, Index, digest, run
+from scripts.tools.mutant_runner import EXIT_IDLE, PACKAGES, Index, digest, passes_unmutated, run
 from scripts.tools.mutants import Mutant
 
 GOAL_PERCENT = 90
@@ -28,6 +28,7 @@ class Judge:
 
     def __init__(self, folder: Path, budget_s: float) -> None:
         self.folder, self.budget_s, self.index = folder, budget_s, Index(folder)
+        self.catchers: set[str] = set()
 
     def _versioned(self, test: str) -> str:
         """Return a key that changes with the test's file."""
@@ -35,8 +36,8 @@ class Judge:
 
     def _tests(self, mutant: Mutant) -> dict[str, float]:
         tests = self.index.tests_of(mutant.statement)
-        spent = itertools.accumulate((self.index.cpu_s[test] for test in tests), initial=0)
-        chosen = (test for test, s in zip(tests, spent, strict=False) if s < self.budget_s)
+        spent = itertools.accumulate(self.index.cpu_s[test] for test in tests)
+        chosen = (test for test, s in zip(tests, spent, strict=True) if s <= self.budget_s)
         return {test: self.index.cpu_s[test] for test in chosen}
 
     def catcher(self, mutant: Mutant) -> str | None:
@@ -59,24 +60,19 @@ class Judge:
         status, last = run(mutant.path, mutant.code, tests)
         if status == 0:
             return None
-        failures = (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.INTERRUPTED, EXIT_IDLE)
+        if status == pytest.ExitCode.INTERRUPTED:  # a test file cannot be imported
+            return "import"
+        failures = (pytest.ExitCode.TESTS_FAILED, EXIT_IDLE)
         if status not in (*failures, -signal.SIGPROF, -signal.SIGSEGV):
             sys.exit(f"error: the tests of mutant {mutant.name} ended with status {status}")
-        # A failure counts only if the same tests pass in the same order without the mutation.
-        count = list(tests).index(last) + 1 if last else 1
-        control = dict(itertools.islice(tests.items(), count))
-        if run(mutant.path, Path(mutant.path).read_text(), control)[0] == 0:
-            return last or "import"
-        if not last:
-            sys.exit(f"error: the tests of {mutant.path} cannot be loaded, even without a mutation")
-        print(f"warning: ignoring {last}, which also fails without the mutation", file=sys.stderr)
-        return self._run(mutant, {test: s for test, s in tests.items() if test != last})
+        return last or "import"
 
     def survivors(self, tested: list[Mutant]) -> list[Mutant]:
         """Test mutants, print a line for each, and return those that no test catches."""
         found = []
         for mutant in tested:
             if catcher := self.catcher(mutant):
+                self.catchers.add(catcher)
                 print(f"caught {mutant.name} {mutant.path} by {catcher}", flush=True)
                 continue
             found.append(mutant)
@@ -85,6 +81,13 @@ class Judge:
             else:
                 print(f"SURVIVED {len(self._tests(mutant))} tests: {mutant}", flush=True)
         return found
+
+    def verify(self) -> None:
+        """Exit unless the tests that caught mutants pass without a mutation."""
+        tests = {test: self.index.cpu_s[test] for test in sorted(self.catchers - {"import"})}
+        passed, last = passes_unmutated(tests) if tests else (True, "")
+        if not passed:
+            sys.exit(f"error: {last or 'a test file'} also fails without a mutation; fix it")
 
 
 def report(sample: list[Mutant], survivors: list[Mutant]) -> bool:
@@ -128,9 +131,11 @@ def main() -> int:
         for file in options.state.glob("*.json"):
             file.unlink()
     judge = Judge(options.state, options.budget)
-    ok = at_most("listed_survivors", len(judge.survivors(listed)), f"of {len(listed)}", 0)
+    missed, survivors = judge.survivors(listed), judge.survivors(sample)
+    judge.verify()
+    ok = at_most("listed_survivors", len(missed), f"of {len(listed)}", 0)
     if sample:
-        ok &= report(sample, judge.survivors(sample))
+        ok &= report(sample, survivors)
     return not ok
 
 

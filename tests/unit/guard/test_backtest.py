@@ -13,6 +13,7 @@ from keeper.common.units import PPM, symbol
 from keeper.guard.backtest import Case, replay
 from keeper.guard.formatting import USD
 from keeper.guard.rescue import GuardSettings, RescueMethod
+from keeper.guard.trigger import VOLATILE
 from policies.api import MarketView, Price
 from policies.data.sources import prices_in
 from policies.records.format import RecordWriter, Viewed
@@ -131,3 +132,11 @@ def test_what_a_message_asks_for_can_be_said(words: list[str], tmp_path: Path) -
         assert asked[given] in str(done.exception)
     done = CliRunner().invoke(every, [*named, *asked])
     assert done.exit_code == 0, done.exception
+
+
+def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_points():
+    case, target = Case(1_090_000, 0, 0, (5,), order=True), VOLATILE.unwind_to_ppm / PPM
+    outcomes = replay([case], WISH, [(at, 2_000 * 10**8) for at in range(20)])
+    health = 1.089999  # the collateral is valued rounding down
+    expected = case.debt * (target - health) / (target - 0.83 * 1.0035)
+    assert outcomes.moved[RescueMethod.UNWIND].amount == pytest.approx(expected, rel=1e-9)

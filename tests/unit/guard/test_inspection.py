@@ -1,5 +1,7 @@
 """A command reads the funds correctly while the keeper is stopped during a transfer."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -12,7 +14,7 @@ from keeper.guard.service import Guard
 from keeper.guard.venues import LendingVenues
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, Planned, SignedTransaction, TransactionLedger
-from keeper.transactions.request import Mode
+from keeper.transactions.request import Mode, TaskState
 from tests.support.guard_memory import AWAY, KEEPER, USDC, MemoryBridge, MemoryMarket, World, now
 
 
@@ -43,3 +45,13 @@ async def test_a_transfer_of_a_stopped_keeper_is_subtracted_once(autojump_clock,
         await guard.inspect()
         store.close()
         assert guard.reserves()[reserve_id(AWAY, USDC)].value // USD == 2_077
+
+
+async def test_an_origin_that_hangs_delays_a_command_by_five_seconds(autojump_clock):
+    async def receipts(hashes):
+        await trio.sleep_forever()
+
+    task = SimpleNamespace(state=TaskState.SENT, intent=SimpleNamespace(chain=AWAY), attempts=())
+    ledger, chain = SimpleNamespace(task=lambda key: task), SimpleNamespace(receipts=receipts)
+    assert await ReadOnlyExecutor(ledger, {AWAY: chain}).look(b"key") is task
+    assert trio.current_time() == 5

@@ -1,7 +1,11 @@
 """The Python, numpy and numba engines give identical results, including extremes and fallbacks."""
 
+from dataclasses import replace
+
 import pytest
 
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import symbol
 from keeper.margin import positions
 from keeper.margin.batch import available, evaluate_book
 from keeper.margin.columns import excluded, table
@@ -58,3 +62,22 @@ def test_positions_round_trip_through_their_file() -> None:
     for broken in (b"", b"\xc0", raw[:-9], raw.replace(b"flowkeeper", b"flowkeepez")):
         with pytest.raises(ValueError, match="not a book"):
             positions.load(broken)
+
+
+@pytest.mark.parametrize("engine", FAST)
+def test_a_quote_or_funding_index_beyond_the_fast_range_stays_exact(engine):
+    place = support.CHAINS[0], support.VENUES[0], symbol("ETH-USD")
+    leg = Leg(*place, LegKind.PERP, 1, 0, 0)
+    legs = [replace(leg, quote=2**62 - 1), replace(leg, funding=-(2**63)), replace(leg, size=10**8)]
+    book = positions.build([(bytes([n]) * 32, 0, 0, [one]) for n, one in enumerate(legs)])
+    marks = support.marks()
+    fast, exact = evaluate_book(book, marks, engine), evaluate_book(book, marks, "python")
+    assert [fast.row(at) for at in range(3)] == [exact.row(at) for at in range(3)]
+
+
+@pytest.mark.parametrize("engine", FAST)
+def test_a_quote_on_a_collateral_leg_has_no_value(engine):
+    leg = Leg(support.CHAINS[0], support.VENUES[0], symbol("USDC"), LegKind.COLLATERAL, 10**9)
+    rows = [(bytes([n]) * 32, 0, 0, [replace(leg, quote=n * 10**12)]) for n in (0, 1)]
+    margins = evaluate_book(positions.build(rows), support.marks(), engine)
+    assert margins.row(0) == margins.row(1)

@@ -3,11 +3,15 @@
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 
 from keeper.chain.rpc import Request, RpcError
-from keeper.transactions.batch_sender import broadcast
+from keeper.common.abi import calldata
+from keeper.common.errors import LocalError
+from keeper.common.hashing import keccak
+from keeper.transactions.batch_sender import MinedCall, broadcast
 
 
 class Provider:
@@ -42,3 +46,42 @@ async def test_a_deployment_waits_patiently(autojump_clock: trio.testing.MockClo
     sent = await broadcast(provider, ["0x01", "0x02"])
     assert [one.succeeded for one in sent] == [True, True]
     assert provider.asked < 50
+
+
+class Anvil:
+    """Holds one transaction in its queue until that is removed and sent again."""
+
+    name, raw = "anvil", "0x01"
+    transaction = "0x" + keccak(b"\x01").hex()
+
+    def __init__(self, pending: tuple[str, ...] = (), output: bytes = b"") -> None:
+        self.pool = {"pending": pending, "queued": {"me": {"7": {"hash": self.transaction}}}}
+        self.output, self.held, self.mined = output, False, False
+
+    async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
+        if method == "anvil_removePoolTransactions":
+            self.held, self.mined = False, True
+        return self.pool if method == "txpool_content" else {"output": "0x" + self.output.hex()}
+
+    async def batch(self, requests: Sequence[Request]) -> list[Any]:
+        if requests[0][0] == "eth_sendRawTransaction":
+            held, self.held = self.held, True
+            return [RpcError(self.name, -32003, "already imported") if held else self.transaction]
+        status = "0x0" if self.output else "0x1"
+        receipt = {"status": status, "gasUsed": "0x5208", "blockNumber": "0x10"}
+        return [receipt if self.mined and self.held else None]
+
+
+async def test_a_transaction_that_is_stuck_in_the_queue_is_removed_and_sent_again(autojump_clock):
+    sent = await broadcast(Anvil(), [Anvil.raw])
+    assert sent == [MinedCall(Anvil.transaction, True, 21_000, 16, None)]
+
+
+async def test_a_queue_behind_a_pending_transaction_is_left_alone(autojump_clock):
+    with pytest.raises(LocalError, match="1 transactions were not mined"):
+        await broadcast(Anvil(pending=("me",)), [Anvil.raw])
+
+
+async def test_a_revert_is_reported_with_the_contracts_message(autojump_clock):
+    with pytest.raises(LocalError, match="reverted: not the owner"):
+        await broadcast(Anvil(output=calldata("Error(string)", "not the owner")), [Anvil.raw])

@@ -55,6 +55,7 @@ def reader(monkeypatch):
 async def test_collateral_in_ether_adds_to_the_delta_and_raises_the_liquidation_price(reader):
     (account,) = await gmx.read_positions(None, reader[1], "gmx", bytes.fromhex(OWNER[2:]))
     assert (account.size_of("ETH"), account.equity) == (11, 1_980)
+    assert account.name.endswith("-2222"), "a guarded account is stored under this name"
     assert round(account.liquidation_price(account.holdings[0]), 2) == Decimal("1838.18")
 
 

@@ -7,7 +7,7 @@ import numpy as np
 
 from keeper.chain.port import BlockRef
 from keeper.venues.candidates import ACTIVE_S, MAX_CANDIDATES, REVIEW_S, CandidateSelector
-from keeper.venues.position_book import HealthScores, PositionBook, UnitValue
+from keeper.venues.position_book import HealthScores, PositionBook, UnitValue, pack
 
 VALUES = {0: UnitValue(2e-15, 0.8, 0.05), 1: UnitValue(1e-6), 2: UnitValue(3e-4, 0.7, 0.1)}
 
@@ -76,3 +76,10 @@ def test_bad_debt_and_dust_are_counted_and_never_read():
     scores = HealthScores(np.array([0.0, 0.9, 0.9, np.nan]), np.array([0.0, 0.5, 50.0, 1e6]))
     selection = CandidateSelector().select(scores, 1.0, 0)
     assert (selection.rows, selection.dust) == ([2], 2)
+
+
+def test_replaced_legs_never_take_more_than_half_of_the_arrays():
+    book = PositionBook()
+    for amount in range(1, 100):
+        book.load([(b"key", pack([(0, amount), (1, 1)]))])
+        assert book._used <= 4

@@ -120,3 +120,13 @@ def test_a_large_lender_does_not_delay_a_small_one():
     after, paid = shares.paid(worth, 200_000 * USD, small_first=True)
     assert (paid, after.lenders) == ({ALICE: 100 * USD}, {BOB: shares.lenders[BOB]})
     assert shares.paid(worth, worth // 2, small_first=True) == shares.paid(worth, worth // 2)
+
+
+@pytest.mark.parametrize(("deficit", "stops"), [(10 * USD - 1, False), (10 * USD, True)])
+def test_a_deficit_below_ten_dollars_stops_no_withdrawal(deficit, stops):
+    limits = replace(patient().breakers, bad_debt_begin=1)
+    world = BreakerWorld(rules=rules(), parameters=replace(patient(), breakers=limits))
+    world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    world.chains[B].add_realised(ALICE, -deficit)
+    run(world, 3)
+    assert (TripRule.NEGATIVE in world.rules_of()) is stops

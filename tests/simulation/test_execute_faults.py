@@ -1,0 +1,31 @@
+"""A simulation that cannot be read delays its task, and is counted as a fault."""
+
+import trio
+
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.units import Wei
+from keeper.transactions.request import SenderRole, TaskState
+from tests.simulation.test_execute_lanes import CHAIN, intent, rig
+
+
+async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypatch):
+    async def unreadable(*_, **__):
+        raise RemoteFault("endpoints", Reason.NO_QUORUM)
+
+    async with rig() as at, trio.open_nursery() as nursery:
+        at.chain.base_fee = Wei(10**12)
+        wanted = intent(1, fee_cap=Wei(10**15))
+        nursery.start_soon(at.executor.submit, wanted)
+        while at.state(wanted) is not TaskState.PLANNED:
+            await at.settle()
+        await at.block()
+        with monkeypatch.context() as patch:
+            patch.setattr(at.chain, "simulate", unreadable)
+            at.chain.base_fee = Wei(10**9)
+            await at.block()
+        (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].tally.faults.collect()
+        faults = {one.labels["reason"] for one in counter.samples if one.value}
+        assert (at.state(wanted), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
+        await at.block(4)
+        assert (await at.executor.wait(wanted.key)).succeeded

@@ -1,0 +1,77 @@
+"""The guard's reads of Hyperliquid: approvals, forced fills, and the pace of ledger look-ups."""
+
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from keeper.common.store import Store
+from keeper.guard.adapters.hyperliquid_agents import check_approval
+from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
+from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
+from keeper.guard.margin.store import MarginStore
+from keeper.guard.margin.venue import with_action
+from keeper.guard.rescue import Rescue, RescueMethod
+from tests.support.hyperliquid import EPOCH, Wire, now
+
+USER, AGENT = "0x" + "22" * 20, "0x" + "33" * 20
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+def wire():
+    return Wire()
+
+
+@pytest.fixture
+def users(wire):
+    with closing(Store(":memory:")) as store:
+        yield HyperliquidUsers(wire.client(), "hyperliquid", now, MarginStore(store), "")
+
+
+@pytest.mark.parametrize(
+    ("days", "text", "remedy", "fatal"),
+    [
+        (8, "approved until 2027-01-23", "", False),
+        (6, "approved until 2027-01-21", "approve --renew", False),
+        (0, "has expired", "approve --renew", True),
+    ],
+)
+async def test_an_approval_is_renewed_in_its_last_week(days, text, remedy, fatal):
+    async def cached(*_, **__):
+        return [{"address": AGENT, "validUntil": EPOCH * 1000 + days * DAY_MS}]
+
+    users = SimpleNamespace(cached=cached, unapproved=set(), now_ms=lambda: EPOCH * 1000)
+    check = await check_approval(users, USER, AGENT, "approve", needed=True)
+    assert check.text.endswith(text)
+    assert (check.remedy, check.fatal) == (remedy, fatal)
+
+
+async def test_the_venues_time_advances_between_readings(autojump_clock, users):
+    await users.load_markets()
+    await users.read(USER, "default", [""])
+    await trio.sleep(1_500)
+    assert users.now_ms() - users.time_ms == pytest.approx(1_500_000, abs=1)
+
+
+@pytest.mark.parametrize(("headroom", "asked"), [(True, 3), (False, 1)])
+async def test_without_headroom_a_ledger_is_read_every_ten_seconds(
+    autojump_clock, users, headroom, asked
+):
+    requests = []
+
+    async def info(kind, **_):
+        requests.append(kind)
+        return []
+
+    client = SimpleNamespace(info=info, has_headroom=lambda kind: headroom)
+    outcomes = HyperliquidOutcomes(client, users, now)
+    request = {"action": {"type": "sendAsset"}, "nonce": EPOCH * 1000}
+    draft = Rescue(b"id", b"account", RescueMethod.REPAY, 1, 0, "", EPOCH, 3)
+    rescue = with_action(draft, {"user": USER, "since_ms": 0, "request": request})
+    for expected in (asked, asked + (3 if headroom else 1)):
+        for _ in range(3):
+            await outcomes.of_request(rescue, None)
+            await trio.sleep(4)
+        assert len(requests) == expected

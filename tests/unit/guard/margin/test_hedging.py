@@ -1,0 +1,31 @@
+"""How the open delta of a pair changes the protection of its legs."""
+
+from decimal import Decimal
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.guard.margin.hedging import MATCH_S, HedgeMonitor
+from keeper.guard.margin.pairs import Pair, PairLeg, PairStatus
+from keeper.guard.protection import Protection, ProtectionState
+
+PAIR = Pair(b"p", "ETH", (PairLeg(b"l", "", Decimal(1)), PairLeg(b"s", "", Decimal(-1))), 0)
+
+
+@pytest.mark.parametrize(
+    ("open_s", "live", "matching", "state"),
+    [
+        (MATCH_S, True, True, ProtectionState.RESCUING),
+        (MATCH_S, True, False, ProtectionState.DEGRADED),
+        (MATCH_S + 1, True, True, ProtectionState.OVERDUE),
+        (0, False, True, ProtectionState.OVERDUE),
+    ],
+)
+def test_an_open_delta_is_overdue_after_30_seconds_or_outside_live_mode(
+    open_s, live, matching, state
+):
+    status = PairStatus(PAIR, 77, 1_000, "open delta", matching=matching)
+    hedging = SimpleNamespace(of=lambda key: [status])
+    before = Protection(ProtectionState.PROTECTED, "funded")
+    after = HedgeMonitor.amend(hedging, b"l", before, 1_000 + open_s, live=live)
+    assert (after.state, after.reason, after.open_delta) == (state, "open delta; funded", 77)

@@ -1,0 +1,111 @@
+"""The progress of a repayment, derived from its entry in the transaction ledger."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.bridges.port import BridgeCall
+from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
+from keeper.guard.balances import Balances, ChainFunds
+from keeper.guard.execution import LIFETIME_S, RescueTracker, _Flight
+from keeper.guard.port import Phase
+from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
+
+CHAIN, DEADLINE, BLOCK = 1, 1_800_000_000, 50
+REPAY = Rescue(
+    b"\x01" * 32, b"account", RescueMethod.REPAY, 1, 0, "", 0, 0,
+    (BridgeCall(CHAIN, b"\x02" * 20, b""),), DEADLINE,
+)  # fmt: skip
+
+
+class Executor:
+    """Refuses every transaction."""
+
+    def __init__(self, mode=Mode.LIVE):
+        self.mode, self.submitted, self.tasks = mode, [], {}
+
+    async def look(self, key):
+        return self.tasks.get(key)
+
+    async def submit(self, intent, *, settled):
+        return (await self.submit_together([intent], settled=settled))[0]
+
+    async def submit_together(self, intents, *, settled):
+        self.submitted += intents
+        return [TaskOutcome(one.key, Status.REFUSED, detail="no funds") for one in intents]
+
+
+def balances_of(*chains):
+    return Balances(dict.fromkeys(chains), bytes(20), float)
+
+
+def tracker_of(executor, chains=(CHAIN,)):
+    return RescueTracker(executor, balances_of(*chains), None, float, None)
+
+
+@pytest.mark.parametrize(
+    ("state", "status", "read_block", "phase", "debited"),
+    [
+        (TaskState.SENT, Status.RECORDED, BLOCK, Phase.SENDING, False),
+        (TaskState.MINED, Status.SUCCEEDED, BLOCK - 1, Phase.SENDING, False),
+        (TaskState.MINED, Status.SUCCEEDED, BLOCK, Phase.APPLIED, True),
+        (TaskState.FINAL, Status.SUCCEEDED, BLOCK, Phase.DONE, True),
+        (TaskState.MINED, Status.REVERTED, BLOCK, Phase.REVERTED, False),
+        (TaskState.FINAL, Status.REVERTED, BLOCK, Phase.FAILED, False),
+    ],
+)
+def test_the_phase_follows_the_ledger_and_the_block_that_was_read(
+    state, status, read_block, phase, debited
+):
+    task = LedgerTask(None, state, bytes(20), 0, (), TaskOutcome(b"", status, block=BLOCK))
+    progress = tracker_of(Executor()).progress(REPAY, task, ChainFunds(read_block), ())
+    assert (progress.phase, progress.debited) == (phase, debited)
+
+
+@pytest.mark.parametrize(("late_s", "phase"), [(0, Phase.SENDING), (1, Phase.FAILED)])
+def test_a_rescue_that_was_never_sent_fails_one_lifetime_after_its_deadline(late_s, phase):
+    funds = ChainFunds(timestamp=DEADLINE + LIFETIME_S + late_s)
+    assert tracker_of(Executor()).progress(REPAY, None, funds, ()).phase is phase
+
+
+@pytest.mark.parametrize("mode", list(Mode))
+async def test_only_live_mode_submits_and_a_refusal_ends_the_rescue(mode):
+    executor = Executor(mode)
+    tracker = tracker_of(executor)
+    await tracker.execute(REPAY)
+    progress = tracker.progress(REPAY, None, ChainFunds(), ())
+    expected = (1, Phase.FAILED, "no funds") if mode is Mode.LIVE else (0, Phase.SENDING, "")
+    assert (len(executor.submitted), progress.phase, progress.detail) == expected
+
+
+async def test_a_chain_that_left_the_configuration_is_named():
+    with pytest.raises(ValueError, match="no endpoint of chain 1"):
+        await tracker_of(Executor(), chains=()).execute(REPAY)
+
+
+@pytest.mark.parametrize(
+    ("chains", "detail"), [((CHAIN,), ""), ((), "its chain is no longer in keeper.toml")]
+)
+async def test_a_deposit_at_an_exchange_is_followed_on_the_chain_of_its_burn(chains, detail):
+    evm = SimpleNamespace(tracker=tracker_of(Executor()), balances=balances_of(*chains))
+    progress = await HookDeposits.burn_progress(SimpleNamespace(_evm=evm), REPAY)
+    assert (progress.phase, progress.detail) == (Phase.SENDING, detail)
+
+
+@pytest.mark.parametrize(
+    ("state", "status", "indexes"),
+    [
+        (TaskState.SENT, Status.RECORDED, []),
+        (TaskState.MINED, Status.SUCCEEDED, []),
+        (TaskState.MINED, Status.REVERTED, [2]),
+        (TaskState.DROPPED, Status.DROPPED, [2]),
+    ],
+)
+async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state, status, indexes):
+    executor = Executor()
+    executor.tasks[REPAY.key(1)] = LedgerTask(None, state, b"s", 0, (), TaskOutcome(b"", status))
+    bridge = SimpleNamespace(brought=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
+    await tracker_of(executor)._deliver(REPAY, bridge, _Flight(transfer="attested", attempt=1))
+    assert [intent.key for intent in executor.submitted] == [REPAY.key(at) for at in indexes]

@@ -1,0 +1,78 @@
+"""The sources of a loan: routes that cannot be used, and chains that lack gas."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.bridges.quotes import SEND_GAS
+from keeper.common.units import symbol
+from keeper.guard.balances import Balances, ChainFunds
+from keeper.guard.funding import REPAY_GAS, SourceFinder
+from keeper.guard.lending import LendingChain
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.quotes import RouteQuotes
+from keeper.guard.rescue import GuardedAccount, RescueMethod
+from tests.support.guard_memory import AWAY, GWEI, HOME, KEEPER, SETTINGS, USDC, MemoryBridge
+
+ACCOUNT = GuardedAccount(bytes(20), "market", SETTINGS)
+DEBT = TokenPosition(USDC, "USDC", 6, 10**9, 10**8)
+
+
+@pytest.fixture
+def balances():
+    made = Balances(dict.fromkeys((HOME, AWAY)), KEEPER, float)
+    made.funds = dict.fromkeys(made.funds, ChainFunds(base_fee=GWEI, native=10**18, error=""))
+    return made
+
+
+def transfers(balances, account=ACCOUNT, debt=DEBT):
+    routes = RouteQuotes([MemoryBridge()], balances, float, None)
+    finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
+    sources = finder.of(account, Position(account.owner, HOME, 1_200_000, (debt,), ()))
+    return [(one.capacity, one.unusable) for one in sources if one.method is RescueMethod.BRING]
+
+
+def test_a_route_is_unusable_until_it_was_checked(balances):
+    assert transfers(balances) == [(0, "it was not checked yet")]
+
+
+def test_a_route_for_another_token_of_the_same_name_is_listed_as_unusable(balances):
+    ((capacity, reason),) = transfers(balances, debt=replace(DEBT, token=b"\x99" * 20))
+    assert capacity == 0
+    assert "but the debt is in" in reason
+
+
+def test_an_allowed_origin_that_no_bridge_serves_is_named(balances):
+    account = replace_sources(ACCOUNT, (AWAY, symbol("DAI")), (HOME, symbol("USDC")))
+    reason = "no configured bridge delivers it as a token that the account owes"
+    assert transfers(balances, account) == [(0, reason)]
+
+
+def replace_sources(account, *sources):
+    return GuardedAccount(account.owner, account.venue, account.settings, sources)
+
+
+@pytest.mark.parametrize(
+    ("price", "natives", "funds_away", "lacking"),
+    [
+        (GWEI, (REPAY_GAS * GWEI, SEND_GAS * GWEI + 7), 1, []),
+        (GWEI, (REPAY_GAS * GWEI - 1, SEND_GAS * GWEI + 6), 1, [HOME, AWAY]),
+        (GWEI, (REPAY_GAS * GWEI, 0), 0, []),
+        (GWEI, (REPAY_GAS * GWEI, 0), None, []),
+        (0, (1, 7), 1, []),
+        (0, (0, 7), 1, [HOME]),
+    ],
+)
+def test_gas_is_needed_at_the_loan_and_wherever_a_transfer_has_funds(
+    balances, price, natives, funds_away, lacking
+):
+    """The bridge charges 7 wei for a message."""
+    for chain, native in zip((HOME, AWAY), natives, strict=True):
+        balances.funds[chain] = ChainFunds(base_fee=price, native=native, error="")
+    routes = RouteQuotes([MemoryBridge()], balances, float, None)
+    (route,) = routes.routes
+    if funds_away is not None:
+        route.quote = SimpleNamespace(balance=funds_away, terms=SimpleNamespace(value=7))
+    venue = LendingChain(HOME, SimpleNamespace(balances=balances, routes=routes))
+    assert venue.chains_without_gas([route, SimpleNamespace(id="local")]) == lacking

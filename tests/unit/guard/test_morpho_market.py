@@ -1,0 +1,37 @@
+"""The guard's adapter of Morpho Blue against a stub market."""
+
+import pytest
+
+from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.venues.morpho_blue.section import MorphoSpec
+from tests.support import stub_lenders as stub
+
+MARKET = b"\x21" * 32
+
+
+@pytest.fixture
+def market():
+    morpho = stub.StubMorpho(stub.StubChain())
+    morpho.add_market(MARKET)
+    morpho.positions[MARKET][stub.ALICE] = 10 * stub.WAD, 8_600 * 10**6
+    spec = MorphoSpec(stub.BLUE, stub.ORACLE, stub.WETH_TOKEN, b"", stub.DEX)
+    return MorphoMarket(morpho.chain, spec, MARKET)
+
+
+async def position(market):
+    await market.refresh([stub.ALICE], stub.START_S)
+    results = await market.chain.calls(market.reads([stub.ALICE]), market.chain.header.ref)
+    return market.positions([stub.ALICE], [result.output for result in results], stub.START_S)[0]
+
+
+async def test_a_position_has_the_markets_health_factor_and_penalty(market):
+    found = await position(market)
+    assert (found.health_ppm, found.debt, found.penalty_ppm) == (2_000_000, 8_600 * 10**6, 43_841)
+    assert found.collaterals[0].value == 20_000 * 10**6
+
+
+async def test_a_loan_token_that_the_oracle_lacks_has_no_price_until_uniswap_gives_one(market):
+    market.chain.tokens[stub.USDC_TOKEN].price = 0
+    stub.StubUniswap(market.chain).prices[stub.USDC_TOKEN] = stub.DOLLAR
+    assert await position(market) == "there is no price of USDC"
+    assert (await position(market)).debt == pytest.approx(8_600e6 * 0.998, rel=1e-6)

@@ -1,0 +1,114 @@
+"""Exact values and edge cases of the margin model's small formulas."""
+
+import re
+from dataclasses import replace
+from itertools import combinations
+from types import SimpleNamespace
+from xml.etree import ElementTree
+
+import numpy as np
+import pytest
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, symbol
+from keeper.margin import plot, positions
+from keeper.margin.adl import pro_rata
+from keeper.margin.cascade import market_depth, sizes
+from keeper.margin.engine import compare_risk
+from keeper.margin.latency import time_to_act
+from keeper.margin.liquidation import close_to_target
+from keeper.margin.marks import Marks
+from keeper.margin.report import STRESSES
+from keeper.margin.stress import concentration
+from keeper.margin.tick import Screen
+from keeper.margin.tree import Tree
+from keeper.settings.parameters import BridgeClass, ChainParameters, RiskGroup
+from tests.support import margin_books
+
+
+def test_accounts_without_a_requirement_rank_by_the_sign_of_their_equity():
+    rows = [(-2, 0), (-1, 0), (-5, 10), (0, 10), (10**9, 10), (0, 0), (1, 0)]
+    ranked = [SimpleNamespace(equity=equity, requirement=need, mmr=0) for equity, need in rows]
+    for riskier, safer in combinations(ranked, 2):
+        assert (compare_risk(riskier, safer), compare_risk(safer, riskier)) == (-1, 1)
+
+
+def test_the_time_to_act_is_the_sum_of_all_delays():
+    chain = ChainParameters(1, 20, 300, 4_000, BridgeClass(0))
+    assert time_to_act(chain, 1) == 4_321
+
+
+@pytest.mark.parametrize(("equity", "notional"), [(100, 250), (119, 13), (120, 0)])
+def test_closing_restores_the_target_health(equity, notional):
+    """A unit frees 10 % and costs 4 %, so it gains 1.2 · 0.1 − 0.04 = 0.08."""
+    assert close_to_target(equity, 100, 100_000, 40_000, 1_200_000) == notional
+
+
+def test_a_loss_of_zero_is_shared_by_none():
+    assert pro_rata(0, {b"a": 5}) == {}
+
+
+@pytest.mark.parametrize(
+    ("values", "index"), [([], 0), ([0, -3], 0), ([1, -3], 10_000), ([1, 3], 6_250)]
+)
+def test_concentration_counts_only_positive_values(values, index):
+    assert concentration(np.array(values)) == index
+
+
+@pytest.mark.parametrize("index", [-1, 3])
+def test_a_proof_needs_an_existing_leaf(index):
+    with pytest.raises(IndexError, match=f"leaf {index} of 3"):
+        Tree([bytes([n]) * 32 for n in (1, 2, 3)]).proof(index)
+
+
+@pytest.mark.parametrize("name", STRESSES)
+def test_a_stress_test_applies_the_moves_in_its_name(name):
+    groups = {"majors": {RiskGroup.MAJOR}, "alts": {RiskGroup.ALT}, "stables": {RiskGroup.STABLE}}
+    stated = {
+        group: int(percent) * 10_000
+        for word, percent in re.findall(r"(\w+) ([+-]\d+) %", name)
+        for group in groups.get(word, {RiskGroup.MAJOR, RiskGroup.ALT})
+    }
+    assert STRESSES[name] == stated
+
+
+def test_the_plot_puts_each_power_of_ten_on_its_grid_line():
+    def point(fall_ppm, dollars):
+        return SimpleNamespace(fall_ppm=fall_ppm, liquidated=dollars * PPM, bad_debt=0)
+
+    points = [point(10_000, 1), point(20_000, 10), point(30_000, 55), point(40_000, 100)]
+    report = SimpleNamespace(points=points, rising=[], count=1, gross=0, multiplier_ppm=PPM)
+    root = ElementTree.fromstring(plot.svg(report))
+    assert [float(line.get("y1")) for line in root.findall("{*}line")] == [370, 260, 150, 40]
+    curve = root.find("{*}polyline").get("points").split()
+    assert [float(pair.split(",")[1]) for pair in curve] == [150, 205, 260, 370]
+
+
+def position(size):
+    return Leg(1, margin_books.VENUES[0], symbol("ETH-USD"), LegKind.PERP, size)
+
+
+@pytest.mark.parametrize("size", [1, 10**12])
+def test_open_interest_in_one_market_has_exactly_that_markets_depth(size):
+    base = margin_books.parameters()
+    underlyings = tuple(replace(one, depth=10**14) for one in base.underlyings)
+    marks = Marks(
+        margin_books.PRICES, {}, replace(base, underlyings=underlyings), margin_books.AGES
+    )
+    assert market_depth(sizes([position(size)]), marks) == 10**14
+
+
+def test_screening_charges_concentration_from_the_first_unit_if_the_floor_is_the_ratio():
+    rate = margin_books.marks().rate(position(1))
+    tight = rate._replace(maintenance_floor=rate.maintenance, initial_floor=rate.initial)
+    parameters = margin_books.parameters()
+    legs = [(0, 10**8, 0, rate.funding)]
+    usual, raised = (Screen([one], [1], parameters).sums(legs) for one in (rate, tight))
+    assert raised[1] > usual[1]
+    assert raised[2] > usual[2]
+
+
+def test_a_book_returns_each_accounts_id():
+    rows = margin_books.accounts(3)
+    book = positions.build(rows)
+    assert [book.account(at) for at in range(3)] == [row[0] for row in rows]

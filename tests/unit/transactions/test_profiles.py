@@ -1,0 +1,28 @@
+"""The lifetime and the fee cap of each kind of transaction."""
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+from keeper.transactions import profiles
+from keeper.transactions.profiles import TransactionProfile
+from keeper.transactions.request import SenderRole
+
+
+def test_without_a_price_the_fee_cap_assumes_3_000_dollars_for_the_native_token():
+    call = SimpleNamespace(chain=1, to=bytes(20), data=b"")
+    intent = TransactionProfile(SenderRole.URGENT, 60, 150).intent(b"key", call, 99, "why")
+    assert (intent.cap_usd, intent.deadline, intent.lane) == (150, 99, SenderRole.URGENT)
+    assert 0 <= 10**18 // 20 - intent.fee_cap < 150
+
+
+def test_the_documented_lifetimes_and_fee_caps_are_in_force():
+    page = (Path(__file__).parents[3] / "docs/explanation/transactions.md").read_text()
+    row = r"^\| (\w+).*\| (\w+) \| (\d+) s \| \$(\d+) \|$"
+    rows = re.findall(row, page.replace(",", ""), re.MULTILINE)
+    documented = {
+        kind.upper(): TransactionProfile(SenderRole(sender), int(life_s), int(cap))
+        for kind, sender, life_s, cap in rows
+    }
+    in_force = {n: one for n, one in vars(profiles).items() if isinstance(one, TransactionProfile)}
+    assert documented == in_force

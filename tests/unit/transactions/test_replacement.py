@@ -1,0 +1,82 @@
+"""When a pending transaction is replaced or cancelled, and what counts as its latest attempt."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.chain.port import Fees
+from keeper.transactions import lifecycle, worker
+from keeper.transactions.fees import FeeOffer, Schedule
+from keeper.transactions.ledger import Attempt, LedgerTask
+from keeper.transactions.observer import SenderObserver
+from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome, TaskState
+from tests.support.stub_lenders import CHAIN, GWEI, KEEPER, START_S, StubChain
+
+NONCE, SENT_AT, DEADLINE = 5, 100, START_S + 60
+INTENT = Intent(b"task", CHAIN, SenderRole.URGENT, bytes(20), b"", DEADLINE, 10**17)
+FIRST = Attempt(b"first", b"raw", FeeOffer(GWEI, 3 * GWEI), 50_000, SENT_AT)
+TASK = LedgerTask(
+    INTENT, TaskState.SENT, KEEPER, NONCE, (FIRST,), TaskOutcome(b"", Status.RECORDED)
+)
+FACTS = lifecycle.Facts(SENT_AT, START_S, 0, NONCE, 0, None, True, Fees(GWEI, GWEI), 12_000)
+
+
+def decision(task=TASK, **changes):
+    return type(lifecycle.decide(task, replace(FACTS, **changes), Schedule(replace_after=3)))
+
+
+@pytest.mark.parametrize(("block_ms", "blocks"), [(12_000, 3), (2_000, 3), (250, 12)])
+def test_a_replacement_waits_for_three_blocks_and_three_seconds(block_ms, blocks):
+    assert decision(head=SENT_AT + blocks - 1, block_ms=block_ms) is lifecycle.NoAction
+    assert decision(head=SENT_AT + blocks, block_ms=block_ms) is lifecycle.Replace
+
+
+@pytest.mark.parametrize(
+    ("held", "time", "expected"),
+    [
+        ({NONCE - 1}, DEADLINE - 1, lifecycle.NoAction),
+        ({NONCE + 1}, DEADLINE - 1, lifecycle.Cancel),
+        (set(), DEADLINE, lifecycle.Cancel),
+        ({NONCE, NONCE + 1}, DEADLINE, lifecycle.NoAction),
+    ],
+)
+def test_an_unused_released_nonce_is_cancelled_if_it_blocks_or_expires(held, time, expected):
+    assert decision(replace(TASK, sender=None), held=frozenset(held), time=time) is expected
+
+
+class Mempool(StubChain):
+    """Has mined nothing, and knows some transactions."""
+
+    def __init__(self, *transactions):
+        super().__init__()
+        self.transactions = transactions
+
+    async def receipts(self, hashes):
+        return [None] * len(hashes)
+
+    async def nonce(self, account, at):
+        return NONCE
+
+    async def known(self, hashes):
+        return [one in self.transactions for one in hashes]
+
+
+@pytest.mark.parametrize(("held", "known"), [(b"first", False), (b"second", True)])
+async def test_only_the_newest_attempt_counts_as_known_to_the_chain(held, known):
+    chain = Mempool(held)
+    task = replace(TASK, attempts=(FIRST, replace(FIRST, hash=b"second")))
+    (facts,) = await SenderObserver(chain, KEEPER).facts([task], chain.header, chain.header, ())
+    assert facts.known is known
+
+
+@pytest.mark.parametrize("size", [0, 19, 21, 32])
+def test_a_recipient_has_exactly_20_bytes(size):
+    with pytest.raises(ValueError, match=f"to has {size} bytes"):
+        replace(INTENT, to=bytes(size))
+
+
+@pytest.mark.parametrize(("cap_gwei", "max_fee_gwei"), [(200, 113), (50, 50), (5, 3)])
+def test_taking_over_a_nonce_outbids_its_last_user_only_within_the_fee_cap(cap_gwei, max_fee_gwei):
+    intent, last = replace(INTENT, fee_cap=cap_gwei * GWEI * 1_000), FeeOffer(10 * GWEI, 100 * GWEI)
+    offer = worker._offer(Schedule(), FACTS.market, 1_000, intent, last)
+    assert offer.max_fee == max_fee_gwei * GWEI
