@@ -124,7 +124,8 @@ def faults(
     ]
     if sums.unsettled:
         found.append(f"unsettled results sum to {sums.unsettled}, not 0")
-    for asset in sorted(sums.assets.keys() | sums.queued.keys()):
+    listed = {token.asset for spec in network.chains for token in spec.tokens}
+    for asset in sorted(listed | sums.assets.keys() | sums.queued.keys()):
         legs = sums.assets.get(asset, 0) + sums.queued.get(asset, 0)
         vaults = sum(
             sums.held.get((spec.id, token.address), 0)
