@@ -11,12 +11,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-import rlp
 import trio
 from eth_abi.abi import decode
 from eth_account import Account
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.evm import rlp
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
@@ -71,7 +71,7 @@ class BatchCall:
 
 def created(deployer: bytes, nonce: int) -> bytes:
     """Return the address of the contract that a deployer's transaction `nonce` creates."""
-    return keccak(rlp.encode([deployer, nonce]))[12:]
+    return keccak(rlp.encode([deployer, rlp.integer(nonce)]))[12:]
 
 
 class BatchSender:

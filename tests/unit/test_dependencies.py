@@ -1,0 +1,46 @@
+"""pyproject.toml declares every package that the product imports, and the lock file pins it."""
+
+import ast
+import re
+import sys
+import tomllib
+from importlib.metadata import packages_distributions
+
+from tests.support.shared import ROOT
+
+OWN = ("keeper", "p2p", "policies")
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+FALLBACKS = {"sha3"}
+"""A Keccak backend that is used only if it happens to be installed."""
+
+
+def names(requirements):
+    """Return the normalized package names of requirement lines."""
+    return {re.match(r"[\w-]+", line)[0].lower().replace("_", "-") for line in requirements}
+
+
+def imported():
+    """Return the third-party top-level modules that the product imports."""
+    found = set()
+    for path in (path for top in OWN for path in (ROOT / top).rglob("*.py")):
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Import):
+                found |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                found.add(node.module)
+    return {name.partition(".")[0] for name in found} - sys.stdlib_module_names - {*OWN}
+
+
+def test_every_import_is_declared_and_every_dependency_is_imported():
+    providers = packages_distributions()
+    used = {module: names(providers.get(module, [module])) for module in imported() - FALLBACKS}
+    required = names(PROJECT["dependencies"])
+    extras = PROJECT["optional-dependencies"]
+    declared = required.union(*(names(lines) for name, lines in extras.items() if name != "dev"))
+    assert {module for module, packages in used.items() if not packages & declared} == set()
+    assert required - set().union(*used.values()) == set()
+
+
+def test_every_dependency_is_locked():
+    pins = re.findall(r"^[\w-]+==", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
+    assert names(PROJECT["dependencies"]) <= names(pins)
