@@ -1,15 +1,15 @@
-"""Render the risk curve as SVG, without a plotting library, external fonts or scripts.
+"""Render the risk curve as SVG.
 
 left axis: µUSD as dollars, logarithmic      bottom axis: move of the market
 red: liquidated      dark: bad debt      left of zero prices fall, right of it they rise
 """
 
-from html import escape
-
+from keeper.common.chart import LineChart
 from keeper.common.units import PPM
-from keeper.margin.report import Point, Report
+from keeper.margin.report import Report
 
 WIDTH, HEIGHT, LEFT, BOTTOM, TOP, RIGHT = 760, 420, 90, 50, 40, 20
+RED, DARK = "#c0392b", "#2c3e50"
 
 
 def dollars(amount: int) -> str:
@@ -33,47 +33,28 @@ def svg(report: Report) -> str:
     widest = max(p.fall_ppm for p in report.points)
 
     def x(move: int) -> float:
-        return LEFT + (WIDTH - LEFT - RIGHT) * (move + widest) / (2 * widest)
+        return (move + widest) / (2 * widest)
 
     def y(amount: int) -> float:
         level = 0.0 if amount < PPM else len(str(amount // PPM)) - 1 + _fraction(amount // PPM)
-        return HEIGHT - BOTTOM - (HEIGHT - BOTTOM - TOP) * min(level / decades, 1.0)
+        return min(level / decades, 1.0)
 
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" '
-        'font-family="sans-serif" font-size="12">',
-        f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
-        f'<text x="{LEFT}" y="22" font-size="15">Liquidation at risk: {report.count} accounts, '
-        f"{escape(dollars(report.gross))} notional</text>",
-    ]
+    title = f"Liquidation at risk: {report.count} accounts, {dollars(report.gross)} notional"
+    chart = LineChart(title, (WIDTH, HEIGHT), (TOP, RIGHT, BOTTOM, LEFT), "#fff")
+    chart.text(LEFT, 22, title, fill="#000")
     for decade in range(decades + 1):
-        level = y(10**decade * PPM)
-        parts.append(
-            f'<line x1="{LEFT}" y1="{level:.1f}" x2="{WIDTH - RIGHT}" y2="{level:.1f}" '
-            'stroke="#ddd"/>'
-            f'<text x="{LEFT - 8}" y="{level + 4:.1f}" text-anchor="end">'
-            f"{escape(dollars(10**decade * PPM))}</text>"
-        )
-    parts += [
-        f'<text x="{x(move):.1f}" y="{HEIGHT - 25}" text-anchor="middle">{percent(move)}</text>'
-        for move in (-widest, -widest // 2, 0, widest // 2, widest)
-    ]
-    for colour, name in (("#c0392b", "liquidated"), ("#2c3e50", "bad_debt")):
-        path = [(x(-p.fall_ppm), y(_value(p, name))) for p in reversed(report.points)]
-        path += [(x(p.fall_ppm), y(_value(p, name))) for p in report.rising]
-        line = " ".join(f"{a:.1f},{b:.1f}" for a, b in path)
-        parts.append(f'<polyline points="{line}" fill="none" stroke="{colour}" stroke-width="2"/>')
-    parts.append(
-        f'<text x="{LEFT}" y="{HEIGHT - 6}" fill="#c0392b">liquidated</text>'
-        f'<text x="{LEFT + 80}" y="{HEIGHT - 6}" fill="#2c3e50">bad debt</text>'
-        f'<text x="{WIDTH - RIGHT}" y="{HEIGHT - 6}" text-anchor="end">move of all but stables; '
-        f"cascade multiplier {report.multiplier_ppm / PPM:.2f}</text></svg>"
-    )
-    return "\n".join(parts) + "\n"
-
-
-def _value(point: Point, name: str) -> int:
-    return point.liquidated if name == "liquidated" else point.bad_debt
+        chart.level(y(10**decade * PPM), dollars(10**decade * PPM))
+    for move in (-widest, -widest // 2, 0, widest // 2, widest):
+        chart.tick(x(move), percent(move))
+    moves = [(-p.fall_ppm, p) for p in reversed(report.points)]
+    moves += [(p.fall_ppm, p) for p in report.rising]
+    chart.curve([(x(move), y(p.liquidated)) for move, p in moves], RED)
+    chart.curve([(x(move), y(p.bad_debt)) for move, p in moves], DARK)
+    chart.text(LEFT, HEIGHT - 6, "liquidated", fill=RED)
+    chart.text(LEFT + 80, HEIGHT - 6, "bad debt", fill=DARK)
+    note = f"move of all but stables; cascade multiplier {report.multiplier_ppm / PPM:.2f}"
+    chart.text(WIDTH - RIGHT, HEIGHT - 6, note, "end")
+    return chart.svg()
 
 
 def _fraction(whole: int) -> float:

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from keeper.common.chart import LineChart
 from policies.api import Kind
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
@@ -182,53 +183,28 @@ def as_json(
     }
 
 
-def _points(values: Sequence[int], low: int, high: int) -> str:
-    span, count = max(1, high - low), max(1, len(values) - 1)
-    return " ".join(
-        f"{LEFT + index * (WIDTH - LEFT) // count},"
-        f"{HEIGHT - FOOT - (value - low) * (HEIGHT - FOOT - 10) // span}"
-        for index, value in enumerate(values)
-    )
-
-
 def plot(title: str, curves: Sequence[tuple[str, Sequence[int]]], times: Sequence[int] = ()) -> str:
     """Return one SVG figure of curves in µUSD over the record's times."""
     every = [value for _, values in curves for value in values] or [0]
     low, high = min(every), max(every)
-    parts = [
-        f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{escape(title)}">',
-        f'<line x1="{LEFT}" y1="{HEIGHT - FOOT}" x2="{WIDTH}" y2="{HEIGHT - FOOT}"/>',
-        f'<line x1="{LEFT}" y1="0" x2="{LEFT}" y2="{HEIGHT - FOOT}"/>',
-        f'<text x="{LEFT - 6}" y="14" text-anchor="end">{money(high)}</text>',
-        f'<text x="{LEFT - 6}" y="{HEIGHT - FOOT}" text-anchor="end">{money(low)}</text>',
-        *_dates(times),
-    ]
+    chart = LineChart(title, (WIDTH, HEIGHT), (10, 0, FOOT, LEFT))
+    chart.level(0, money(low))
+    chart.level(1, money(high))
+    for part, anchor in enumerate(("start", "middle", "end") if times else ()):
+        moment = datetime.fromtimestamp(times[(len(times) - 1) * part // 2] / 1000, UTC)
+        chart.tick(part / 2, moment.strftime("%Y-%m-%d %H:%M"), anchor)
     for number, (colour, (_, values)) in enumerate(zip(cycle(COLOURS), curves, strict=False)):
-        # longer gaps further down the list, so that equal curves show through one another
-        dashes = f' stroke-dasharray="6 {4 * number}"' if number else ""
-        parts.append(f'<polyline stroke="{colour}"{dashes} points="{_points(values, low, high)}"/>')
-    parts.append("</svg>")
-    return f"<figure><figcaption>{escape(title)}</figcaption>{''.join(parts)}</figure>"
-
-
-def _dates(times: Sequence[int]) -> list[str]:
-    """Return axis labels for the start, middle and end of the record."""
-    marks = []
-    for part, anchor in ((0, "start"), (1, "middle"), (2, "end")):
-        at = LEFT + (WIDTH - LEFT) * part // 2
-        when = ""
-        if times:
-            moment = datetime.fromtimestamp(times[(len(times) - 1) * part // 2] / 1000, UTC)
-            when = moment.strftime("%Y-%m-%d %H:%M")
-        marks.append(f'<text x="{at}" y="{HEIGHT - 6}" text-anchor="{anchor}">{when}</text>')
-    return marks
+        span, steps = max(1, high - low), max(1, len(values) - 1)
+        points = [(at / steps, (value - low) / span) for at, value in enumerate(values)]
+        chart.curve(points, colour, 4 * number)  # with growing gaps, equal curves stay visible
+    return f"<figure><figcaption>{escape(title)}</figcaption>{chart.svg(inline=True)}</figure>"
 
 
 _STYLE = """body{font:15px system-ui,sans-serif;margin:2rem auto;max-width:760px;padding:0 1rem;
 color:#111;background:#fff}table{border-collapse:collapse;width:100%}td,th{padding:.3rem .6rem;
 text-align:right;border-bottom:1px solid #ddd;font-variant-numeric:tabular-nums}
-td:first-child,th:first-child{text-align:left}svg{width:100%;height:auto}polyline{fill:none;
-stroke-width:1.6}line{stroke:#999}text{font-size:11px;fill:#555}figure{margin:1.5rem 0}
+td:first-child,th:first-child{text-align:left}svg{width:100%;height:auto}
+text{font-size:11px;fill:#555}figure{margin:1.5rem 0}
 .key{display:inline-block;width:.8em;height:.8em;margin:0 .3em 0 1em}
 @media(prefers-color-scheme:dark){body{background:#111;color:#eee}td,th{border-color:#333}
 text{fill:#aaa}}"""
