@@ -90,14 +90,6 @@ class Rpc(Protocol):
         ...
 
 
-class Subscriber(Protocol):
-    """An endpoint that can push notifications, which are used only as hints."""
-
-    async def follow_heads(self, poke: "Poke") -> None:
-        """Call `poke` for every new head until the connection ends."""
-        ...
-
-
 class Poke(Protocol):
     """A callback that triggers an immediate poll."""
 

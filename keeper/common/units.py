@@ -26,7 +26,6 @@ Wei = NewType("Wei", int)
 PPM = 1_000_000
 PRICE_DECIMALS = 8
 QUOTE_DECIMALS = 6
-FUNDING_DECIMALS = 12
 
 
 def ceil_div(numerator: int, denominator: int) -> int:

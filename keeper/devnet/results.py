@@ -21,7 +21,6 @@ from keeper.settings.network import ChainSpec
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.state import SnapshotState
 
-ACCEPTED = topic("Snapshots", "Accepted")
 EXECUTED = topic("Awards", "Executed")
 LEAF_USED = topic("Vault", "LeafUsed")
 

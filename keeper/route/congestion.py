@@ -43,10 +43,6 @@ class LaneHistory:
     cleared_per_s: int = 0
     cursed: bool = False
 
-    def with_delivery(self, delivery: SeenDelivery) -> "LaneHistory":
-        """Return a copy with one more delivery, dropping the oldest if the window is full."""
-        return replace(self, deliveries=(*self.deliveries, delivery)[-WINDOW:])
-
 
 def quantile(values: Sequence[int], ppm: int) -> int:
     """Return the nearest-rank quantile of values.

@@ -8,17 +8,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import permutations, product
 
-from keeper.chain.port import BlockRef, Chain
 from keeper.chain.port import Call as Read
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
-from keeper.venues.port import outputs
 
 FEES = (100, 500, 3_000, 10_000)
 """The fee tiers of pools, in ppm."""
 _QUOTE = "quoteExactInput(bytes,uint256)"
-_QUOTE_OUTPUT = "quoteExactOutput(bytes,uint256)"
 _SWAP = "exactInput((bytes,address,uint256,uint256,uint256))"
 _SWAP02 = "exactInput((bytes,address,uint256,uint256))"
 _HOP = 23
@@ -57,13 +54,6 @@ def path_of(tokens: Sequence[bytes], fees: Sequence[int]) -> bytes:
     return path
 
 
-def reversed_path(path: bytes) -> bytes:
-    """Return the same pools in the opposite order, which is how `exactOutput` takes them."""
-    tokens = [path[at : at + 20] for at in range(0, len(path), _HOP)]
-    fees = [int.from_bytes(path[at : at + 3], "big") for at in range(20, len(path), _HOP)]
-    return path_of(tokens[::-1], fees[::-1])
-
-
 def candidates(sold: bytes, bought: bytes, between: Iterable[bytes]) -> list[bytes]:
     """Return the paths worth quoting: one pool, or two or three through the `between` tokens."""
     hubs = [token for token in dict.fromkeys(between) if token not in (sold, bought)]
@@ -90,25 +80,6 @@ def best(paths: Sequence[bytes], responses: Sequence[bytes]) -> bytes:
     """Return the path with the highest proceeds, or an empty one if every quote failed."""
     proceeds, path = max(zip(map(quoted, responses), paths, strict=True), default=(0, b""))
     return path if proceeds else b""
-
-
-async def best_purchase(
-    chain: Chain, dex: Dex, paths: Sequence[bytes], amount_out: int, at: BlockRef
-) -> tuple[bytes, int]:
-    """Return the cheapest of `candidates` that buys an exact amount, and what it costs.
-
-    The path is returned in the order of `exactOutput`. It is empty if no path can deliver the
-    amount.
-
-    Raises:
-        RemoteFault: the chain cannot be read.
-    """
-    backwards = [reversed_path(path) for path in paths]
-    reads = [Read(dex.quoter, calldata(_QUOTE_OUTPUT, path, amount_out)) for path in backwards]
-    costs = map(quoted, await outputs(chain, reads, at))
-    offers = [(cost, path) for cost, path in zip(costs, backwards, strict=True) if cost]
-    cost, path = min(offers, default=(0, b""))
-    return path, cost
 
 
 def depth_of(

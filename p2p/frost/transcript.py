@@ -32,7 +32,6 @@ from p2p.frost.tweak import tweaked_key
 
 VERSION: Final = 1
 FIRST_TAG: Final = 48
-LAST_TAG: Final = 63
 MAX_FRAME: Final = 64 * 1024
 """A complaint carries a commit and a deal: under 20 KiB for 128 members."""
 _DOMAIN: Final = b"flowkeeper/frost/ceremony/1"
@@ -160,11 +159,6 @@ class CeremonyMessage:
             return cls(MessageKind(tag - FIRST_TAG), body, signature)
         except (ValueError, TypeError) as error:
             raise RemoteFault(culprit, Reason.MALFORMED, f"{len(raw)} bytes") from error
-
-
-def is_ceremony_frame(raw: bytes) -> bool:
-    """Return whether a frame belongs to a ceremony, by its tag alone."""
-    return len(raw) > 2 and FIRST_TAG <= raw[2] <= LAST_TAG
 
 
 def _preimage(session: bytes, kind: MessageKind, body: bytes) -> bytes:

@@ -39,15 +39,6 @@ MAX_TICKS = 20_000_000
 """About 2 GB, or six years at ten seconds. More indicates a wrong time or too short a step."""
 
 
-def bars_of(path: Path) -> Iterator[Bar]:
-    """Yield the bars of a series file's first market.
-
-    Raises:
-        ValueError: it holds no series.
-    """
-    return iter(read(path)[0])
-
-
 def _lengths(rows: Rows) -> Rows:
     """Return how long each bar lasts: to the next one, or the usual step before a gap."""
     apart = np.diff(rows[:, 0])

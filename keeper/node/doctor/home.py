@@ -3,7 +3,6 @@
 import errno
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 
 from keeper.common.errors import FlowkeeperError, LocalError, StoreError
@@ -19,15 +18,6 @@ from policies.sandbox.discovery import isolation, spec_of
 from policies.sandbox.process import PolicyFault
 
 DIAL_S = 3.0
-
-
-@dataclass(frozen=True, slots=True)
-class OpenedHome:
-    """The parts of a home that later checks need; None for those that could not be loaded."""
-
-    settings: Config
-    spec: NetworkSpec | None
-    keys: Keys | None
 
 
 def _failed(check: str, error: FlowkeeperError) -> Finding:

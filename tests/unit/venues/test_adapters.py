@@ -186,11 +186,9 @@ def test_the_best_way_is_one_pool_or_two() -> None:
     assert uniswap_v3.best(ways[:2], [b"", b""]) == b"", "all are closed"
 
 
-def test_a_path_of_three_pools_goes_through_both_hubs_and_can_be_reversed() -> None:
+def test_a_path_of_three_pools_goes_through_both_hubs() -> None:
     path = uniswap_v3.path_of((TOKEN, USER, POOL, DOLLAR), (100, 500, 3_000))
     assert path in uniswap_v3.candidates(TOKEN, DOLLAR, (POOL, USER))
-    backwards = uniswap_v3.path_of((DOLLAR, POOL, USER, TOKEN), (3_000, 500, 100))
-    assert uniswap_v3.reversed_path(path) == backwards
 
 
 def test_swap_calldata_of_both_routers() -> None:

@@ -20,8 +20,9 @@ from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.trial import Trial
 from policies.closer import Closer
 from policies.data import convert
-from policies.data.convert import bars_of, path_of
+from policies.data.convert import path_of
 from policies.data.initial_state import ETH, PERPS, POOL, PRICE_UNIT, USDC, book_of
+from policies.data.series import read as read_series
 from policies.liquidation import Liquidation
 from policies.records.format import (
     RecordedBid,
@@ -146,7 +147,7 @@ def test_decisions_on_a_seeded_fall_are_the_same_on_every_machine() -> None:
 
 def test_the_flash_crash_is_kept_in_the_path() -> None:
     series = shared_path("data/univ3-usdc-weth-polygon-2023-08-17.minute.csv.xz")
-    bars = list(bars_of(series))
+    bars = list(read_series(series)[0])
     assert len(bars) == 1_440
     prices = [price for _, price in path_of(bars, 1_000)]
     assert len(prices) == 86_400
