@@ -12,46 +12,35 @@ import structlog
 import trio
 
 from keeper.chain.batching import count_calls
-from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.light_client.service import configured
 from keeper.chain.port import Chain
 from keeper.common.aligned_sleep import rest
 from keeper.common.errors import ConfigError
-from keeper.common.metrics import Metrics
-from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.guard.wiring import guard_of
 from keeper.node.api.margins import MarginsRoute
 from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.owner_keys import OwnerKeyStore
 from keeper.node.api.status import StatusRoutes
+from keeper.node.base import BaseNode
 from keeper.node.components import NodeComponents
-from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.dashboard.network import NetworkDashboard
 from keeper.node.dashboard.overview import Overview
 from keeper.node.duties.slashing import Slasher
 from keeper.node.epoch.committee_files import card_addresses
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.monitoring.heartbeat import report_liveness
-from keeper.node.monitoring.loop_lag import LoopLagMonitor
-from keeper.node.monitoring.notifier import Notifier
 from keeper.node.monitoring.reachability import ReachabilityMonitor
 from keeper.node.startup import reach
-from keeper.policy_runtime.recorder import CompetitionRecorder
-from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.archive import Archive
-from keeper.transactions.accounts import account_of, senders
+from keeper.transactions.accounts import senders
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.request import Mode, SenderRole
+from keeper.transactions.request import Mode
 from keeper.web.server import Route, Server
 from p2p.consensus.voting import Evidence
 from p2p.frost.keyfile import SAFE, Work
@@ -65,8 +54,8 @@ ADMIT_S = 1.0
 """The delay until a newly bonded keeper is admitted. Its dials are retried meanwhile."""
 
 
-class Node:
-    """One keeper."""
+class Node(BaseNode):
+    """One keeper of a network."""
 
     def __init__(
         self,
@@ -88,7 +77,7 @@ class Node:
         Raises:
             LocalError: a setting, the store or an address cannot be used.
         """
-        self.config, self.network, self.keys = config, network, keys
+        self.network = network
         self.parameters = Parameters.decode(network.parameters)
         missing = [chain.id for chain in network.chains if chain.id not in config.endpoints]
         if missing:
@@ -97,35 +86,13 @@ class Node:
                 where=str(config.home / "keeper.toml"),
                 remedy=f'add [chains.{missing[0]}] with rpc = ["http://…"]',
             )
-        self.metrics = Metrics()
-        self.held = LoopLagMonitor(self.metrics)
-        self.store = Store(config.store_file)
-        try:
-            self._compose(work, record)
-        except BaseException:
-            self.store.close()  # otherwise a restart would find it locked
-            raise
+        self._work, self._record = work, record
+        super().__init__(config, keys, (chain.id for chain in network.chains))
 
-    def _compose(self, work: Work, record: Callable[[int], BinaryIO] | None) -> None:
+    def _compose(self) -> None:
         config, network, keys = self.config, self.network, self.keys
-        self.store.hold()
-        self.archive = Archive(self.store)
-        self.light_clients = {
-            chain.id: configured(chain.id, config.light_client[chain.id], self.store)
-            for chain in network.chains
-            if chain.id in config.light_client
-        }
-        finality = {chain: client.finality for chain, client in self.light_clients.items()}
         self.chains: dict[ChainId, Chain] = {
-            chain.id: EvmChain(
-                chain.id,
-                config.endpoints[chain.id],
-                finality.get(chain.id),
-                prove_logs=chain.id in finality,
-                send=config.relays[chain.id],
-            )
-            for chain in network.chains
-            if not chain.ledger
+            chain.id: self._evm_chain(chain.id) for chain in network.chains if not chain.ledger
         }
         contracts = dict(self.chains)
         """The chains that have contracts and gas."""
@@ -161,13 +128,7 @@ class Node:
             metrics=self.metrics,
             coin_price=self._native_price,
         )
-        self.recorder = CompetitionRecorder(
-            config.home / "records",
-            {"network": network.id.hex(), "keeper": keys.address.hex()},
-            self.archive,
-            self.chains,
-            self.metrics,
-        )
+        self._add_recorder(network.id, self.chains)
         self.parts = NodeComponents(
             config.home,
             network,
@@ -181,20 +142,11 @@ class Node:
             self.executor,
             self._on_evidence,
             self.recorder,
-            record,
+            self._record,
         )
-        self.floor = VenueManager(
-            config,
-            contracts,
-            self.store,
-            self.executor,
-            keys.address,
-            self.recorder.put,
-            self.metrics,
-            guarded=lambda: self.guard.owners,
-        )
+        self.floor = self._venue_manager(config, contracts, keys.address)
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
-        self.epochs = EpochManager(self.parts, config, work)
+        self.epochs = EpochManager(self.parts, config, self._work)
         self.equivocations = 0
         seen = NetworkStatus(
             self.parts,
@@ -205,8 +157,7 @@ class Node:
             lambda: self.equivocations,
             lambda: self.reachability.result,
         )
-        funds = account_of(keys, SenderRole.SETTLEMENT)
-        self.guard = guard_of(config, contracts, self.executor, funds, self.metrics)
+        self._add_guard(contracts)
         parts = (
             seen.status,
             lambda: {"guards": self.guard.status(), "policies": config.policy_modes},
@@ -216,26 +167,10 @@ class Node:
         )
         self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
         self.margins = MarginsRoute(self.owners, lambda: self.epochs.shown)
-        events = EventLog(self.store)
-        notifier = Notifier(config.notify, self.metrics)
-        guarded = GuardDashboard(
-            self.guard,
-            events,
-            lambda title, *rest: notifier.announce(f"{self.owner.name()}: {title}", *rest),
-        )
         self.owner: NetworkDashboard = NetworkDashboard(
-            self.parts, self.epochs, seen, config, events
+            self.parts, self.epochs, seen, config, self._events
         )
-        self.overview = Overview(
-            self.owner.name,
-            keys.address,
-            events,
-            (self.owner, guarded, self.held),
-            (guarded, self.owner.accounts),
-            lambda: guarded.stands() + self.owner.say(),
-            notifier,
-            self.metrics,
-        )
+        self._add_overview(self.owner.accounts)
 
     def _newest_cut(self, chain: ChainId) -> SeenHead | None:
         """Return the block of a chain that the newest archived view was cut at."""

@@ -18,30 +18,19 @@ import structlog
 import trio
 
 from keeper.chain.batching import count_calls
-from keeper.chain.evm.client import EvmChain
-from keeper.chain.light_client.service import configured
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.metrics import Metrics
-from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.status import not_ready
-from keeper.guard.wiring import guard_of
 from keeper.node.api.status import Health, StatusRoutes
-from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.guard import GuardDashboard
-from keeper.node.dashboard.overview import Overview
+from keeper.node.base import BaseNode
 from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.monitoring.heartbeat import report_liveness
-from keeper.node.monitoring.loop_lag import LoopLagMonitor
-from keeper.node.monitoring.notifier import Notifier
 from keeper.node.startup import reach
-from keeper.policy_runtime.recorder import CompetitionRecorder
 from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
-from keeper.snapshot.archive import Archive
 from keeper.transactions.accounts import account_of, senders
 from keeper.transactions.executor import SCHEDULES, Executor
 from keeper.transactions.ledger import TransactionLedger
@@ -55,7 +44,7 @@ LANES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 RESTART_S = 10.0
 
 
-class StandaloneNode:
+class StandaloneNode(BaseNode):
     """One keeper without a network."""
 
     def __init__(self, config: Config, keys: Keys) -> None:
@@ -64,33 +53,11 @@ class StandaloneNode:
         Raises:
             LocalError: a setting or the store cannot be used.
         """
-        self.config, self.keys = config, keys
-        self.metrics = Metrics()
-        self.held = LoopLagMonitor(self.metrics)
-        self.store = Store(config.store_file)
-        try:
-            self._compose(config, keys)
-        except BaseException:
-            self.store.close()  # otherwise a restart would find it locked
-            raise
+        super().__init__(config, keys, config.endpoints)
 
-    def _compose(self, config: Config, keys: Keys) -> None:
-        self.store.hold()
-        self.light_clients = {
-            chain: configured(chain, row, self.store) for chain, row in config.light_client.items()
-        }
-        self.chains: dict[ChainId, EvmChain] = {}
-        for chain, urls in config.endpoints.items():
-            proven = self.light_clients.get(chain)
-            finality = proven.finality if proven else None
-            self.chains[chain] = EvmChain(
-                chain,
-                urls,
-                finality,
-                prove_logs=proven is not None,
-                send=config.relays[chain],
-                failover=True,
-            )
+    def _compose(self) -> None:
+        config, keys = self.config, self.keys
+        self.chains = {chain: self._evm_chain(chain, failover=True) for chain in config.endpoints}
         count_calls(self.metrics, self.chains)
         self.executor = Executor(
             TransactionLedger(self.store),
@@ -101,24 +68,11 @@ class StandaloneNode:
             metrics=self.metrics,
         )
         self.followed = {chain: PassiveChainHealth(port) for chain, port in self.chains.items()}
-        self.recorder = CompetitionRecorder(
-            config.home / "records",
-            {"network": "", "keeper": keys.address.hex()},
-            Archive(self.store),
-            self.chains,
-            self.metrics,
-        )
-        funds = account_of(keys, SenderRole.SETTLEMENT)
-        self.guard = guard_of(config, self.chains, self.executor, funds, self.metrics)
+        self._add_recorder(b"", self.chains)
+        self._add_guard(self.chains)
         self._failures: dict[str, str] = {}
         self.floor = self._liquidators(config)
         self.status = StatusRoutes(config.node.mode, self.metrics, self.health, (self._status,))
-        events, notifier = EventLog(self.store), Notifier(config.notify, self.metrics)
-        guarded = GuardDashboard(
-            self.guard,
-            events,
-            lambda title, *rest: notifier.announce(f"{self.owner.name()}: {title}", *rest),
-        )
         self.owner: StandaloneDashboard = StandaloneDashboard(
             config,
             keys.address,
@@ -126,44 +80,27 @@ class StandaloneNode:
             self._followed,
             {SenderRole.URGENT.value: account_of(keys, SenderRole.URGENT)},
             self._venues,
-            events,
+            self._events,
             TransactionLedger(self.store),
             self.executor.unsigned,
-            guarded.coin_price,
+            self._guard_page.coin_price,
         )
         self.recorder.heard = self.owner.hear
-        self.overview = Overview(
-            self.owner.name,
-            keys.address,
-            events,
-            (self.owner, guarded, self.held),
-            (guarded,),
-            lambda: guarded.stands() + self.owner.say(),
-            notifier,
-            self.metrics,
-        )
+        self._add_overview()
 
     def _liquidators(self, config: Config) -> VenueManager:
         """Return the liquidators. If they cannot be set up, guarded accounts are still guarded."""
-        build = partial(
-            VenueManager,
-            chains=self.chains,
-            store=self.store,
-            executor=self.executor,
-            keeper=account_of(self.keys, SenderRole.URGENT),
-            record=self.recorder.put,
-            metrics=self.metrics,
-            guarded=lambda: self.guard.owners,
-        )
+        sender = account_of(self.keys, SenderRole.URGENT)
         try:
-            return build(config)
+            return self._venue_manager(config, self.chains, sender)
         except ConfigError as error:
             if not self.guard.owners:
                 self.guard.close()
                 raise
             log.error("liquidators_not_started", error=str(error))
             self._failures["liquidators"] = f"not started: {error}"
-            return build(msgspec.structs.replace(config, venues={}))
+            without_venues = msgspec.structs.replace(config, venues={})
+            return self._venue_manager(without_venues, self.chains, sender)
 
     async def _isolated(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         """Run a component, and restart it after an unexpected exception."""

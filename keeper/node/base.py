@@ -1,0 +1,120 @@
+"""The components that a network node and a standalone node build in the same way."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.light_client.service import configured
+from keeper.chain.port import Chain
+from keeper.common.metrics import Metrics
+from keeper.common.store import Store
+from keeper.common.units import ChainId
+from keeper.guard.wiring import guard_of
+from keeper.node.dashboard.accounts import Accounts
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.guard import GuardDashboard
+from keeper.node.dashboard.network import NetworkDashboard
+from keeper.node.dashboard.overview import Overview
+from keeper.node.dashboard.standalone import StandaloneDashboard
+from keeper.node.monitoring.loop_lag import LoopLagMonitor
+from keeper.node.monitoring.notifier import Notifier
+from keeper.policy_runtime.recorder import CompetitionRecorder
+from keeper.policy_runtime.venue.manager import VenueManager
+from keeper.settings.config import Config
+from keeper.settings.keys import Keys
+from keeper.snapshot.archive import Archive
+from keeper.transactions.accounts import account_of
+from keeper.transactions.executor import Executor
+from keeper.transactions.request import SenderRole
+
+
+class BaseNode(ABC):
+    """Opens the store, and builds the chain clients, the recorder, the guard and the dashboard.
+
+    A subclass adds its own components in `_compose`.
+
+    Raises:
+        LocalError: a setting or the store cannot be used.
+    """
+
+    executor: Executor
+    owner: NetworkDashboard | StandaloneDashboard
+
+    def __init__(self, config: Config, keys: Keys, chains: Iterable[ChainId]) -> None:
+        self.config, self.keys = config, keys
+        self.metrics = Metrics()
+        self.held = LoopLagMonitor(self.metrics)
+        self.store = Store(config.store_file)
+        try:
+            self.store.hold()
+            self.archive = Archive(self.store)
+            self.light_clients = {
+                chain: configured(chain, config.light_client[chain], self.store)
+                for chain in chains
+                if chain in config.light_client
+            }
+            self._events = EventLog(self.store)
+            self._notifier = Notifier(config.notify, self.metrics)
+            self._compose()
+        except BaseException:
+            self.store.close()  # otherwise a restart would find it locked
+            raise
+
+    @abstractmethod
+    def _compose(self) -> None:
+        """Build the other components without starting them."""
+
+    def _evm_chain(self, chain: ChainId, *, failover: bool = False) -> EvmChain:
+        """Return a chain's client. With a light client, it accepts only proven blocks and logs."""
+        proven = self.light_clients.get(chain)
+        return EvmChain(
+            chain,
+            self.config.endpoints[chain],
+            proven.finality if proven else None,
+            prove_logs=proven is not None,
+            send=self.config.relays[chain],
+            failover=failover,
+        )
+
+    def _add_recorder(self, network: bytes, chains: Mapping[ChainId, Chain]) -> None:
+        names = {"network": network.hex(), "keeper": self.keys.address.hex()}
+        self.recorder = CompetitionRecorder(
+            self.config.home / "records", names, self.archive, chains, self.metrics
+        )
+
+    def _add_guard(self, chains: Mapping[ChainId, Chain]) -> None:
+        funds = account_of(self.keys, SenderRole.SETTLEMENT)
+        self.guard = guard_of(self.config, chains, self.executor, funds, self.metrics)
+        self._guard_page = GuardDashboard(
+            self.guard,
+            self._events,
+            lambda title, *rest: self._notifier.announce(f"{self.owner.name()}: {title}", *rest),
+        )
+
+    def _venue_manager(
+        self, config: Config, chains: Mapping[ChainId, Chain], sender: bytes
+    ) -> VenueManager:
+        """Return the liquidators of a configuration. They skip the guarded accounts."""
+        return VenueManager(
+            config,
+            chains,
+            self.store,
+            self.executor,
+            sender,
+            self.recorder.put,
+            self.metrics,
+            guarded=lambda: self.guard.owners,
+        )
+
+    def _add_overview(self, *accounts: Accounts) -> None:
+        """Build the dashboard. It lists the guarded accounts before `accounts`."""
+        self.overview = Overview(
+            self.owner.name,
+            self.keys.address,
+            self._events,
+            (self.owner, self._guard_page, self.held),
+            (self._guard_page, *accounts),
+            lambda: self._guard_page.stands() + self.owner.say(),
+            self._notifier,
+            self.metrics,
+        )
