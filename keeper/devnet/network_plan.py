@@ -37,7 +37,6 @@ from keeper.devnet.deploy import (
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.json_format import parse
 
-SETS = ("main", "devnet")
 DAY_S = 86_400
 SLOW_BLOCK_MS = 10_000
 SLOW_COST, FAST_COST = 500_000, 20_000

@@ -13,6 +13,7 @@ import trio
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.table import EMPTY, IndexedLog, Table, first_table
 from keeper.common.abi import balance_of
+from keeper.common.quantile import P50, P99, quantile
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import topic
@@ -158,17 +159,9 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
         store.close()
 
 
-def percentile(values: list[float], share: float) -> float:
-    """Return the percentile at `share`, or 0 if there are no values."""
-    if not values:
-        return 0.0
-    ordered = sorted(values)
-    return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
-
-
 def spread(values: list[float]) -> dict[str, float]:
     """Return p50 and p99."""
-    return {"p50": round(percentile(values, 0.5), 3), "p99": round(percentile(values, 0.99), 3)}
+    return {"p50": round(quantile(values, P50), 3), "p99": round(quantile(values, P99), 3)}
 
 
 def executions(facts: ChainFacts) -> dict[bytes, list[ChainLog]]:

@@ -7,10 +7,10 @@ A lane with too few observations keeps its advertised figures. Quantiles are obs
 keepers with the same observations have the same estimates.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from keeper.common.units import PPM, ceil_div
+from keeper.common.quantile import P50, P95, quantile
+from keeper.common.units import ceil_div
 from keeper.route.graph import Lane
 
 WINDOW = 256
@@ -44,18 +44,6 @@ class LaneHistory:
     cursed: bool = False
 
 
-def quantile(values: Sequence[int], ppm: int) -> int:
-    """Return the nearest-rank quantile of values.
-
-    Raises:
-        ValueError: there are none.
-    """
-    if not values:
-        raise ValueError("a quantile of nothing")
-    rank = max(ceil_div(len(values) * ppm, PPM), 1)
-    return sorted(values)[min(rank, len(values)) - 1]
-
-
 def waiting_ms(seen: LaneHistory) -> int:
     """Return how long the queue ahead takes, or 0 if there is none."""
     if seen.queue <= 0:
@@ -69,8 +57,8 @@ def live(lane: Lane, seen: LaneHistory) -> Lane:
     fee, p50, p95 = lane.fee_ppm, lane.p50_ms, lane.p95_ms
     if len(seen.deliveries) >= MIN_DELIVERIES:
         latencies = [delivery.latency_ms for delivery in seen.deliveries]
-        fee = quantile([delivery.fee_ppm for delivery in seen.deliveries], PPM // 2)
-        p50, p95 = quantile(latencies, PPM // 2), quantile(latencies, 950_000)
+        fee = quantile([delivery.fee_ppm for delivery in seen.deliveries], P50)
+        p50, p95 = quantile(latencies, P50), quantile(latencies, P95)
     return replace(
         lane,
         fee_ppm=fee,

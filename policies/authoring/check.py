@@ -24,8 +24,8 @@ from typing import Any
 import msgspec
 import trio
 
+from keeper.common.quantile import P50, P99, quantile
 from policies import api
-from policies.backtest.runner import quantile
 from policies.records.format import decisions_bytes
 from policies.sandbox.discovery import body_of, source_of
 from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec
@@ -382,7 +382,7 @@ async def check_policy(
     async def quick() -> str:
         ready = reference[0].ready
         budget_ms = spec.budget_ms or (ready.budget_ms if ready else 50)
-        p99 = quantile(_least(times), 99)
+        p99 = quantile(_least(times), P99)
         return f"p99 {p99} µs of a budget of {budget_ms} ms" if p99 > budget_ms * 1000 else ""
 
     await checker.judge("contract", runs, f"answered {len(views)} views")
@@ -401,8 +401,8 @@ async def check_policy(
         spec.name,
         len(views),
         tuple(checker.findings),
-        quantile(_least(times), 50),
-        quantile(_least(times), 99),
+        quantile(_least(times), P50),
+        quantile(_least(times), P99),
         boot_ms,
         reference[0].prints if reference else "",
     )

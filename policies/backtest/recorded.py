@@ -17,10 +17,11 @@ from pathlib import Path
 
 import trio
 
+from keeper.common.quantile import P50, P99, quantile
 from keeper.common.units import PPM, symbol_text
 from policies import api
 from policies.api import DEBT, Account, Act, MarketView, Price, Task
-from policies.backtest.runner import TIMEOUT_S, quantile
+from policies.backtest.runner import TIMEOUT_S
 from policies.backtest.score import MAX_POINTS, AwardResult, Score
 from policies.backtest.trial import kind_of, possible
 from policies.lib import sizing
@@ -267,5 +268,5 @@ async def rerun_policy(
     books.sample()
     score.regret, score.decisions_hash = books.regret(), digest.hexdigest()
     score.conclude()
-    score.decide_p50_us, score.decide_p99_us = quantile(times, 50), quantile(times, 99)
+    score.decide_p50_us, score.decide_p99_us = quantile(times, P50), quantile(times, P99)
     return score

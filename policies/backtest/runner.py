@@ -6,7 +6,7 @@ A backtest runs the policy's real code in the same sandbox as a node does. The s
 and settings give an identical report.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -151,12 +151,6 @@ async def _followed(
                 return RecordError(frame.detail)
             case api.Fault():
                 return PolicyFault(frame.cause, frame.detail)
-
-
-def quantile(times: Sequence[int], percent: int) -> int:
-    """Return a quantile of times by nearest rank; 0 where there are none."""
-    ranked = sorted(times)
-    return ranked[min(len(ranked) - 1, len(ranked) * percent // 100)] if ranked else 0
 
 
 def count_ticks(path: Path | str) -> int:

@@ -21,6 +21,7 @@ from typing import Protocol
 
 import msgspec
 
+from keeper.common.quantile import P50, P99, quantile
 from policies import api
 from policies.api import Act, Defer, MarketView
 from policies.backtest.score import MAX_POINTS, AwardResult, ReportedDecision, Score
@@ -106,16 +107,6 @@ def simulator_for(name: str, start: MarketView, settings: Settings) -> Simulator
             return HedgingSimulator(name, start, settings.seed)
         case _:
             return Trial(name, start, settings)
-
-
-def _quantile(times: Counter[int], percent: int) -> int:
-    """Return a quantile of counted times by nearest rank."""
-    rank = times.total() * percent // 100
-    for time_us in sorted(times):
-        rank -= times[time_us]
-        if rank < 0:
-            return time_us
-    return max(times, default=0)
 
 
 def _said(view: MarketView, decision: api.Decision) -> ReportedDecision:
@@ -275,7 +266,5 @@ def _play(
     closes.clear()
     said.clear()
     score.decisions_hash = digest.hexdigest()
-    score.decide_p50_us, score.decide_p99_us = (
-        _quantile(times_us, percent) for percent in (50, 99)
-    )
+    score.decide_p50_us, score.decide_p99_us = quantile(times_us, P50), quantile(times_us, P99)
     return TrialFinished(score)

@@ -15,11 +15,12 @@ import trio
 
 from keeper.cli.devnet import CACHE
 from keeper.common.abi import word
+from keeper.common.quantile import quantile
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import NOWHERE, Flow, FlowLeg, FlowTerms
 from keeper.devnet.flow_actors import FlowActors, Party
 from keeper.devnet.launch import run_cluster
-from keeper.devnet.results import percentile, read_chains, read_store
+from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.flows_report import times
 from keeper.devnet.scenarios.liquidation import all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT
@@ -137,7 +138,7 @@ def devnet() -> bool:
     for name, values in taken.items():
         what, _, unit = name.rpartition("_")
         for share in (50, 95):
-            value = percentile(values, share / 100)
+            value = quantile(values, share * 10_000)
             good.append(figure(f"{what.replace('_', ' ')}, p{share}", value, unit))
     return all(good)
 
