@@ -236,7 +236,7 @@ def _sends(
     if not 0 < amount <= free:
         raise ValueError(f"{amount} of {free} that are free")
     if amount > lane.room:
-        raise ValueError(f"{amount} over a lane that has room for {lane.room}")
+        raise ValueError(f"{amount} over a lane with a capacity of {lane.room}")
     if lane.p95_ms > ttl_ms:
         raise ValueError(f"the lane takes {lane.p95_ms} ms, over the policy's {ttl_ms}")
     cost = amount - brings(quoted.terms, amount) + (quoted.coin_cost or 0)

@@ -157,7 +157,7 @@ def count_calls(metrics: Metrics, chains: Mapping[ChainId, Chain]) -> None:
     """Export the calls per day of each chain's busiest endpoint."""
     calls = metrics.gauge(
         "keeper_endpoint_calls_a_day",
-        "Calls a day that a chain's busiest endpoint gets at this pace; 0 in the first minutes.",
+        "Current calls a day to a chain's busiest endpoint; 0 in the first minutes.",
         ("chain",),
     )
     for chain, port in chains.items():

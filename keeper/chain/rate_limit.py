@@ -1,4 +1,4 @@
-"""Pace the requests to one endpoint, and serve urgent requests first.
+"""Apply one endpoint's rate limit, and serve urgent requests first.
 
 Providers do not announce their rate limits, so the limiter learns them. An endpoint is unlimited
 until it refuses twice within a few seconds. From then on each refusal lowers the rate, and the rate

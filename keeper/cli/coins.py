@@ -196,7 +196,7 @@ def _ledger(spec: NetworkSpec, chain: int) -> ChainSpec:
     if len(found) != 1:
         known = ", ".join(f"{chain.id} ({chain.ledger})" for chain in spec.chains if chain.ledger)
         raise ConfigError(
-            "name the ledger" if found else "this network has no such ledger of coins",
+            "name the ledger" if found else "this network has no such Bitcoin chain",
             where="--chain",
             remedy=f"one of {known}" if known else "",
         )

@@ -51,14 +51,14 @@ class Faults:
         participation: percent of the committee that signs.
         stalled: no new block is made.
         equivocating: every second answer is a different, validly signed header of the same slot.
-        foreign_signers: updates are signed by keys that are not in the committee.
+        strangers: updates are signed by keys that are not in the committee.
         foreign_next: headers name a different next committee than earlier ones did.
     """
 
     participation: int = 100
     stalled: bool = False
     equivocating: bool = False
-    foreign_signers: bool = False
+    strangers: bool = False
     foreign_next: bool = False
 
 
@@ -299,7 +299,7 @@ class SimulatedBeacon:
         for block in reversed(self.blocks):
             if block.root == root:
                 committee = block.current
-                if self.faults.foreign_signers:
+                if self.faults.strangers:
                     period = self.spec.period(block.slot)
                     committee = self.committee(period, b"strangers").public
                 return Bootstrap(block.header, committee, block.committee_branch(following=False))
@@ -335,7 +335,7 @@ class SimulatedBeacon:
     def _update(self, attested: BeaconBlock, signature_slot: int) -> Update:
         """Return the update for a block, signed in a later slot."""
         size, period = self.spec.committee_size, self.spec.period(signature_slot)
-        signers = self.committee(period, b"strangers" if self.faults.foreign_signers else b"")
+        signers = self.committee(period, b"strangers" if self.faults.strangers else b"")
         count = size * self.faults.participation // 100
         message = sha256(attested.root + self.spec.domain(signature_slot))
         aggregate = SyncAggregate(

@@ -35,7 +35,7 @@ def deposit_of(state: CertifiedState, spec: ChainSpec, account: bytes) -> Deposi
     committee, owner = table.get(vault, VAULT_KEY), table.get(vault, EXIT_KEY, account)
     if committee is None or owner is None:
         raise ConfigError(
-            "the coins' ledger knows no key of this account's owner yet",
+            "the Bitcoin ledger has no key of this account's owner yet",
             where="0x" + account.hex(),
             remedy="`keeper coins register`, then wait for a few blocks: "
             "coins that come before would not count",

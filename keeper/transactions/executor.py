@@ -189,7 +189,7 @@ class Executor:
         if not self._equipment.sends:
             return [self._not_sent(each, Status.REHEARSED) for each in intents]
         if lane is None:
-            raise ConfigError(f"no account for lane {first.lane.value} on chain {first.chain}")
+            raise ConfigError(f"no account for role {first.lane.value} on chain {first.chain}")
         for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if each.urgent else lane.schedule

@@ -49,7 +49,9 @@ class Schedule:
         if self.bump_ppm < 1_125_000:
             raise ValueError(f"a bump of {self.bump_ppm} ppm is refused by nodes")
         if self.replace_after < 1 or self.gas_ppm < PPM:
-            raise ValueError("patience is at least one block, gas at least the estimate")
+            raise ValueError(
+                "replace_after must be at least one block, and gas at least the estimate"
+            )
 
 
 def gas_limit(estimate: int, wanted: int) -> int:

@@ -61,8 +61,8 @@ def _check_owners(signers: Mapping[Account, Sender]) -> None:
         other = owners.setdefault((chain, signer.address), lane)
         if other is not lane:
             raise ConfigError(
-                f"lanes {other.value} and {lane.value} of chain {chain} share an account",
-                remedy="give every lane its own key: a nonce has one owner",
+                f"roles {other.value} and {lane.value} of chain {chain} share an account",
+                remedy="give every sender role its own key, so that nonces do not collide",
             )
     if not signers:
-        raise ConfigError("live mode needs a key for each chain and lane")
+        raise ConfigError("live mode needs a key for each chain and sender role")

@@ -124,7 +124,7 @@ class RemoteSigner(Sender):
             if names is None:
                 raise self._fault(
                     "what answers there is no web3signer in mode eth1",
-                    "mend url in [signer] of keeper.toml, or start it as `web3signer … eth1 …`",
+                    "correct url in [signer] of keeper.toml, or start it as `web3signer … eth1 …`",
                 )
             if self.address not in names:
                 others = ", ".join(f"0x{name.hex()}" for name in list(names)[:_SHOWN]) or "nobody"

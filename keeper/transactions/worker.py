@@ -60,7 +60,7 @@ class SenderTally:
             "keeper_transactions_closed_total", "Tasks by how they ended.", ("lane", "status")
         )
         self.faults = metrics.counter(
-            "keeper_lane_faults_total", "Rounds of a lane that a chain fault ended.", ("reason",)
+            "keeper_lane_faults_total", "Rounds of a sender that a chain fault ended.", ("reason",)
         )
 
 

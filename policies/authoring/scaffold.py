@@ -34,7 +34,7 @@ py-modules = ["{name}"]
 
 _POLICY = '''"""{title}: a {kind} policy.
 
-A policy is a pure function of the view: no clock but `view.now_ms`, no chance but `view.seed`, no
+A policy is a pure function of the view: no clock but `view.now_ms`, no entropy but `view.seed`, no
 memory but `state`. What it prints shows in `keeper policy check` and `backtest`.
 """
 

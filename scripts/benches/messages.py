@@ -221,7 +221,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
                 Fault(
                     "disk",
                     "The disk is full",
-                    "There is room on the disk again",
+                    "The disk has free space again",
                     disk.fill,
                     disk.empty,
                 )
@@ -298,11 +298,11 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
         Fault(
             "breaker",
             "A breaker has tripped",
-            "The breaker let go",
+            "The breaker has been reset",
             partial(_shown, cluster, feeds, -200_000, True),
             partial(_shown, cluster, feeds, 250_000, False),
         ),
-        Fault("quorum", "Too few keepers agree", "Enough keepers agree again", leave, come_back),
+        Fault("quorum", "Too few keepers agree", "Consensus has a quorum again", leave, come_back),
     ]
 
 

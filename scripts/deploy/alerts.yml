@@ -23,7 +23,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "Your bond is gone.",
+      "summary": "Your bond was slashed.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -47,7 +47,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "Nothing can be stored.",
+      "summary": "Database writes fail.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -83,7 +83,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "Too few keepers agree.",
+      "summary": "Consensus has no quorum.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -95,7 +95,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "A chain is silent.",
+      "summary": "A chain cannot be read.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -119,7 +119,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "Nothing is signed.",
+      "summary": "The signer is failing.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -251,7 +251,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Nothing is sealed.",
+      "summary": "No views are sealed.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -323,7 +323,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "Your keeper comes last.",
+      "summary": "Your keeper ranks last.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -395,7 +395,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "The disk fills up.",
+      "summary": "Disk space is low.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },
@@ -419,7 +419,7 @@
       "severity": "warning"
      },
      "annotations": {
-      "summary": "A venue has trouble.",
+      "summary": "A venue has an error.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
      }
     },

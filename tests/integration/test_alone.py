@@ -95,7 +95,7 @@ async def test_it_runs_on_its_chains_and_says_so(
             await until(node, ready=False)
             assert "31502" in node.health().reasons[0][1]
             node.overview.look(trio.current_time())
-            assert node.overview.verdict(trio.current_time()).title == "A chain is silent."
+            assert node.overview.verdict(trio.current_time()).title == "A chain cannot be read."
             nursery.cancel_scope.cancel()
 
 

@@ -117,8 +117,8 @@ async def test_keepers_carry_a_token_out_and_back(anvil_binary: Path) -> None:
         box = home.parts["box"].address
         assert await world.balance(HOME, box) == 700 * ONE
 
-        foreign_signers = (keccak(b"one"), keccak(b"two"), keccak(b"three"))
-        for keys in (KEYS[:2], foreign_signers, (*KEYS[:2], foreign_signers[0])):
+        strangers = (keccak(b"one"), keccak(b"two"), keccak(b"three"))
+        for keys in (KEYS[:2], strangers, (*KEYS[:2], strangers[0])):
             wrong = world.route.deliver(out, world.signed(out, keys))
             await away.site.attempt(wrong)
             assert await stage(world, out) is Stage.SENT

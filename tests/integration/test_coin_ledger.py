@@ -103,9 +103,9 @@ async def test_the_life_of_a_vault(tmp_path: Path) -> None:
             group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (spend,) = spends(NETWORK, pay)
-        _, foreign_signers = deal(3, 4, seed="others")
+        _, strangers = deal(3, 4, seed="others")
         with pytest.raises(RemoteFault, match="Schnorr"):
-            await chain.submit(signed(spend, foreign_signers).encode())
+            await chain.submit(signed(spend, strangers).encode())
         await chain.submit(signed(spend, shares).encode())
         table = await table_of(chain, daemon)
         assert vault.balance(COINS, table, winner, LTC.address) == COIN - RESERVE

@@ -90,7 +90,9 @@ async def test_a_newcomer_finds_every_answer(shop: Shop, tmp_path: Path) -> None
         with chromium(tmp_path) as browser:
             visit(browser, url, shop)
             trio.from_thread.run_sync(fall_silent)
-            browser.wait("return document.querySelector('h1').innerText === 'A chain is silent.'")
+            browser.wait(
+                "return document.querySelector('h1').innerText === 'A chain cannot be read.'"
+            )
             told = browser.text("#verdict")
             assert "keeper doctor" in told
             assert "https://rpc.example" in told

@@ -55,7 +55,7 @@ def _updates(world: World, rng: random.Random) -> list[tuple[bytes, int]]:
     for _ in range(UPDATES):
         world.grow(rng.randrange(1, 9))
         world.beacon.faults.participation = rng.choice((4, 40, 60, 70, 100))
-        world.beacon.faults.foreign_signers = rng.random() < 0.1
+        world.beacon.faults.strangers = rng.random() < 0.1
         raw = bytearray(world.update().encode())
         if rng.random() < 0.25:
             raw[rng.randrange(len(raw))] ^= 1 << rng.randrange(8)

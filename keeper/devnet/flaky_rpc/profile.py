@@ -93,11 +93,13 @@ def forecast(weather: str, chains: int, times: float) -> list[Profile]:
     """Return the profile of each chain, the hub first.
 
     Raises:
-        ConfigError: there is no such weather.
+        ConfigError: the provider profile is unknown.
     """
     names = WEATHERS.get(weather)
     if names is None:
         raise ConfigError(
-            f"there is no weather {weather!r}", where="--weather", remedy=", ".join(WEATHERS)
+            f"there is no provider profile {weather!r}",
+            where="--weather",
+            remedy=", ".join(WEATHERS),
         )
     return [load(names[at % len(names)]).scaled(times) for at in range(chains)]

@@ -113,7 +113,9 @@ class _Stage:
         await self._take_reserve()
         committed = [await self._migrate("over the cheapest lane", TARGETS_PPM[0])]
         grief = await self._grief()
-        committed.append(await self._migrate("past a lane without room", TARGETS_PPM[1], kill=True))
+        committed.append(
+            await self._migrate("past a lane without capacity", TARGETS_PPM[1], kill=True)
+        )
         await self._curse(self.over)
         committed.append(await self._migrate("past a cursed lane", TARGETS_PPM[2]))
         order = await self._order()

@@ -158,7 +158,7 @@ def _failed(report: Mapping[str, Any], story: FlowStory, facts: Facts) -> list[s
     wanted = {flow.why: flow.outcome for flow in flows}
     checks = {
         "the cheapest lane is taken": routes[0] == ["near"],
-        "a lane without room is left for another": routes[1] == ["over", "on"],
+        "a lane without capacity is replaced by another": routes[1] == ["over", "on"],
         "a cursed lane is left for another": routes[2] == ["far"],
         "a flow ran over three chains": len(report["outcomes"][story.committed[1].why]) == 3,
         "every chain with a leg knows the one outcome": all(

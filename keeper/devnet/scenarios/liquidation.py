@@ -72,7 +72,7 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
 async def take_positions(
     cluster: Cluster, actions: TraderActions, everybody: TraderActions, options: Options, say: Say
 ) -> None:
-    """Let everybody deposit, and the traders of a desk open their positions with credit."""
+    """Make the deposits of `everybody`, then open the positions of `actions` with credit."""
     if len(actions.traders) > AT_ONCE:
         for at in range(0, len(actions.traders), AT_ONCE):
             part = TraderActions(cluster, actions.traders[at : at + AT_ONCE], actions.venue)

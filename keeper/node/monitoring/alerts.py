@@ -44,20 +44,22 @@ class AlertKind:
 
 
 KINDS = {
-    "starting": AlertKind(Urgency.UNKNOWN, "Your keeper starts.", "Your keeper has started"),
-    "tombstoned": AlertKind(Urgency.ACT, "Your bond is gone.", "The bond is there again"),
-    "disk": AlertKind(Urgency.ACT, "The disk is full.", "There is room on the disk again"),
+    "starting": AlertKind(Urgency.UNKNOWN, "Your keeper is starting.", "Your keeper has started"),
+    "tombstoned": AlertKind(Urgency.ACT, "Your bond was slashed.", "The keeper has a bond again"),
+    "disk": AlertKind(Urgency.ACT, "The disk is full.", "The disk has free space again"),
     "unwritten": AlertKind(
-        Urgency.ACT, "Nothing can be stored.", "The database can be written again"
+        Urgency.ACT, "Database writes fail.", "The database can be written again"
     ),
     "stolen": AlertKind(
         Urgency.ACT, "The group key is stolen.", "The group has another key", settle_s=3.0
     ),
     "rule": AlertKind(Urgency.ACT, "A decision rule fails.", "Every decision rule works again"),
-    "quorum": AlertKind(Urgency.ACT, "Too few keepers agree.", "Enough keepers agree again"),
-    "chain": AlertKind(Urgency.ACT, "A chain is silent.", "The chain is read again", settle_s=3.0),
+    "quorum": AlertKind(Urgency.ACT, "Consensus has no quorum.", "Consensus has a quorum again"),
+    "chain": AlertKind(
+        Urgency.ACT, "A chain cannot be read.", "The chain is read again", settle_s=3.0
+    ),
     "gas": AlertKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),
-    "signer": AlertKind(Urgency.ACT, "Nothing is signed.", "Transactions are signed again"),
+    "signer": AlertKind(Urgency.ACT, "The signer is failing.", "Transactions are signed again"),
     "funds": AlertKind(Urgency.ACT, "A guard lacks funds.", "The guard has funds again"),
     "floor": AlertKind(
         Urgency.ACT, "An account is in danger.", "The account is above its floor again"
@@ -66,7 +68,9 @@ KINDS = {
     "delta": AlertKind(
         Urgency.ACT, "A pair has an open delta.", "The pair is matched again", settle_s=10.0
     ),
-    "limit": AlertKind(Urgency.ACT, "A daily limit is used up.", "The daily limit has room again"),
+    "limit": AlertKind(
+        Urgency.ACT, "A daily limit is used up.", "The daily limit is available again"
+    ),
     "unread": AlertKind(
         Urgency.ACT, "An account cannot be read.", "The account is read again", settle_s=0.0
     ),
@@ -81,28 +85,30 @@ KINDS = {
         Urgency.SOON, "Protection is reduced.", "Protection is no longer reduced", settle_s=20.0
     ),
     "stuck": AlertKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
-    "unsealed": AlertKind(Urgency.SOON, "Nothing is sealed.", "Views are sealed again"),
+    "unsealed": AlertKind(Urgency.SOON, "No views are sealed.", "Views are sealed again"),
     "seal_gap": AlertKind(Urgency.SOON, "Sealing falls behind.", "Sealing has caught up"),
     "uncertified": AlertKind(Urgency.SOON, "Your bids come too late.", "Bids are certified again"),
     "barred": AlertKind(Urgency.SOON, "Your keeper is barred.", "The bar has ended"),
     "ceremony": AlertKind(Urgency.SOON, "A key ceremony is stuck.", "The key ceremony has ended"),
     "address": AlertKind(Urgency.SOON, "Your address has changed.", "The address is right again"),
-    "behind": AlertKind(Urgency.SOON, "Your keeper comes last.", "Your keeper competes again"),
+    "behind": AlertKind(Urgency.SOON, "Your keeper ranks last.", "Your keeper competes again"),
     "outdated": AlertKind(
         Urgency.SOON, "A new release is needed.", "The release has the rules again"
     ),
-    "slow": AlertKind(Urgency.SOON, "Your keeper is too slow.", "Your keeper is quick again"),
-    "leaving": AlertKind(Urgency.SOON, "Your keeper is leaving.", "Your keeper stays"),
+    "slow": AlertKind(Urgency.SOON, "Your keeper is too slow.", "Your keeper is fast enough again"),
+    "leaving": AlertKind(
+        Urgency.SOON, "Your keeper is leaving.", "Your keeper is no longer leaving"
+    ),
     "clock": AlertKind(Urgency.SOON, "Your clock is wrong.", "The clock is right again"),
     "little_gas": AlertKind(Urgency.SOON, "Gas runs low.", "There is enough gas again"),
-    "little_disk": AlertKind(Urgency.SOON, "The disk fills up.", "There is room on the disk again"),
+    "little_disk": AlertKind(Urgency.SOON, "Disk space is low.", "The disk has free space again"),
     "endpoint": AlertKind(Urgency.SOON, "An RPC endpoint fails.", "The endpoint works again"),
-    "venue": AlertKind(Urgency.SOON, "A venue has trouble.", "The venue works again"),
+    "venue": AlertKind(Urgency.SOON, "A venue has an error.", "The venue works again"),
     "breaker": AlertKind(
-        Urgency.SOON, "A breaker has tripped.", "The breaker let go", settle_s=3.0
+        Urgency.SOON, "A breaker has tripped.", "The breaker has been reset", settle_s=3.0
     ),
     "policy": AlertKind(Urgency.SOON, "A policy fails.", "The policy works again"),
-    "member": AlertKind(Urgency.INFO, "A keeper is silent.", "The keeper is back"),
+    "member": AlertKind(Urgency.INFO, "A keeper is unreachable.", "The keeper is back"),
 }
 
 

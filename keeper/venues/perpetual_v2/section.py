@@ -18,7 +18,7 @@ DECIMALS = 8
 
 @dataclass(frozen=True, slots=True)
 class PerpSpec:
-    """A market as configured; the feed is of the chain's coin."""
+    """A market as configured; the feed prices the chain's native token."""
 
     market: perp_v2.PerpMarket
     coin_feed: bytes

@@ -78,7 +78,7 @@ def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> Non
 
 
 def test_a_network_without_coins_says_so(sent: list[tuple[object, ...]]) -> None:
-    with pytest.raises(ConfigError, match="no such ledger"):
+    with pytest.raises(ConfigError, match="no such Bitcoin chain"):
         coins._ledger(NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,)), 0)
 
 
@@ -86,7 +86,7 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     world = CoinWorld()
     spec = world.spec
     for account, tables in ((b"\x01" * 32, {CHAIN_OF_WORLD: world.table}), (ACCOUNTS[0], {})):
-        with pytest.raises(ConfigError, match="knows no key"):
+        with pytest.raises(ConfigError, match="has no key"):
             deposit_of(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
     state = SimpleNamespace(tables={CHAIN_OF_WORLD: world.table})
     found = deposit_of(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]

@@ -24,7 +24,7 @@ from keeper.common.units import symbol
 from keeper.devnet import network_plan
 from keeper.route.files import read_graph
 from keeper.settings import config, network
-from p2p.frost.keyfile import QUICK, seal, unseal
+from p2p.frost.keyfile import QUICK, decrypt, encrypt
 from policies.sandbox.discovery import read_settings
 
 
@@ -169,10 +169,10 @@ def test_a_password_is_the_first_line_without_bom_or_whitespace(tmp_path: Path) 
 
 
 def test_keys_encrypted_with_a_bom_in_the_password_decrypt_without_it() -> None:
-    sealed = seal(b"plain", codecs.BOM_UTF8 + b"devnet", b"tag", secrets.token_bytes, QUICK)
-    assert unseal(sealed, b"devnet") == (b"plain", b"tag")
+    sealed = encrypt(b"plain", codecs.BOM_UTF8 + b"devnet", b"tag", secrets.token_bytes, QUICK)
+    assert decrypt(sealed, b"devnet") == (b"plain", b"tag")
     with pytest.raises(KeyFileError, match="passphrase is wrong"):
-        unseal(sealed, b"other")
+        decrypt(sealed, b"other")
 
 
 @pytest.mark.parametrize(

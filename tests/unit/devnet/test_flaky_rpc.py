@@ -56,7 +56,7 @@ def test_every_profile_is_read_and_scaled() -> None:
     assert (hub.mined_s, hub.final_blocks) == (1, 9)
     assert (venue.mined_s, venue.final_blocks) == (1, 11)
     assert load("arbitrum").scaled(1).final_blocks == 1_080, "a local chain has whole seconds"
-    with pytest.raises(ConfigError, match="no weather"):
+    with pytest.raises(ConfigError, match="no provider profile"):
         forecast("fog", 2, 1)
 
 

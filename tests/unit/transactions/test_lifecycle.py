@@ -101,7 +101,7 @@ def test_an_offer_never_costs_more_than_its_cap(base: int, gas: int, cap: int) -
 
 
 def test_a_schedule_that_nodes_refuse_is_refused() -> None:
-    for changes in ({"bump_ppm": 1_100_000}, {"patience": 0}, {"gas_ppm": 999_999}):
+    for changes in ({"bump_ppm": 1_100_000}, {"replace_after": 0}, {"gas_ppm": 999_999}):
         with pytest.raises(ValueError, match=r"."):
             Schedule(**changes)  # type: ignore[arg-type]  # fields by name
 

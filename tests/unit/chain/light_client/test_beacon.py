@@ -170,7 +170,7 @@ def test_an_old_update_is_stale(world: World) -> None:
 def test_a_committee_of_strangers_is_refused(world: World) -> None:
     client = world.client()
     world.grow(8)
-    world.beacon.faults.foreign_signers = True
+    world.beacon.faults.strangers = True
     verdict = client.process(world.update(), world.now)
     assert verdict.reason is Reason.BAD_SIGNATURE
     assert "committee of period 0" in verdict.detail

@@ -49,7 +49,7 @@ def test_the_verdict_worsens_at_once_and_improves_later() -> None:
     watch = AlertTracker()
     watch.step(0, [CHAIN, GAS])
     worst = judge(watch.standing(0), "fine")
-    assert (worst.state, worst.title) == (Urgency.ACT, "A chain is silent.")
+    assert (worst.state, worst.title) == (Urgency.ACT, "A chain cannot be read.")
     assert worst.why == "Chain 1: no answer. 1 more thing needs a look."
     assert worst.todo == (Remedy("Look:", "keeper doctor"),)
     watch.step(3, [])

@@ -34,7 +34,7 @@ async def test_it_is_reported_once_and_not_again_after_a_restart(
 ) -> None:
     settings: Any = Settings(tmp_path, 0)
     with closing(Store(settings.store_file)) as store:
-        assert await told(settings, store) == ["Nothing can be stored."]
+        assert await told(settings, store) == ["Database writes fail."]
         assert [one.kind for one in EventLog(store).told()] == ["unwritten"]
         assert await told(settings, store) == []
         free = namedtuple("Free", "free")(0)

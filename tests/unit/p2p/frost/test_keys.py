@@ -144,8 +144,8 @@ def test_key_file_errors(tmp_path: Path) -> None:
 
 
 def test_every_damaged_byte_is_noticed() -> None:
-    raw = keyfile.seal(b"plain", b"pass", b"tag", seeded(1), keyfile.QUICK)
+    raw = keyfile.encrypt(b"plain", b"pass", b"tag", seeded(1), keyfile.QUICK)
     for index in range(len(raw)):
         damaged = raw[:index] + bytes([raw[index] ^ 1]) + raw[index + 1 :]
         with pytest.raises(KeyFileError):
-            keyfile.unseal(damaged, b"pass")
+            keyfile.decrypt(damaged, b"pass")
